@@ -72,6 +72,9 @@ pub fn open(dir: &Path, options: &OpenOptions) -> Result<StorePair, Error> {
     if !options.sync {
         tracing::warn!(dir = %dir.display(), "the log is not synced: a power cut loses acknowledged writes");
     }
+    for folder in [directory.log(), directory.state()] {
+        wal::check_manifest(&folder)?;
+    }
     let memory = StoreMemory::new(options.memory_bytes);
     let log = RocksLog::open(directory.clone(), &memory, options)?;
     let state = RocksState::open(directory.clone(), &memory, options)?;

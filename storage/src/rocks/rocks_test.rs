@@ -203,6 +203,36 @@ fn a_store_that_does_not_open_names_the_damaged_file() {
     }
 }
 
+/// RocksDB takes a length beyond the end of the file for a write that a crash has interrupted.
+#[test]
+fn a_manifest_with_a_wrong_length_is_named_and_no_file_is_deleted() {
+    let mut disk = OnDisk::new();
+    let stores = disk.open();
+    for key in ["a", "b"] {
+        write_row(&*stores.state, keyspace::actor_state(1, &ActorKey::new("default", "cat", "x"), key), Bytes::new());
+        stores.state.flush().unwrap();
+    }
+    disk.crash(stores);
+    for store in ["log", "state"] {
+        let name = fs::read_to_string(disk.dir().join(store).join("CURRENT")).unwrap();
+        let manifest = fs::read(disk.dir().join(store).join(name.trim())).unwrap();
+        let mut record = 0;
+        while record < manifest.len() {
+            let copy = tempfile::tempdir().unwrap();
+            copy_dir(disk.dir(), copy.path());
+            let (file, mut bytes) = (copy.path().join(store).join(name.trim()), manifest.clone());
+            bytes[record + 5] ^= 0x20;
+            fs::write(&file, bytes).unwrap();
+            let error = refusal(copy.path());
+            let named = format!("{} is damaged at byte {record}", file.display());
+            assert!(error.to_string().contains(&named) && error.is_damage(), "{error}");
+            let count = |dir: &Path| fs::read_dir(dir.join(store)).unwrap().count();
+            assert_eq!(count(copy.path()), count(disk.dir()));
+            record += 7 + usize::from(u16::from_le_bytes([manifest[record + 4], manifest[record + 5]]));
+        }
+    }
+}
+
 #[test]
 fn a_table_with_a_damaged_description_is_named() {
     const NAME: &[u8] = b"data.block.restart.interval";

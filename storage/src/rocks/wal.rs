@@ -1,8 +1,11 @@
-//! Checks the write-ahead log of a store before RocksDB opens it.
+//! Checks the write-ahead log and the manifest of a store before RocksDB opens it.
 //!
 //! Each commit is synced before the next one begins. So after a crash, only the last batch can be incomplete. The node
 //! has not acknowledged it, so it is cut off. Anything else that cannot be read is damage, because acknowledged batches
 //! follow it. No recovery mode of RocksDB makes this difference: a damaged length looks like an incomplete batch.
+//!
+//! The manifest lists the files of a store, and has the same format. If RocksDB takes a damaged length there for the
+//! end, it deletes the files that later records name.
 //!
 //! The format is that of RocksDB's `db/log_format.h`: blocks of 32 KiB with fragments, each with a checksum (CRC-32C,
 //! masked), a length and a type. A batch is one fragment, or a first, some middle and a last one.
@@ -53,7 +56,7 @@ pub fn repair_end(folder: &Path) -> Result<(), Error> {
         }
         tracing::warn!(
             file = %file.display(), at = end, bytes = rest,
-            "the last write of the log is incomplete and is cut off; if the node has crashed, it had not acknowledged it"
+            "the last write of the log is incomplete and is cut off: a crash has interrupted it, or the disk has changed it"
         );
         let cut = || -> io::Result<()> {
             let file = File::options().write(true).open(file)?;
@@ -63,6 +66,32 @@ pub fn repair_end(folder: &Path) -> Result<(), Error> {
         cut().map_err(|error| Error::io("cut the end of the write-ahead log", error))?;
     }
     Ok(())
+}
+
+/// Refuses a damaged manifest of the store in `folder`. Changes nothing: RocksDB itself ignores an incomplete last
+/// record, and reports a manifest that is missing.
+///
+/// # Errors
+///
+/// The manifest is damaged.
+pub fn check_manifest(folder: &Path) -> Result<(), Error> {
+    let Ok(current) = fs::read_to_string(folder.join("CURRENT")) else { return Ok(()) };
+    let file = folder.join(current.trim_end());
+    let Ok(bytes) = fs::read(&file) else { return Ok(()) };
+    let at = match content(&bytes) {
+        WalContent::Whole { end, .. } if !has_wrong_length(&bytes, end) => return Ok(()),
+        WalContent::Whole { end: at, .. } | WalContent::Damaged { at } => at,
+    };
+    Err(Error::corrupt("store", format!("{} is damaged at byte {at}", file.display())))
+}
+
+/// Whether the batch from `at` to the end of the file is complete, and only the length of its last fragment is wrong.
+fn has_wrong_length(bytes: &[u8], mut at: usize) -> bool {
+    while let Some((_, end)) = fragment(bytes, at) {
+        at = end;
+    }
+    let rest = bytes.get(fragment_start(at)..).unwrap_or_default();
+    rest.len() >= HEADER && has_its_checksum(rest)
 }
 
 fn damaged(file: &Path, at: usize) -> Error {
@@ -118,17 +147,25 @@ fn batch_end(bytes: &[u8], at: usize) -> Option<usize> {
 
 /// Type and end of the fragment that begins at `at`, or at the next block if this one has no room for it.
 fn fragment(bytes: &[u8], at: usize) -> Option<(u8, usize)> {
-    let left = BLOCK - at % BLOCK;
-    let at = if left < HEADER { at + left } else { at };
+    let at = fragment_start(at);
     let header = bytes.get(at..at + HEADER)?;
     let (length, kind) = (usize::from(u16::from_le_bytes([header[4], header[5]])), header[6]);
     let end = at + HEADER + length;
     if kind == 0 || end > at - at % BLOCK + BLOCK || end > bytes.len() {
         return None;
     }
-    let expected = u32::from_le_bytes([header[0], header[1], header[2], header[3]]);
-    let checksum = crc32c::crc32c(&bytes[at + HEADER - 1..end]);
-    (checksum.rotate_right(15).wrapping_add(0xa282_ead8) == expected).then_some((kind, end))
+    has_its_checksum(&bytes[at..end]).then_some((kind, end))
+}
+
+fn fragment_start(at: usize) -> usize {
+    let left = BLOCK - at % BLOCK;
+    if left < HEADER { at + left } else { at }
+}
+
+/// The checksum of a fragment covers its type and its data, but not its length.
+fn has_its_checksum(fragment: &[u8]) -> bool {
+    let checksum = crc32c::crc32c(&fragment[HEADER - 1..]);
+    fragment[..4] == checksum.rotate_right(15).wrapping_add(0xa282_ead8).to_le_bytes()
 }
 
 #[cfg(test)]
@@ -191,6 +228,16 @@ mod tests {
         let mut holed = whole;
         holed[ends[2] + 30_000..ends[2] + 40_000].fill(0);
         assert!(matches!(content(&holed), WalContent::Whole { end, .. } if end == ends[2]));
+    }
+
+    #[test]
+    fn a_wrong_length_in_the_last_batch_is_told_from_a_batch_that_ends_early() {
+        for (last, header) in [(50, 17), (40_000, BLOCK)] {
+            let (mut bytes, ends) = wal(&[10, last]);
+            assert!((ends[0]..=ends[1]).step_by(13).all(|length| !has_wrong_length(&bytes[..length], ends[0])));
+            bytes[header + 5] ^= 0x20;
+            assert!(has_wrong_length(&bytes, ends[0]), "of {last} bytes");
+        }
     }
 
     #[test]
