@@ -58,6 +58,20 @@ pub struct TlsChoice {
     pub ignores_errors: bool,
 }
 
+impl TlsChoice {
+    /// The settings of a bundle, completed by those of its server. A key's store and alias belong together.
+    pub fn merged(of_bundle: Option<&Self>, of_server: Option<Self>) -> Option<Self> {
+        let (Some(own), Some(other)) = (of_bundle, &of_server) else { return of_bundle.cloned().or(of_server) };
+        let key = if own.key_store.is_some() { own } else { other };
+        Some(Self {
+            key_store: key.key_store.clone(),
+            key_alias: key.key_alias.clone(),
+            trust_store: own.trust_store.clone().or_else(|| other.trust_store.clone()),
+            ..own.clone()
+        })
+    }
+}
+
 /// What happens with the answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AnswerUse {

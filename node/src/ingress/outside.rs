@@ -27,6 +27,7 @@ use super::spans::{self, TraceHeaders};
 use super::{Ingress, ServedProxies, bodies, egress};
 use crate::app::answer::{self, AppAnswer};
 use crate::app::call::REENTRANCY_ID;
+use crate::clock;
 use crate::http::body::Body;
 use crate::http::client::http1::{OPEN, SendError};
 use crate::http::client::net::DialError;
@@ -359,12 +360,12 @@ impl RequestOutside {
     /// Waits only until the server is reached. Boxed, because the task that it starts sends a call, too.
     fn send_detached(&self, mut call: OutboundCall) -> BoxFuture<'_, Result<HttpMessage, CallError>> {
         Box::pin(async move {
-            let (server, call_time) = (format!("{:?}", call.destination), call.timeout);
+            let (server, until) = (format!("{:?}", call.destination), clock::runtime() + call.timeout);
             let Some(slot) = self.ingress.detached.begin(&server) else {
                 // The flow does not need the answer. So it goes on, although too many callouts are in progress.
                 return Ok(HttpMessage::response(StatusCode::OK));
             };
-            let reached = tokio::time::timeout(call.connect_timeout, self.reach(&call)).await;
+            let reached = tokio::time::timeout(call.connect_timeout.min(call.timeout), self.reach(&call)).await;
             reached.unwrap_or_else(|_| Err(CallError::Unreachable("timeout".to_owned())))?;
             let outside = self.without_bodies();
             // The request may end before this call, which still has its body.
@@ -383,7 +384,7 @@ impl RequestOutside {
                     }
                     Ok::<_, CallError>(())
                 });
-                let sent = tokio::time::timeout(call_time, sent).await;
+                let sent = tokio::time::timeout_at(until, sent).await;
                 if let Err(error) = sent.unwrap_or(Err(CallError::Timeout)) {
                     tracing::debug!(%error, "a callout without a response has failed");
                     outside.ingress.detached.has_failed();

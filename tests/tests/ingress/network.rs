@@ -9,6 +9,9 @@ use callboard_tests::wait::{PATIENCE, eventually};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+/// An endpoint that only runs the policy `SC`.
+const ONE_STEP: &str = "<PreFlow><Request><Step><Name>SC</Name></Step></Request></PreFlow><RouteRule name='none'/>";
+
 /// A proxy whose callout goes to the address in the request.
 fn bundle(folder: &TempDir) {
     let top = folder.path().join("net/apiproxy");
@@ -168,8 +171,7 @@ async fn a_server_that_fails_its_probes_gets_no_calls_until_it_passes_one() {
         <Request><Verb>GET</Verb><Path>/health</Path></Request><SuccessResponse><ResponseCode>200</ResponseCode>\
         <Header name='x-state'>well</Header></SuccessResponse></HTTPMonitor></HealthMonitor>\
         </HTTPTargetConnection></ServiceCallout>";
-    let endpoint = "<PreFlow><Request><Step><Name>SC</Name></Step></Request></PreFlow><RouteRule name='none'/>";
-    write_proxy(&folder.path().join("balanced"), "balanced", endpoint, &[("SC", callout)]);
+    write_proxy(&folder.path().join("balanced"), "balanced", ONE_STEP, &[("SC", callout)]);
     let well = |app: &App, state: &'static str| {
         app.on("/health", move |_| async move { Reply::ok().header("x-state", state) });
     };
@@ -205,8 +207,7 @@ async fn probes_show_the_certificate_that_a_server_demands() {
         <MaxFailures>1</MaxFailures></LoadBalancer><Path>/get</Path><HealthMonitor><IsEnabled>true</IsEnabled>\
         <IntervalInSec>1</IntervalInSec><HTTPMonitor><Request><UseTargetServerSSLInfo>true</UseTargetServerSSLInfo>\
         <Verb>GET</Verb><Path>/health</Path></Request></HTTPMonitor></HealthMonitor></HTTPTargetConnection></ServiceCallout>";
-    let endpoint = "<PreFlow><Request><Step><Name>SC</Name></Step></Request></PreFlow><RouteRule name='none'/>";
-    write_proxy(folder.path(), "secured", endpoint, &[("SC", callout)]);
+    write_proxy(folder.path(), "secured", ONE_STEP, &[("SC", callout)]);
     let stores = json!({ "keyStore": "ours", "keyAlias": "k1", "trustStore": "partners" });
     let environment = json!({
         "targetServers": [{ "name": "s", "host": "localhost", "port": server.port(), "tls": stores }],
@@ -217,4 +218,43 @@ async fn probes_show_the_certificate_that_a_server_demands() {
     let node = IngressNode::start(&environment, |setup| setup.arg(proxies)).await;
     server.wait_for(2, "/health", PATIENCE).await;
     node.get("/secured").send().await.expect(200);
+}
+
+/// A node with the proxy `/one`, whose only step is this callout.
+async fn with_callout(elements: &str, environment: &Value, folder: &TempDir) -> IngressNode {
+    let callout = format!("<ServiceCallout name='SC'>{elements}</ServiceCallout>");
+    write_proxy(folder.path(), "one", ONE_STEP, &[("SC", &callout)]);
+    IngressNode::start(environment, |setup| setup.arg(format!("--proxies-path={}", folder.path().display()))).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_callout_without_a_response_waits_for_its_server_no_longer_than_its_timeout() {
+    // The system accepts the connection, and the handshake of TLS gets no answer.
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let callout = format!(
+        "<Timeout>300</Timeout><HTTPTargetConnection><URL>https://{}</URL><Properties>\
+         <Property name='connect.timeout.millis'>600000</Property></Properties></HTTPTargetConnection>",
+        silent.local_addr().expect("an address")
+    );
+    let folder = TempDir::new().expect("make a folder");
+    let node = with_callout(&callout, &json!({}), &folder).await;
+    node.get("/one").within(Duration::from_secs(1) * 3).send().await.expect(500);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_callout_that_does_not_verify_its_server_still_shows_its_own_certificate() {
+    let authority = Authority::new("partners");
+    let (certificate, key) = authority.issue();
+    let server = App::secured(json!({}), authority.server()).await;
+    server.answers("/", 200, "ok");
+    let callout = format!(
+        "<Response>r</Response><HTTPTargetConnection><URL>https://localhost:{}/</URL><SSLInfo>\
+         <IgnoreValidationErrors>true</IgnoreValidationErrors><ClientAuthEnabled>true</ClientAuthEnabled>\
+         <KeyStore>ours</KeyStore></SSLInfo></HTTPTargetConnection>",
+        server.port()
+    );
+    let keys = json!({ "ours": { "k1": { "certificate": certificate, "key": key } } });
+    let folder = TempDir::new().expect("make a folder");
+    let node = with_callout(&callout, &json!({ "allowsUnverifiedTls": true, "keyStores": keys }), &folder).await;
+    node.get("/one").send().await.expect(200);
 }

@@ -42,6 +42,27 @@ async fn an_app_is_published_under_a_path_but_for_the_routes_of_its_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_proxy_calls_an_actor_and_a_registered_service() {
+    let (app, stock) = (App::hosting(&["Cart"]).await, App::plain().await);
+    app.answers("/actors/Cart/alice/method/add", 200, "of the actor");
+    stock.answers("/price", 200, "of the service");
+    let folder = tempfile::tempdir().expect("make a folder");
+    for (name, url) in [("cart", "callboard://actor/Cart/alice/add"), ("stock", "callboard://service/stock/price")] {
+        let endpoint = format!("<RouteRule name='to'><URL>{url}</URL></RouteRule>");
+        write_proxy(&folder.path().join(name), name, &endpoint, &[]);
+    }
+    let proxies = format!("--proxies-path={}", folder.path().display());
+    let node = IngressNode::start(&json!({}), |setup| setup.app(&app).arg(proxies)).await;
+    let service = json!({
+        "service": { "serviceName": "stock", "appId": "default", "version": "1.0.0" },
+        "instances": [{ "hostName": "a", "endpoints": [format!("rest://{}", stock.address)] }],
+    });
+    node.node.post("/v4/default/registry/microservices").json(&service).send().await.expect(200);
+    assert_eq!(node.post("/cart").send().await.expect(200).text(), "of the actor");
+    assert_eq!(node.get("/stock").send().await.expect(200).text(), "of the service");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_environment_says_how_long_an_app_behind_a_route_may_send_nothing() {
     let app = App::plain().await;
     app.on("/x", |_| async {

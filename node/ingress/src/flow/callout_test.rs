@@ -414,3 +414,13 @@ fn only_what_a_callout_really_sends_decides_if_it_is_repeated_or_kept() {
     assert_eq!(sent(local, "cacheSeconds: 9", ["/p?q=a", "/p?q=b"]), "GET /, GET /");
     assert_eq!(sent(local, "cacheSeconds: 9", ["/p?q=a", "/p?q=a"]), "GET /");
 }
+
+#[test]
+fn the_errors_of_policies_that_do_not_run_are_warnings() {
+    let disabled = "<ServiceCallout name='SC' enabled='false'><Timeout>0</Timeout></ServiceCallout>";
+    let (proxy, problems) = TestBundle::of(&[disabled]).with_policies(&["<Javascript name='JS'/>"]).try_compile();
+    assert!(proxy.is_some(), "{problems}");
+    for text in ["Invalid timeout value in Step SC", "the type Javascript"] {
+        assert!(problems.warnings.iter().any(|warning| warning.message.contains(text)), "{:?}", problems.warnings);
+    }
+}

@@ -237,9 +237,12 @@ impl FlowCompiler<'_> {
     fn warn_of_unused(&mut self) {
         let mut unused: Vec<_> = self.policies.values().filter(|entry| entry.action.is_none()).collect();
         unused.sort_by(|one, other| one.file.cmp(&other.file));
-        for PolicyEntry { file, .. } in unused {
+        for PolicyEntry { file, element, .. } in unused {
             self.base.problems.enter(file);
             self.base.problems.warn("no step uses this policy");
+            if element.name != "FlowCallout" {
+                CompiledPolicy::check(element, &mut self.base);
+            }
         }
     }
 }

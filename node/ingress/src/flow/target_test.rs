@@ -9,7 +9,7 @@ use http::{HeaderMap, HeaderValue, StatusCode};
 use super::{ClientRequest, CompiledProxy, run};
 use crate::bundle::{BundleFiles, BundleKind};
 use crate::message::{FORM, HttpMessage, MessageContent};
-use crate::outside::{AnswerUse, CallError};
+use crate::outside::{AnswerUse, CallDestination, CallError};
 use crate::testing::{STREAMED, TestBundle, TestIngress, is_for, usual_answer};
 use crate::variable::context::ClientFacts;
 
@@ -290,4 +290,60 @@ fn only_the_time_of_the_whole_request_ends_a_body_that_goes_on() {
     assert_eq!(timeout(MessageContent::Absent, ""), 300);
     assert!(timeout(MessageContent::Streamed, "") > 3_600);
     assert_eq!(timeout(MessageContent::Streamed, limited), 9);
+}
+
+fn callout_with(connection: &str) -> String {
+    format!(
+        "<ServiceCallout name='SC'><Response>r</Response><HTTPTargetConnection>{connection}</HTTPTargetConnection>\
+         </ServiceCallout>"
+    )
+}
+
+#[test]
+fn a_destination_is_trusted_unless_a_variable_changes_it() {
+    for (url, is_trusted) in [
+        ("http://10.0.0.1:81{proxy.pathsuffix}", true),
+        ("callboard://app/shop{proxy.pathsuffix}", true),
+        ("callboard://app/shop?q={request.queryparam.q}", true),
+        ("http://10.0.0.1{request.queryparam.q}/", false),
+        ("http://10.0.0.1:8{request.queryparam.q}/", false),
+        ("callboard://app/shop{request.queryparam.q}", false),
+    ] {
+        // Editors write these empty elements beside a URL.
+        let callout = callout_with(&format!("<URL>{url}</URL><LoadBalancer/><SSLInfo/><Properties/>"));
+        let ingress = TestIngress::default();
+        ingress.get(&TestBundle::of(&[&callout]).compile(), "/p/x?q=2", &[]);
+        assert_eq!(ingress.last().is_trusted, is_trusted, "{url}");
+    }
+}
+
+#[test]
+fn the_tls_settings_of_a_bundle_and_of_its_target_server_complete_each_other() {
+    let secured = "{name: A, host: a, port: 1, tls: {trustStore: theirs, keyStore: ours}}";
+    for (server, info, trust_store, key_store) in [
+        ("{name: A, host: a, port: 1}", "<Enabled>true</Enabled><TrustStore>t</TrustStore>", "t", None),
+        (secured, "", "theirs", Some("ours")),
+        (secured, "<TrustStore>t</TrustStore>", "t", Some("ours")),
+        (secured, "<ClientAuthEnabled>true</ClientAuthEnabled><KeyStore>k</KeyStore>", "theirs", Some("k")),
+    ] {
+        let callout = callout_with(&format!(
+            "<SSLInfo>{info}</SSLInfo><LoadBalancer><Server name='A'/></LoadBalancer>\
+             <HealthMonitor><IsEnabled>true</IsEnabled><TCPMonitor/></HealthMonitor>"
+        ));
+        let proxy = TestBundle::of(&[&callout]).in_environment(&format!("targetServers: [{server}]")).compile();
+        let ingress = TestIngress::default();
+        ingress.get(&proxy, "/p", &[]);
+        let CallDestination::Http { is_tls: true, tls: Some(tls), .. } = ingress.last().destination else {
+            panic!("{info}: the call has no TLS")
+        };
+        assert_eq!((tls.trust_store.as_deref(), tls.key_store.as_deref()), (Some(trust_store), key_store), "{info}");
+        assert_eq!(proxy.monitored[0].0.servers[0].tls, Some(*tls), "probes have the same settings");
+    }
+}
+
+#[test]
+fn a_flow_can_read_the_name_that_a_callout_expects_in_the_certificate() {
+    let callout = callout_with("<URL>https://a</URL><SSLInfo><CommonName>b</CommonName></SSLInfo>");
+    let proxy = TestBundle::of(&[&callout]).dump(&["servicecallout.SC.expectedcn"]).compile();
+    assert_eq!(TestIngress::default().get(&proxy, "/p", &[]).headers["d-0"], "b");
 }

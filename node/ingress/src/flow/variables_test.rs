@@ -105,3 +105,13 @@ fn mistakes_in_the_extraction_from_xml_are_named() {
         assert_eq!(problems.errors.first().and_then(|problem| problem.code), code, "{problems}");
     }
 }
+
+#[test]
+fn a_reference_without_a_value_unsets_the_variable_that_it_is_assigned_to() {
+    let copy = |to| format!("<AssignVariable><Name>{to}</Name><Ref>request.header.absent</Ref></AssignVariable>");
+    let assign = format!("<AssignMessage name='AM'>{}{}</AssignMessage>", copy("a"), copy("request.header.x"));
+    let target = "<HTTPTargetConnection><URL>http://stub/</URL></HTTPTargetConnection>";
+    let ingress = TestIngress::default();
+    let answer = ingress.get(&TestBundle::of(&[&assign]).with_target(target).compile(), "/p", &[("x", "1")]);
+    assert_eq!((answer.status, ingress.last().message.headers.get("x")), (StatusCode::OK, None));
+}

@@ -139,8 +139,8 @@ impl HttpMessage {
         content_type(&self.headers)
     }
 
-    /// Whether the content type is not `wanted`, or the message has neither a type nor a body. A policy that reads only
-    /// `wanted` then ignores the body.
+    /// Whether the content type is not `wanted`, or the message has neither a type nor a body. Then the body need not
+    /// have this format.
     pub fn has_other_type(&self, wanted: &str) -> bool {
         match self.content_type() {
             "" => self.bytes().is_none_or(|body| body.is_empty()),

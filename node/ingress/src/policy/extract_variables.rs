@@ -143,15 +143,18 @@ impl ExtractVariables {
         }
     }
 
-    fn has_other_type(&self, state: &FlowState, wanted: &str) -> bool {
-        state.message(self.source).is_some_and(|message| message.has_other_type(wanted))
+    /// A body that cannot be read is an error only if its content type promises the format.
+    fn document<T, E>(&self, parsed: Result<T, E>, format: &str, state: &FlowState) -> Result<Option<T>, E> {
+        let has_other_type = state.message(self.source).is_some_and(|message| message.has_other_type(format));
+        if has_other_type { Ok(parsed.ok()) } else { parsed.map(Some) }
     }
 
     fn json_found(&self, body: &str, state: &mut FlowState) -> Result<(), ExtractError> {
-        if self.json.is_empty() || self.has_other_type(state, "json") {
+        if self.json.is_empty() {
             return Ok(());
         }
-        let document: serde_json::Value = serde_json::from_str(body).map_err(|error| error.to_string())?;
+        let parsed = serde_json::from_str::<serde_json::Value>(body).map_err(|error| error.to_string());
+        let Some(document) = self.document(parsed, "json", state)? else { return Ok(()) };
         for (variable, source, kind) in &self.json {
             let found = match source {
                 JsonSource::Query(query) => query.text_in(&document),
@@ -168,10 +171,10 @@ impl ExtractVariables {
     }
 
     fn xml_found(&self, body: &str, state: &mut FlowState) -> Result<(), ExtractError> {
-        if self.xml.is_empty() || self.has_other_type(state, "xml") {
+        if self.xml.is_empty() {
             return Ok(());
         }
-        let document = xml::parse(body)?;
+        let Some(document) = self.document(xml::parse(body), "xml", state)? else { return Ok(()) };
         for (variable, query, wanted, kind) in &self.xml {
             if let Some(found) = query.text_in(&document, *wanted) {
                 state.set(*variable, kind.of(found)?);

@@ -12,12 +12,12 @@ mod limits;
 mod raise_fault;
 pub mod service_callout;
 
-use crate::bundle::XmlElement;
+use crate::bundle::{ProblemList, XmlElement};
 use crate::compile::BundleCompiler;
 use crate::condition::FlowCondition;
 use crate::fault::FlowFault;
 use crate::outside::Outside;
-use crate::variable::{FlowState, VariableId};
+use crate::variable::{FlowState, VariableId, VariableNames};
 
 use assign_message::AssignMessage;
 use caches::CachePolicy;
@@ -70,8 +70,12 @@ impl CompiledPolicy {
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
         let is_enabled = element.flag("enabled", true);
         warn_of_unknown(element, compiler);
-        // A disabled policy may have an unknown type.
-        let action = if is_enabled { action(element, compiler)? } else { PolicyAction::Nothing };
+        let action = if is_enabled {
+            action(element, compiler)?
+        } else {
+            Self::check(element, compiler);
+            PolicyAction::Nothing
+        };
         let is_limit = matches!(action, PolicyAction::Quota(_) | PolicyAction::SpikeArrest(_));
         let kind = if is_limit { "ratelimit".to_owned() } else { element.name.to_ascii_lowercase() };
         let fails_open = matches!(&action, PolicyAction::ServiceCallout(callout) if callout.fails_open());
@@ -88,6 +92,23 @@ impl CompiledPolicy {
             failed,
             action,
         })
+    }
+
+    /// Reports the errors of a policy that does not run. They are warnings, because the proxy works without it.
+    pub fn check(element: &XmlElement, compiler: &mut BundleCompiler<'_>) {
+        let mut problems = ProblemList::default();
+        let mut apart = BundleCompiler {
+            names: VariableNames::default(),
+            problems: &mut problems,
+            environment: compiler.environment,
+            files: compiler.files.clone(),
+            step: element.attribute("name").unwrap_or_default().to_owned(),
+            owner: compiler.owner.clone(),
+        };
+        action(element, &mut apart);
+        for error in problems.errors {
+            compiler.problems.warn(format!("it cannot be used as it is: {}", error.message));
+        }
     }
 
     /// Runs the policy. A callout is sent here, unless it belongs to a group.

@@ -148,6 +148,8 @@ impl ServiceCallout {
         call.host = state.text(self.variables.host);
         if let Some(name) = state.text(self.variables.expected_name) {
             call.expect_name(name);
+        } else if let Some(name) = call.expected_name() {
+            state.set(self.variables.expected_name, name);
         }
         match self.choices.timeout_is_total {
             true => call.timeout = self.timeout,

@@ -26,7 +26,7 @@ pub struct BalancedServer {
     pub host: String,
     pub port: u16,
     pub is_tls: bool,
-    /// The environment's TLS settings. They are used if the bundle has none.
+    /// The bundle's TLS settings that have no variables, completed by those of the environment.
     pub tls: Option<TlsChoice>,
     pub weight: u32,
     /// The server is used only while all others are left out.

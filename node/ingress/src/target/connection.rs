@@ -8,6 +8,7 @@ use http::HeaderMap;
 
 use super::TargetUrl;
 use super::balancer::{BalancedServer, BalancerAlgorithm, LoadBalancer};
+use super::url_template::UrlTemplate;
 use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
 use crate::outside::{CallDestination, TlsChoice};
@@ -117,24 +118,33 @@ impl Default for ConnectionProperties {
 
 #[derive(Debug, Clone)]
 pub enum ConnectionAddress {
-    Url {
-        url: MessageTemplate,
-        /// The bundle itself names the host.
-        is_trusted: bool,
-    },
-    Balanced {
-        balancer: Arc<LoadBalancer>,
-        path: MessageTemplate,
-    },
+    Url(Box<UrlTemplate>),
+    Balanced { balancer: Arc<LoadBalancer>, path: MessageTemplate },
 }
 
 #[derive(Debug, Clone, Default)]
 struct TlsSettings {
+    /// Servers of a load balancer are called with TLS. The scheme of a URL decides by itself.
+    is_enabled: bool,
     key_store: Option<MessageTemplate>,
     key_alias: Option<MessageTemplate>,
     trust_store: Option<MessageTemplate>,
     expected_name: Option<String>,
     ignores_errors: bool,
+}
+
+impl TlsSettings {
+    /// The settings that have no variables. Probes have only these, because they belong to no flow.
+    fn literal(&self) -> TlsChoice {
+        let literal = |template: &Option<MessageTemplate>| Some(template.as_ref()?.as_plain()?.to_owned());
+        TlsChoice {
+            key_store: literal(&self.key_store),
+            key_alias: literal(&self.key_alias),
+            trust_store: literal(&self.trust_store),
+            expected_name: self.expected_name.clone(),
+            ignores_errors: self.ignores_errors,
+        }
+    }
 }
 
 /// How the servers of a load balancer are probed.
@@ -175,7 +185,7 @@ pub struct HttpConnection {
 impl HttpConnection {
     /// A connection without settings.
     pub fn to(url: &str) -> Self {
-        let address = ConnectionAddress::Url { url: MessageTemplate::plain(url), is_trusted: true };
+        let address = ConnectionAddress::Url(Box::new(UrlTemplate::new(MessageTemplate::plain(url))));
         Self { address, properties: ConnectionProperties::default(), monitor: None, tls: None }
     }
 
@@ -187,14 +197,15 @@ impl HttpConnection {
         }
         let properties = properties(element, compiler);
         let tls = element.child("SSLInfo").map(|info| tls(info, compiler));
-        let address = match (element.text_of("URL"), element.child("LoadBalancer")) {
+        let balancer = element.child("LoadBalancer").filter(|balancer| !balancer.is_blank());
+        let address = match (element.text_of("URL"), balancer) {
             (Some(_), Some(_)) => {
                 let step = compiler.step.clone();
                 compiler.problems.error(format!("{step} has both a URL and a LoadBalancer"));
                 return None;
             }
             (Some(url), None) => address_of(url, compiler),
-            (None, Some(balancer)) => balanced(balancer, element, compiler)?,
+            (None, Some(balancer)) => balanced(balancer, element, tls.as_ref(), compiler)?,
             (None, None) => {
                 let step = compiler.step.clone();
                 compiler.problems.named("URLMissing", format!("URL is missing in Step {step}"));
@@ -246,15 +257,7 @@ fn address_of(url: &str, compiler: &mut BundleCompiler<'_>) -> ConnectionAddress
         Some(Err(error)) => compiler.problems.error(error.to_string()),
         Some(Ok(_)) | None => {}
     }
-    // The bundle names the host if the host ends before the first variable begins.
-    let names_host = |text: &str| match text.split_once("://") {
-        // Both the kind and the name must be plain text.
-        Some((scheme, rest)) if scheme.trim().eq_ignore_ascii_case("callboard") => rest.matches('/').count() >= 2,
-        Some((_, rest)) => rest.contains(['/', '?']),
-        None => false,
-    };
-    let is_trusted = url.as_plain().is_some() || url.begins_with(names_host);
-    ConnectionAddress::Url { url, is_trusted }
+    ConnectionAddress::Url(Box::new(UrlTemplate::new(url)))
 }
 
 /// Whether the name looks like a public one.
@@ -267,6 +270,7 @@ fn tls(info: &XmlElement, compiler: &mut BundleCompiler<'_>) -> TlsSettings {
     let mut template = |name: &str| info.text_of(name).map(|text| compiler.template(text));
     let is_client = info.text_of("ClientAuthEnabled").is_some_and(|text| !text.eq_ignore_ascii_case("false"));
     let settings = TlsSettings {
+        is_enabled: info.flag_of("Enabled", false),
         key_store: template("KeyStore").filter(|_| is_client),
         key_alias: template("KeyAlias").filter(|_| is_client),
         trust_store: template("TrustStore"),
@@ -339,6 +343,7 @@ fn properties(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Connec
 fn balanced(
     balancer: &XmlElement,
     connection: &XmlElement,
+    tls: Option<&TlsSettings>,
     compiler: &mut BundleCompiler<'_>,
 ) -> Option<ConnectionAddress> {
     let mut servers = Vec::new();
@@ -353,8 +358,8 @@ fn balanced(
                 name: name.to_owned(),
                 host: known.host.clone(),
                 port: known.port,
-                is_tls: known.tls.is_on(),
-                tls: known.tls.choice(),
+                is_tls: known.tls.is_on() || tls.is_some_and(|tls| tls.is_enabled),
+                tls: TlsChoice::merged(tls.map(TlsSettings::literal).as_ref(), known.tls.choice()),
                 weight: server.text_of("Weight").and_then(|weight| weight.parse().ok()).unwrap_or(1),
                 is_fallback: server.flag_of("IsFallback", false),
             });

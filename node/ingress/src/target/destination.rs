@@ -1,5 +1,7 @@
 //! What a ServiceCallout or a TargetEndpoint calls: a server, or another proxy of this node.
 
+use std::sync::LazyLock;
+
 use super::connection::{ConnectionProperties, MonitoredServers};
 use super::exchange::{PrepareError, PreparedCall};
 use super::{ConnectionAddress, HttpConnection, TargetUrl};
@@ -74,7 +76,7 @@ impl TargetConnection {
             }
             Self::ByPath(path) => (ProxyChoice::ByPath, path.render_url(state, ignores_unresolved)?),
         };
-        let answer = AnswerUse::Whole(ConnectionProperties::default().answer_bytes);
+        let answer = AnswerUse::Whole(self.properties().answer_bytes);
         Ok(PreparedCall::of_url(TargetUrl::of_proxy(choice, &path), message, answer))
     }
 
@@ -84,10 +86,11 @@ impl TargetConnection {
         connection.own_url(state)
     }
 
-    pub fn properties(&self) -> ConnectionProperties {
+    pub fn properties(&self) -> &ConnectionProperties {
+        static OF_PROXIES: LazyLock<ConnectionProperties> = LazyLock::new(ConnectionProperties::default);
         match self {
-            Self::Http(connection) => connection.properties.clone(),
-            Self::Named { .. } | Self::ByPath(_) => ConnectionProperties::default(),
+            Self::Http(connection) => &connection.properties,
+            Self::Named { .. } | Self::ByPath(_) => &OF_PROXIES,
         }
     }
 
@@ -96,7 +99,7 @@ impl TargetConnection {
         match self {
             Self::Http(connection) => match &connection.address {
                 ConnectionAddress::Balanced { balancer, .. } => balancer.retries && balancer.servers.len() > 1,
-                ConnectionAddress::Url { .. } => false,
+                ConnectionAddress::Url(_) => false,
             },
             Self::Named { .. } | Self::ByPath(_) => false,
         }

@@ -6,6 +6,7 @@ use http::header::{ACCEPT_ENCODING, EXPECT, HOST, HeaderValue};
 
 use super::balancer::{BalancedServer, NO_SERVER};
 use super::connection::RetainedNames;
+use super::url_template::UrlError;
 use super::{ConnectionAddress, ConnectionProperties, HttpConnection, LoadBalancer, TargetUrl};
 use crate::message::{HttpMessage, MessageContent, strip_connection};
 use crate::outside::{AnswerUse, CallDestination, CallError, OutboundCall, Outside, TlsChoice};
@@ -58,6 +59,16 @@ impl From<UnresolvedVariable> for PrepareError {
     }
 }
 
+impl From<UrlError> for PrepareError {
+    fn from(error: UrlError) -> Self {
+        match error {
+            UrlError::Unresolved(variable) => variable.into(),
+            // The client gets this text, and the URL may have keys.
+            UrlError::Invalid(error) => Self::Invalid(format!("the URL is not valid: {}", error.1)),
+        }
+    }
+}
+
 /// The result of a call.
 pub struct CallOutcome {
     pub answer: Result<HttpMessage, CallError>,
@@ -99,19 +110,14 @@ impl HttpConnection {
         state: &FlowState,
     ) -> Result<PreparedCall<'_>, PrepareError> {
         let tls = self.tls(state)?;
-        let parse = |text: &str, is_trusted| {
-            let parsed = TargetUrl::parse(text, is_trusted, tls.as_ref());
-            // The client gets this text, and the URL may have keys.
-            parsed.map_err(|error| PrepareError::Invalid(format!("the URL is not valid: {}", error.1)))
-        };
         let address = match (&self.address, url) {
             (_, Some(url)) => {
-                let url = parse(&url, false)?;
+                let url = TargetUrl::parse(&url, false, tls.as_ref()).map_err(UrlError::Invalid)?;
                 let is_trusted = self.names(&url.destination, state);
                 PreparedAddress::Url(Box::new(TargetUrl { is_trusted, ..url }))
             }
-            (ConnectionAddress::Url { url, is_trusted }, None) => {
-                PreparedAddress::Url(Box::new(parse(&url.render_url(state, ignores_unresolved)?, *is_trusted)?))
+            (ConnectionAddress::Url(url), None) => {
+                PreparedAddress::Url(Box::new(url.render(state, ignores_unresolved, tls.as_ref())?))
             }
             (ConnectionAddress::Balanced { balancer, path }, None) => {
                 PreparedAddress::Balanced { balancer, path: path.render_url(state, ignores_unresolved)? }
@@ -132,21 +138,19 @@ impl HttpConnection {
             answer_headers: self.properties.answer_headers.clone(),
         })
     }
-}
 
-impl HttpConnection {
     /// The URL of the bundle. Variables without a value are left out. `None`: this is no URL, or a load balancer
     /// chooses the server.
     pub fn own_url(&self, state: &FlowState) -> Option<TargetUrl> {
-        let ConnectionAddress::Url { url, is_trusted } = &self.address else { return None };
-        TargetUrl::parse(&url.render_url(state, true).ok()?, *is_trusted, None).ok()
+        let ConnectionAddress::Url(url) = &self.address else { return None };
+        url.render(state, true, None).ok()
     }
 
     /// Whether the bundle or the environment names this destination. Then a flow may set a URL to it.
     fn names(&self, destination: &CallDestination, state: &FlowState) -> bool {
         let is_there = |url: TargetUrl| url.is_trusted && url.destination.is_same_place(destination);
         let is_called = match &self.address {
-            ConnectionAddress::Url { .. } => self.own_url(state).is_some_and(is_there),
+            ConnectionAddress::Url(_) => self.own_url(state).is_some_and(is_there),
             ConnectionAddress::Balanced { balancer, .. } => {
                 balancer.servers.iter().any(|server| is_there(on_server(server, "", None)))
             }
@@ -172,6 +176,11 @@ impl PreparedCall<'_> {
             answer,
             answer_headers: RetainedNames::default(),
         }
+    }
+
+    /// The name that the bundle expects in the certificate of the server.
+    pub fn expected_name(&self) -> Option<&str> {
+        self.tls.as_ref()?.expected_name.as_deref()
     }
 
     /// The certificate of the server must have this name.
@@ -260,7 +269,7 @@ impl PreparedCall<'_> {
             let mut running = RunningCall { balancer, server, clock, has_failed: None };
             let chosen = &balancer.servers[server];
             (facts.server, facts.is_fallback) = (chosen.name.clone(), chosen.is_fallback);
-            let url = on_server(chosen, path, self.tls.as_ref().or(chosen.tls.as_ref()));
+            let url = on_server(chosen, path, TlsChoice::merged(self.tls.as_ref(), chosen.tls.clone()));
             last = outside.send(self.call(&url, Duration::from_millis(left.max(1) as u64))).await;
             running.has_failed = match &last {
                 Ok(answer) => Some(balancer.unhealthy_codes.contains(&answer.status.as_u16())),
@@ -309,7 +318,7 @@ impl PreparedCall<'_> {
 }
 
 /// The URL of a path on a server that the environment names.
-fn on_server(server: &BalancedServer, path: &str, tls: Option<&TlsChoice>) -> TargetUrl {
+fn on_server(server: &BalancedServer, path: &str, tls: Option<TlsChoice>) -> TargetUrl {
     let BalancedServer { is_tls, host, port, .. } = server;
     let (path, query) = path.split_once('?').unwrap_or((path, ""));
     let scheme = if *is_tls { "https" } else { "http" };
@@ -318,7 +327,7 @@ fn on_server(server: &BalancedServer, path: &str, tls: Option<&TlsChoice>) -> Ta
             is_tls: *is_tls,
             host: host.clone(),
             port: *port,
-            tls: tls.filter(|_| *is_tls).cloned().map(Box::new),
+            tls: tls.filter(|_| *is_tls).map(Box::new),
         },
         is_trusted: true,
         path: path.to_owned(),

@@ -5,6 +5,7 @@ pub mod connection;
 pub mod destination;
 pub mod exchange;
 pub mod url;
+pub mod url_template;
 
 pub use balancer::{BalancerAlgorithm, LoadBalancer};
 pub use connection::{ConnectionAddress, ConnectionProperties, HttpConnection};

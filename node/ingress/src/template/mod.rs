@@ -85,9 +85,12 @@ impl MessageTemplate {
         }
     }
 
-    /// Whether the template begins with plain text for which `accepts` is true.
-    pub fn begins_with(&self, accepts: impl Fn(&str) -> bool) -> bool {
-        matches!(self.parts.first(), Some(TemplatePart::Text(text)) if accepts(text))
+    /// The text before the first variable or function.
+    pub fn first_text(&self) -> &str {
+        match self.parts.first() {
+            Some(TemplatePart::Text(text)) => text,
+            Some(TemplatePart::Variable { .. } | TemplatePart::Function { .. }) | None => "",
+        }
     }
 
     /// As [`MessageTemplate::render`], for a URL or a path: values are escaped. So a value in a path cannot begin a

@@ -114,6 +114,10 @@ impl FlowState {
         if let Some((message, part)) = &names.entry(id).part
             && let Some(message) = self.message_mut(*message)
         {
+            if let (MessagePart::Header(name, _), None) = (part, &value) {
+                message.headers.remove(name);
+                return Ok(());
+            }
             return message.write(part, &value.map(|value| value.to_text()).unwrap_or_default());
         }
         self.values[id.index()] = value;

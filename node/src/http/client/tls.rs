@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
@@ -45,6 +46,15 @@ pub fn unverified() -> Arc<ClientConfig> {
 pub fn unverified_http2() -> Arc<ClientConfig> {
     let mut config = (*unverified()).clone();
     config.alpn_protocols = vec![b"h2".to_vec()];
+    Arc::new(config)
+}
+
+/// The same settings, with the client certificate, but it accepts any certificate of the server.
+pub fn without_verification(config: &ClientConfig) -> Arc<ClientConfig> {
+    let (mut config, provider) = (config.clone(), config.crypto_provider().clone());
+    config.dangerous().set_certificate_verifier(Arc::new(AcceptAny(provider)));
+    // A session that was not verified must not be resumed by a connection that verifies.
+    config.resumption = Resumption::disabled();
     Arc::new(config)
 }
 

@@ -155,7 +155,7 @@ impl MessageChanges {
                     }
                 }
                 MessageChange::Assign { variable, value } => {
-                    let value = self.value(value, *variable, state)?;
+                    let value = self.value(value, state)?;
                     state.write(*variable, value)?;
                 }
             }
@@ -183,16 +183,7 @@ impl MessageChanges {
         Ok(())
     }
 
-    fn value(
-        &self,
-        value: &AssignedValue,
-        variable: VariableId,
-        state: &FlowState,
-    ) -> Result<Option<FlowValue>, MessageChangeError> {
-        let unresolved = |from: VariableId| match self.ignores_unresolved {
-            true => Ok(None),
-            false => Err(MessageChangeError::Unresolved(state.names().name(from).to_owned())),
-        };
+    fn value(&self, value: &AssignedValue, state: &FlowState) -> Result<Option<FlowValue>, MessageChangeError> {
         match value {
             AssignedValue::Template(template) => Ok(Some(template.render(state, self.ignores_unresolved)?.into())),
             AssignedValue::TemplateIn(source) => match state.text(*source) {
@@ -200,14 +191,12 @@ impl MessageChanges {
                     let template = MessageTemplate::parse_late(&text, state.names());
                     Ok(Some(template.render(state, self.ignores_unresolved)?.into()))
                 }
-                None => unresolved(*source),
+                None if self.ignores_unresolved => Ok(None),
+                None => Err(MessageChangeError::Unresolved(state.names().name(*source).to_owned())),
             },
-            AssignedValue::Copy(source, default) => match (state.read(*source), default) {
-                (Some(value), _) => Ok(Some(value)),
-                (None, Some(default)) => Ok(Some(default.as_str().into())),
-                (None, None) if *source == variable => Ok(None),
-                (None, None) => unresolved(*source),
-            },
+            AssignedValue::Copy(source, default) => {
+                Ok(state.read(*source).or_else(|| default.as_deref().map(FlowValue::from)))
+            }
             AssignedValue::Text(text) => Ok(Some(text.as_str().into())),
         }
     }
