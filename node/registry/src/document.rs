@@ -1,6 +1,6 @@
-//! Reads stored texts of users, which are JSON or YAML, within limits: contracts and governance policies.
+//! Reads texts of users within limits: the bodies of requests, and contracts and governance policies in JSON or YAML.
 //!
-//! Both become one JSON value. The limits apply while the text is read. Each use of a YAML alias counts as much as the
+//! Each becomes one JSON value. The limits apply while the text is read. Each use of a YAML alias counts as much as the
 //! text that it stands for.
 
 use std::cell::Cell;
@@ -17,6 +17,13 @@ const MAX_VALUES: usize = 200_000;
 /// In bytes, of all texts in the document together.
 const MAX_TEXTS: usize = 2 * MAX_DOCUMENT;
 
+/// Of the body of a request. A list or an object takes several hundred bytes of memory, even if it is empty. A body of
+/// 2 MiB with real instances has fewer.
+const MAX_BODY_VALUES: usize = 300_000;
+const MAX_BODY_COLLECTIONS: usize = 50_000;
+
+/// Reads a contract or a policy.
+///
 /// # Errors
 ///
 /// Why the text cannot be read.
@@ -25,17 +32,30 @@ pub fn read(text: &str) -> Result<Value, String> {
         return Err(format!("it has {} bytes, the limit is {MAX_DOCUMENT}", text.len()));
     }
     let text = text.trim_start_matches('\u{feff}');
-    let left = Left { values: Cell::new(MAX_VALUES), texts: Cell::new(MAX_TEXTS) };
-    let seed = ValueSeed { left: &left, depth: MAX_DEPTH };
+    let left = Left::new(MAX_VALUES, MAX_VALUES, MAX_TEXTS);
     if text.trim_start().starts_with('{') {
-        let mut json = serde_json::Deserializer::from_str(text);
-        let value = seed.deserialize(&mut json).and_then(|value| json.end().map(|()| value));
-        return value.map_err(|error| format!("it cannot be read as JSON: {}", end_of(&error)));
+        return json(text.as_bytes(), &left).map_err(|error| format!("it cannot be read as JSON: {}", end_of(&error)));
     }
+    let seed = ValueSeed { left: &left, depth: MAX_DEPTH };
     // In YAML 1.1, which the parser follows otherwise, the name `y` is a boolean.
     let options = serde_saphyr::options! { with_snippet: false, strict_booleans: true, duplicate_keys: DuplicateKeyPolicy::LastWins };
     let value = serde_saphyr::with_deserializer_from_str_with_options(text, options, |yaml| seed.deserialize(yaml));
     value.map_err(|error| format!("it cannot be read as YAML: {}", end_of(&error)))
+}
+
+/// Reads the JSON body of a request.
+///
+/// # Errors
+///
+/// The text is no JSON, or exceeds a limit. The error says what and where.
+pub fn read_body(text: &[u8]) -> serde_json::Result<Value> {
+    json(text, &Left::new(MAX_BODY_VALUES, MAX_BODY_COLLECTIONS, text.len()))
+}
+
+fn json(text: &[u8], left: &Left) -> serde_json::Result<Value> {
+    let mut json = serde_json::Deserializer::from_slice(text);
+    let value = ValueSeed { left, depth: MAX_DEPTH }.deserialize(&mut json)?;
+    json.end().map(|()| value)
 }
 
 /// The end of an error's text. The beginning says where the error is, and can be long.
@@ -46,20 +66,33 @@ fn end_of(error: &impl fmt::Display) -> String {
 
 /// How much the rest of the document may have.
 struct Left {
-    values: Cell<usize>,
-    texts: Cell<usize>,
+    values: ReadBudget,
+    collections: ReadBudget,
+    texts: ReadBudget,
 }
 
 impl Left {
-    fn take_value<E: Error>(&self) -> Result<(), E> {
-        let left = self.values.get().checked_sub(1);
-        self.values.set(left.ok_or_else(|| E::custom(format_args!("it has more than {MAX_VALUES} values")))?);
-        Ok(())
+    fn new(values: usize, collections: usize, texts: usize) -> Self {
+        let of = |most, unit| ReadBudget { most, left: Cell::new(most), unit };
+        Self {
+            values: of(values, "values"),
+            collections: of(collections, "lists and objects"),
+            texts: of(texts, "bytes of text"),
+        }
     }
+}
 
-    fn take_text<E: Error>(&self, text: &str) -> Result<(), E> {
-        let left = self.texts.get().checked_sub(text.len());
-        self.texts.set(left.ok_or_else(|| E::custom(format_args!("its texts have more than {MAX_TEXTS} bytes")))?);
+struct ReadBudget {
+    most: usize,
+    left: Cell<usize>,
+    unit: &'static str,
+}
+
+impl ReadBudget {
+    fn take<E: Error>(&self, amount: usize) -> Result<(), E> {
+        let Self { most, left, unit } = self;
+        let rest = left.get().checked_sub(amount);
+        left.set(rest.ok_or_else(|| E::custom(format_args!("it has more than {most} {unit}")))?);
         Ok(())
     }
 }
@@ -72,6 +105,7 @@ struct ValueSeed<'a> {
 
 impl ValueSeed<'_> {
     fn deeper<E: Error>(self) -> Result<Self, E> {
+        self.left.collections.take(1)?;
         let depth = self.depth.checked_sub(1);
         let depth = depth.ok_or_else(|| E::custom(format_args!("it is nested more than {MAX_DEPTH} times")))?;
         Ok(Self { depth, ..self })
@@ -82,7 +116,7 @@ impl<'de> DeserializeSeed<'de> for ValueSeed<'_> {
     type Value = Value;
 
     fn deserialize<D: Deserializer<'de>>(self, source: D) -> Result<Value, D::Error> {
-        self.left.take_value()?;
+        self.left.values.take(1)?;
         source.deserialize_any(self)
     }
 }
@@ -127,7 +161,7 @@ impl<'de> Visitor<'de> for ValueSeed<'_> {
     }
 
     fn visit_str<E: Error>(self, value: &str) -> Result<Value, E> {
-        self.left.take_text(value)?;
+        self.left.texts.take(value.len())?;
         Ok(value.into())
     }
 

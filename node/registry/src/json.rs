@@ -7,23 +7,22 @@ use serde::de::{DeserializeOwned, Error, IntoDeserializer, Unexpected, Visitor};
 use serde::forward_to_deserialize_any;
 use serde_json::{Map, Value};
 
+use crate::document;
+
 /// Objects in these fields have names that the user chose, so they stay as they are.
 const FREE_NAMES: [&str; 5] = ["properties", "property", "tags", "labels", "spec"];
-/// Deeper values are refused: no client sends them.
-const MAX_DEPTH: usize = 64;
 
 /// Reads a `T`, whose fields have these names in camel case.
 ///
 /// # Errors
 ///
-/// The text is no JSON, or a value has another type. The error says what and where.
+/// The text is no JSON, has too many values, or a value has another type. The error says what and where.
 pub fn read<T: DeserializeOwned>(text: &[u8], names: &[&str]) -> Result<T, String> {
-    let value: Value = serde_json::from_slice(text).map_err(|error| error.to_string())?;
-    T::deserialize(StrictValue(tidy(value, names, MAX_DEPTH)?)).map_err(|error| error.to_string())
+    let value = document::read_body(text).map_err(|error| error.to_string())?;
+    T::deserialize(StrictValue(tidy(value, names))).map_err(|error| error.to_string())
 }
 
-fn tidy(value: Value, names: &[&str], depth: usize) -> Result<Value, String> {
-    let deeper = || depth.checked_sub(1).ok_or("it is nested too deeply");
+fn tidy(value: Value, names: &[&str]) -> Value {
     match value {
         Value::Object(fields) => {
             let mut tidied = Map::new();
@@ -33,16 +32,13 @@ fn tidy(value: Value, names: &[&str], depth: usize) -> Result<Value, String> {
                     None => name,
                 };
                 let is_free = value.is_object() && FREE_NAMES.contains(&&*name);
-                let value = if is_free { without_nulls(value) } else { tidy(value, names, deeper()?)? };
+                let value = if is_free { without_nulls(value) } else { tidy(value, names) };
                 tidied.insert(name, value);
             }
-            Ok(Value::Object(tidied))
+            Value::Object(tidied)
         }
-        Value::Array(values) => {
-            let depth = deeper()?;
-            values.into_iter().map(|value| tidy(value, names, depth)).collect::<Result<_, _>>().map(Value::Array)
-        }
-        plain @ (Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_)) => Ok(plain),
+        Value::Array(values) => values.into_iter().map(|value| tidy(value, names)).collect(),
+        plain @ (Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_)) => plain,
     }
 }
 
@@ -127,6 +123,15 @@ mod tests {
             Ok(vec![Named { name: Some("a".into()) }, Named { name: None }])
         );
         assert!(read(r#"[["a"]]"#).unwrap_err().contains("invalid type: sequence"));
+    }
+
+    #[test]
+    fn a_body_with_too_many_values_is_refused_while_it_is_read() {
+        // The lists do not end, so only a limit that applies earlier can name itself.
+        for (item, error) in [("{},", "50000 lists and objects"), ("0,", "300000 values")] {
+            let refused = read::<Value>(format!("[{}", item.repeat(600_000)).as_bytes(), &[]).unwrap_err();
+            assert!(refused.contains(error), "{refused}");
+        }
     }
 
     #[test]

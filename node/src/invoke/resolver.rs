@@ -81,6 +81,10 @@ impl AppResolver {
         };
         match services.map(|services| services.choose(target)) {
             Some(FoundService::Instance(instance)) => Ok(CalleeLocation::Service(instance)),
+            Some(FoundService::OfNodes) => match target.split_once(':') {
+                Some((_application, app_id)) => self.instance_here(AppName { app_id, namespace: None }, remote, key),
+                None => Err(of_no_node),
+            },
             Some(FoundService::Refused) => Err(ResolveError::Refused),
             Some(FoundService::Down) => Err(ResolveError::Down),
             Some(FoundService::Unknown) | None => Err(of_no_node),

@@ -107,6 +107,8 @@ impl Drop for CalledInstance {
 /// The result of a lookup.
 pub enum FoundService {
     Unknown,
+    /// Only nodes serve it.
+    OfNodes,
     Refused,
     /// The service exists, and no instance of it is up.
     Down,
@@ -120,9 +122,16 @@ struct KnownService {
     index: u64,
     /// See [`ServiceRegistry::find_callable`].
     revision: Option<u64>,
-    /// `None`: unknown, or the caller is refused.
-    instances: Option<Vec<Arc<ServiceInstance>>>,
-    is_refused: bool,
+    callees: ServiceCallees,
+}
+
+#[derive(Default)]
+enum ServiceCallees {
+    #[default]
+    Unknown,
+    OfNodes,
+    Refused,
+    Instances(Vec<Arc<ServiceInstance>>),
 }
 
 pub struct ServiceDirectory {
@@ -148,13 +157,13 @@ impl ServiceDirectory {
             self.look_up(target, &mut service);
             service.index = index;
         }
-        match &*service {
-            KnownService { instances: Some(instances), .. } => match least_loaded(instances) {
-                Some(instance) => FoundService::Instance(instance),
-                None => FoundService::Down,
-            },
-            KnownService { is_refused: true, .. } => FoundService::Refused,
-            KnownService { .. } => FoundService::Unknown,
+        match &service.callees {
+            ServiceCallees::Unknown => FoundService::Unknown,
+            ServiceCallees::OfNodes => FoundService::OfNodes,
+            ServiceCallees::Refused => FoundService::Refused,
+            ServiceCallees::Instances(instances) => {
+                least_loaded(instances).map_or(FoundService::Down, FoundService::Instance)
+            }
         }
     }
 
@@ -176,12 +185,16 @@ impl ServiceDirectory {
         let found = self.registry.find_callable(&self.scope.tenant, name, caller, service.revision);
         let Some((revision, found)) = found else { return };
         service.revision = Some(revision);
-        service.is_refused = found == CallableService::Refused;
-        let before = service.instances.take().unwrap_or_default();
-        service.instances = match found {
-            CallableService::Unknown | CallableService::Refused => None,
+        let before = match &service.callees {
+            ServiceCallees::Instances(instances) => &instances[..],
+            ServiceCallees::Unknown | ServiceCallees::OfNodes | ServiceCallees::Refused => &[],
+        };
+        service.callees = match found {
+            CallableService::Unknown => ServiceCallees::Unknown,
+            CallableService::OfNodes => ServiceCallees::OfNodes,
+            CallableService::Refused => ServiceCallees::Refused,
             CallableService::Found(instances) => {
-                Some(instances.into_iter().map(|instance| kept(instance, &before)).collect())
+                ServiceCallees::Instances(instances.into_iter().map(|instance| kept(instance, before)).collect())
             }
         };
     }

@@ -7,9 +7,10 @@ use bytes::Bytes;
 use callboard_registry::v4::watch::{PresentFrames, WatchFrame, first_frames, frames_of};
 use callboard_registry::{Draft, Failure, RowChange, RowStore, Tenant};
 use parking_lot::Mutex;
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 
-/// How many frames may wait for a slow watcher. With more, its watch ends, and the client connects again.
+/// If this many frames wait for a watcher when the next write has some for it, its watch ends, and the client connects
+/// again. The frames of one write always fit: a watcher cannot read any of them before all are there.
 const MAX_WAITING: usize = 1_000;
 
 /// A service whose providers are watched.
@@ -33,7 +34,7 @@ impl WatcherTable {
     pub fn begin(&self, tenant: Tenant, service_id: &str, rows: &RowStore) -> Result<Option<WatchedFrames>, Failure> {
         let first = first_frames(&tenant, service_id, b"", &Draft::new(rows, &|_| None, 0))?;
         let Some(first) = first else { return Ok(None) };
-        let (sender, later) = mpsc::channel(MAX_WAITING);
+        let (sender, later) = mpsc::channel(Semaphore::MAX_PERMITS);
         self.watchers.lock().entry((tenant, service_id.to_owned())).or_default().push(sender);
         Ok(Some(WatchedFrames { first, later }))
     }
@@ -47,7 +48,7 @@ impl WatcherTable {
             self.watchers.lock().contains_key(&(tenant.clone(), service_id.to_owned()))
         };
         match frames_of(changes, &Draft::new(rows, &|_| None, 0), &is_watched) {
-            Ok(frames) => frames.into_iter().for_each(|frame| self.send(frame)),
+            Ok(frames) => self.send(&frames),
             Err(failure) => {
                 tracing::error!(?failure, "watchers cannot be told of a change: they have to begin again");
                 self.end_all();
@@ -60,12 +61,19 @@ impl WatcherTable {
         self.watchers.lock().clear();
     }
 
-    fn send(&self, frame: WatchFrame) {
-        let WatchFrame { tenant, consumer_ids, text } = frame;
+    /// Sends the frames of one write.
+    fn send(&self, frames: &[WatchFrame]) {
+        let mut by_service: HashMap<(&Tenant, &String), Vec<&Bytes>> = HashMap::new();
+        for WatchFrame { tenant, consumer_ids, text } in frames {
+            consumer_ids.iter().for_each(|service_id| by_service.entry((tenant, service_id)).or_default().push(text));
+        }
         let mut watchers = self.watchers.lock();
-        for service_id in consumer_ids {
-            if let Entry::Occupied(mut senders) = watchers.entry((tenant.clone(), service_id)) {
-                senders.get_mut().retain(|sender| sender.try_send(text.clone()).is_ok());
+        for ((tenant, service_id), texts) in by_service {
+            if let Entry::Occupied(mut senders) = watchers.entry((tenant.clone(), service_id.clone())) {
+                senders.get_mut().retain(|sender| {
+                    let waiting = sender.max_capacity() - sender.capacity();
+                    waiting < MAX_WAITING && texts.iter().all(|text| sender.try_send(Bytes::clone(text)).is_ok())
+                });
                 if senders.get().is_empty() {
                     senders.remove();
                 }

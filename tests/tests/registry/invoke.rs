@@ -57,6 +57,7 @@ async fn an_app_and_a_registered_service_call_each_other_by_name() {
         request(endpoint, "GET", "/order").header(name, &value).send().await.expect(403);
     }
     assert_eq!(app.count("/order"), 1);
+    assert_eq!(node.get("/v1.0/invoke/default:web/method/order").send().await.expect(200).text(), "of the app");
 
     let status = path(&format!("microservices/{service_id}/instances/one/status?value=DOWN"));
     request(registry, "PUT", &status).send().await.expect(200);

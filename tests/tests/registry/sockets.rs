@@ -1,4 +1,4 @@
-//! Control frames of the registry's websockets: pings in both directions, and how each websocket ends.
+//! The registry's websockets: pings in both directions, large changes, and how each websocket ends.
 
 use std::time::Duration;
 
@@ -6,6 +6,7 @@ use callboard_tests::node::{Node, Setup};
 use callboard_tests::registry::{create_service, instance, path};
 use callboard_tests::wait::PATIENCE;
 use futures_util::{SinkExt, StreamExt};
+use serde_json::json;
 use tokio::net::TcpStream;
 use tokio_tungstenite::tungstenite::error::ProtocolError;
 use tokio_tungstenite::tungstenite::{Error, Message};
@@ -51,6 +52,30 @@ async fn an_idle_watch_has_pings_in_both_directions_and_ends_with_its_node() {
     let Some(Err(Error::Protocol(why))) = &end else { panic!("{end:?}") };
     assert_ne!(*why, ProtocolError::ResetWithoutClosingHandshake);
     node.wait_end(PATIENCE).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watcher_gets_all_frames_of_a_write_that_changes_many_instances() {
+    const MANY: usize = 1_500;
+    let node = Setup::new("registry").ready().await;
+    let instances: Vec<_> = (0..MANY).map(|at| instance(&at.to_string(), 900)["instance"].take()).collect();
+    let service = json!({"serviceName": "stock", "appId": "shop", "version": "1.0.0"});
+    let body = json!({"service": service, "instances": instances});
+    node.post(&path("microservices")).json(&body).send().await.expect(200);
+    let (stock, web) = (create_service(node.http(), "stock").await, create_service(node.http(), "web").await);
+    let consumer = json!({"serviceName": "web", "appId": "shop", "version": "1.0.0"});
+    let dependencies = json!({"dependencies": [{"consumer": consumer, "providers": [service]}]});
+    node.post(&path("dependencies")).json(&dependencies).send().await.expect(200);
+    let mut watch = open(&node, &format!("microservices/{web}/watcher")).await;
+    let mut expect_many = async |action: &str| {
+        for at in 0..MANY {
+            let frame = next(&mut watch).await.expect("the websocket is open").expect("a valid frame");
+            assert!(frame.to_text().is_ok_and(|text| text.contains(action)), "frame {at}: {frame}");
+        }
+    };
+    expect_many("UPDATE").await;
+    node.delete(&path(&format!("microservices/{stock}?force=true"))).send().await.expect(200);
+    expect_many("DELETE").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -28,8 +28,10 @@ pub struct CallableInstance {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CallableService {
-    /// There is no such service, or only apps with nodes provide it.
+    /// There is no such service.
     Unknown,
+    /// It is the app of nodes. No other version and no other instance gets its calls, also while no node runs.
+    OfNodes,
     /// Its access rules do not admit the caller.
     Refused,
     /// Those that are up, of all versions.
@@ -56,7 +58,7 @@ pub fn find_callable(
     for (_, service_id) in versions_of(tenant, [environment, app_id, name], draft)? {
         let Some(service) = draft.peek(&tenant.service(&service_id))? else { continue };
         if service.is_of_nodes() {
-            continue;
+            return Ok(CallableService::OfNodes);
         }
         is_known = true;
         if is_admitted(tenant, &caller, &service, draft)? {

@@ -73,8 +73,8 @@ pub fn add(
 ) -> Result<Vec<String>, Failure> {
     let (tenant, service_id) = (&call.tenant, &service.service_id);
     check_count(instances.len())?;
-    if !instances.is_empty() && !is_center(tenant, service) {
-        pass_to_caller(call, service_id, draft)?;
+    if call.request.is_internal && !instances.is_empty() && !is_center(tenant, service) {
+        pass_to_nodes(tenant, service_id, draft)?;
     }
     draft.expect_present(&tenant.service(service_id));
     let (mut ids, mut new, mut changed) = (Vec::new(), 0, false);
@@ -107,19 +107,17 @@ pub fn add(
     Ok(ids)
 }
 
-/// If a service has no instance, the next one decides whether it belongs to the app of a node, or to a client.
-fn pass_to_caller(call: &Call<'_>, service_id: &str, draft: &mut Draft<'_>) -> Result<(), Failure> {
-    let (key, instances) = (call.tenant.service(service_id), call.tenant.instances(service_id));
-    let is_of_caller = |service: MicroService| service.is_of_nodes() == call.request.is_internal;
-    if draft.has_below(&instances) || draft.peek(&key)?.is_none_or(is_of_caller) {
+/// A client's service without instances becomes that of the nodes when a node registers its app under this name. It
+/// stays theirs until it is deleted, because an app has no instance while its node restarts.
+fn pass_to_nodes(tenant: &Tenant, service_id: &str, draft: &mut Draft<'_>) -> Result<(), Failure> {
+    let (key, instances) = (tenant.service(service_id), tenant.instances(service_id));
+    if draft.has_below(&instances) || draft.peek(&key)?.is_none_or(|service| service.is_of_nodes()) {
         return Ok(());
     }
     draft.expect_none_below(&instances);
     if let Some(service) = draft.get(&key)? {
-        let register_by = if call.request.is_internal { SIDECAR } else { "SDK" };
-        let own = || ServiceFramework { name: CALLBOARD.to_owned(), ..ServiceFramework::default() };
-        let framework = call.request.is_internal.then(own);
-        draft.put(&key, &MicroService { register_by: register_by.to_owned(), framework, ..service });
+        let framework = Some(ServiceFramework { name: CALLBOARD.to_owned(), ..ServiceFramework::default() });
+        draft.put(&key, &MicroService { register_by: SIDECAR.to_owned(), framework, ..service });
     }
     Ok(())
 }
@@ -224,25 +222,26 @@ pub fn put_properties(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 
 /// Changes the instance in the path.
 fn change(call: &Call<'_>, draft: &mut Draft<'_>, change: impl FnOnce(&mut MicroServiceInstance)) -> Handled {
-    if !change_row(&key_of(call)?, call.request.now, draft, change)? {
-        return Err(missing("Service instance does not exist.").into());
-    }
-    draft.put(&call.tenant.instance_change(call.parameter(1)), &());
+    let key = key_of(call)?;
+    let instance = draft.get(&key)?.ok_or_else(|| missing("Service instance does not exist."))?;
+    change_row(call, instance, draft, change);
     Ok(RegistryAnswer::empty())
 }
 
-/// Changes an instance, if it exists.
+/// Writes nothing if the instance stays as it is. So the revision of finds stays, too.
 fn change_row(
-    key: &RowKey<MicroServiceInstance>,
-    now: i64,
+    call: &Call<'_>,
+    before: MicroServiceInstance,
     draft: &mut Draft<'_>,
     change: impl FnOnce(&mut MicroServiceInstance),
-) -> Result<bool, Failure> {
-    let Some(mut instance) = draft.get(key)? else { return Ok(false) };
+) {
+    let mut instance = before.clone();
     change(&mut instance);
-    instance.mod_timestamp = now.to_string();
-    draft.put(key, &instance);
-    Ok(true)
+    if instance != before {
+        instance.mod_timestamp = call.request.now.to_string();
+        draft.put(&call.tenant.instance(&before.service_id, &before.instance_id), &instance);
+        draft.put(&call.tenant.instance_change(&before.service_id), &());
+    }
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -262,14 +261,10 @@ pub fn put_status_of_matching(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled
     let mut found = draft.below(&call.tenant.all_instances())?;
     found.retain(|instance| wanted.iter().all(|(name, value)| instance.properties.get(name) == Some(value)));
     check_count(found.len())?;
-    let mut services = BTreeSet::new();
     for MicroServiceInstance { service_id, instance_id, .. } in found {
-        let key = call.tenant.instance(&service_id, &instance_id);
-        change_row(&key, call.request.now, draft, |instance| instance.status.clone_from(&status))?;
-        services.insert(service_id);
-    }
-    for service_id in &services {
-        draft.put(&call.tenant.instance_change(service_id), &());
+        if let Some(instance) = draft.get(&call.tenant.instance(&service_id, &instance_id))? {
+            change_row(call, instance, draft, |instance| instance.status.clone_from(&status));
+        }
     }
     Ok(RegistryAnswer::empty())
 }

@@ -30,6 +30,8 @@ fn every_change_of_an_instance_moves_the_revision_of_its_service_and_a_heartbeat
         ("PUT heartbeats".to_owned(), json!({ "instances": [{ "serviceId": id, "instanceId": "a" }] }), &[]),
         (format!("PUT {instances}/a/status?value=DOWN"), Value::Null, &both),
         (format!("PUT {instances}/a/properties"), json!({ "properties": { "zone": "a" } }), &both),
+        (format!("PUT {instances}/a/status?value=DOWN"), Value::Null, &[]),
+        (format!("PUT {instances}/a/properties"), json!({ "properties": { "zone": "a" } }), &[]),
         (
             "PUT instances/status".to_owned(),
             json!({ "matches": { "properties": { "zone": "a" } }, "status": "UP" }),

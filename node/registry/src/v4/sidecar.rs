@@ -224,13 +224,27 @@ mod tests {
         };
         client.done(&format!("POST {instances}"), &other);
         client.registry.run(&unregister(&app.tenant, [&service_id, "n1-8080"], 2));
-        assert_eq!(called(&client), CallableService::Unknown, "only nodes serve the app");
-        // Without any instance, the name is free.
+        assert_eq!(called(&client), CallableService::OfNodes, "only nodes serve the app");
         client.done(&format!("DELETE {instances}/b"), &json!(null));
         client.done(&format!("POST {instances}"), &other);
-        assert!(matches!(called(&client), CallableService::Found(_)));
-        client.done(&format!("DELETE {instances}/b"), &json!(null));
+        assert_eq!(called(&client), CallableService::OfNodes, "also when the app has had no instance");
+        let versions = ["0.9.0", "2.0.0"].map(|version| client.create("cats", version));
+        for id in &versions {
+            client.done(&format!("POST microservices/{id}/instances"), &other);
+        }
+        assert_eq!(called(&client), CallableService::OfNodes, "no other version takes its place");
+        client.done(&format!("DELETE microservices/{service_id}?force=true"), &json!(null));
+        assert!(matches!(called(&client), CallableService::Found(_)), "the name is free");
+    }
+
+    #[test]
+    fn an_app_takes_over_a_service_of_its_name_that_has_no_instance() {
+        let mut client = TestClient::default();
+        client.create("cats", VERSION);
+        let app = app(None);
         register(&mut client, &app, RegisteredStatus::Up);
-        assert_eq!(called(&client), CallableService::Unknown);
+        let draft = Draft::new(&client.registry.store, &|_| None, 0);
+        let called = find_callable(&app.tenant, ["", "default", "cats"], ("default", "web"), &draft);
+        assert_eq!(called.unwrap(), CallableService::OfNodes);
     }
 }
