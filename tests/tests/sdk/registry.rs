@@ -1,8 +1,7 @@
 //! Published clients of other registries, unmodified, with the registry of a cluster.
 //!
 //! The Java and Go programs do what a service does: they register a service, its contract and instances, send
-//! heartbeats, discover, watch and unregister. The second half starts when a file exists. So a test can kill the leader
-//! of the registry between the halves, and the second half starts without a leader.
+//! heartbeats, discover, watch and unregister. They repeat no request, and pass against the original registry, too.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -28,8 +27,9 @@ const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 /// The cluster adds replicas one after another.
 const SETTLED_WITHIN: Duration = Duration::from_secs(90);
 
-/// The first half of a program ends with this line.
-const HALF: &str = "ok: the watch is open";
+/// After these lines, the programs open their watch and then pause for three seconds.
+const JAVA_WATCHES: &str = "an unchanged revision answers 304";
+const GO_WATCHES: &str = "batch find answers";
 
 const CONTRACT: &str = r#"
 swagger: "2.0"
@@ -43,24 +43,24 @@ paths:
       responses: {"200": {description: the same text, schema: {type: string}}}
 "#;
 
-fn java(registry: SocketAddr, second_half: &Path) -> Command {
+fn java(registry: SocketAddr) -> Command {
     let mut command = Command::new("java");
-    command.arg("-cp").arg(class_path(JAVA, "org.apache.servicecomb")).arg("callboard.Life");
-    command.arg(format!("http://{registry}")).arg(second_half);
+    command.arg("-cp").arg(class_path(JAVA, "org.apache.servicecomb")).arg("RegistryWalk");
+    command.env("REGISTRY", format!("http://{registry}"));
     command
 }
 
-fn go(registry: SocketAddr, second_half: &Path) -> Command {
+fn go(registry: SocketAddr) -> Command {
     let mut command = Command::new(program(GO, "the Go package github.com/go-chassis/sc-client"));
-    command.arg(registry.to_string()).arg(second_half);
+    command.env("REGISTRY", format!("http://{registry}"));
     command
 }
 
 /// Waits until a program has successfully done all its steps.
-async fn is_content(program: &mut Process) {
+async fn ends_with(program: &mut Process, last: &str) {
     let status = program.wait_end(SPOKEN_WITHIN).await;
     println!("{}", program.log());
-    assert!(status.success() && program.log().contains("the client is content"), "the client ended with {status}");
+    assert!(status.success() && program.log().contains(last), "the client ended with {status}");
 }
 
 /// The port of a node that serves only the registry. The node has chosen it, and has registered itself there.
@@ -79,24 +79,32 @@ async fn shared(at: usize) -> SocketAddr {
 }
 
 /// Runs the whole program without a fault.
-async fn lives(registry: SocketAddr, program: fn(SocketAddr, &Path) -> Command) {
+async fn lives(mut program: Command) {
     let home = tempfile::tempdir().expect("make a folder");
-    let second_half = home.path().join("second-half");
-    std::fs::write(&second_half, "").expect("let the second half begin");
-    let mut life = Process::start(&mut program(registry, &second_half), &home.path().join("log"));
-    is_content(&mut life).await;
+    ends_with(&mut Process::start(&mut program, &home.path().join("log")), "unregistered").await;
+}
+
+/// Starts a program, and waits until it has printed this line.
+async fn begun(mut program: Command, log: &Path, line: &str) -> Process {
+    let mut life = Process::start(&mut program, log);
+    eventually(STARTED_WITHIN, line, async || {
+        assert!(life.is_running(), "the client has ended: {}", life.log());
+        life.log().contains(line).then_some(())
+    })
+    .await;
+    life
 }
 
 #[tokio::test]
 #[ignore = "needs Java packages: run by `make sdk`"]
 async fn a_service_lives_in_the_registry_with_the_java_client_of_servicecomb() {
-    lives(shared(0).await, java).await;
+    lives(java(shared(0).await)).await;
 }
 
 #[tokio::test]
 #[ignore = "needs Go packages: run by `make sdk`"]
 async fn a_service_lives_in_the_registry_with_the_go_client_of_chassis() {
-    lives(shared(1).await, go).await;
+    lives(go(shared(1).await)).await;
 }
 
 #[tokio::test]
@@ -113,23 +121,13 @@ async fn services_live_on_when_the_leader_of_the_registry_is_killed() {
     let ports = [port(&nodes[one], nodes[one].app_id()).await, port(&nodes[other], nodes[other].app_id()).await];
 
     let home = tempfile::tempdir().expect("make a folder");
-    let second_half = home.path().join("second-half");
-    let mut lives = [
-        Process::start(&mut java(ports[0], &second_half), &home.path().join("java")),
-        Process::start(&mut go(ports[1], &second_half), &home.path().join("go")),
-    ];
-    for life in &mut lives {
-        eventually(STARTED_WITHIN, "the first half of a life", async || {
-            assert!(life.is_running(), "the client has ended");
-            life.log().contains(HALF).then_some(())
-        })
-        .await;
-    }
-
+    let in_java = begun(java(ports[0]), &home.path().join("java"), JAVA_WATCHES).await;
+    let in_go = begun(go(ports[1]), &home.path().join("go"), GO_WATCHES).await;
     nodes[killed].kill();
-    std::fs::write(&second_half, "").expect("let the second half begin");
-    for life in &mut lives {
-        is_content(life).await;
+    // This one sends its first write while there is no leader.
+    let late = Process::start(&mut go(ports[0]), &home.path().join("late"));
+    for mut life in [in_java, in_go, late] {
+        ends_with(&mut life, "unregistered").await;
     }
     let successor = registry(&nodes[one]).await.expect("the node answers")["leader"]["name"].clone();
     assert!(successor.is_string() && successor != leader, "{successor} leads after {leader}");
@@ -191,6 +189,6 @@ async fn reads(words: &[&str]) {
         Process::start(&mut command, &home.path().join(address.port().to_string()))
     });
     for reader in &mut readers {
-        is_content(reader).await;
+        ends_with(reader, "the client is content").await;
     }
 }
