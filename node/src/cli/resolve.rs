@@ -25,6 +25,7 @@ use crate::http::held;
 use crate::metrics::spec::MetricsSpec;
 use crate::network::discovery::RunTemplate;
 use crate::os::env::ProcessEnv;
+use crate::os::memory_room::memory_size;
 use crate::os::{app_process, data_dir};
 
 /// Most partitions of a cluster.
@@ -302,7 +303,7 @@ impl FlagReader<'_> {
             unix_dir: self.given.text("unix-domain-socket").map(PathBuf::from),
             h2c: !self.env.truthy("DAPR_HTTP_DISABLE_H2C"),
             // The largest body must fit, together with the data that nodes send with it.
-            body_memory: self.size("max-body-memory", held::usual_limit()).max(max_body.saturating_mul(2)),
+            body_memory: self.size("max-body-memory", held::usual_limit(memory_size())).max(max_body.saturating_mul(2)),
             max_body,
             read_buffer: usize::try_from(read_buffer).unwrap_or(4 << 10),
         }

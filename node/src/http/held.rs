@@ -34,13 +34,9 @@ pub fn limit(bytes: u64) {
     BODIES.limit.store(bytes, Ordering::Relaxed);
 }
 
-/// The limit if the user gives none.
-pub fn usual_limit() -> u64 {
-    let machine = rustix::system::sysinfo();
-    let machine = u64::from(machine.mem_unit).saturating_mul(machine.totalram as u64);
-    let container = std::fs::read_to_string("/sys/fs/cgroup/memory.max").ok();
-    let container = container.and_then(|text| text.trim().parse().ok()).unwrap_or(u64::MAX);
-    (machine.min(container) / USUAL_PART).min(USUAL_LIMIT)
+/// The limit if the user gives none. `memory`: how many bytes the process can get.
+pub fn usual_limit(memory: u64) -> u64 {
+    (memory / USUAL_PART).min(USUAL_LIMIT)
 }
 
 /// The memory of one body. It counts until this is dropped.
@@ -165,6 +161,6 @@ mod tests {
         third.grow_to(60).unwrap();
         drop((second, third));
         assert_eq!(MEMORY.held.load(Ordering::Relaxed), 0);
-        assert!(usual_limit() > 0);
+        assert_eq!([400, u64::MAX].map(usual_limit), [100, 1 << 30]);
     }
 }

@@ -1,6 +1,6 @@
-//! Notices that the machine, or the container of this process, is short of memory.
+//! Notices that the machine, or the container or systemd unit of this process, is short of memory.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -44,20 +44,39 @@ impl MemoryRoom {
     }
 }
 
+/// The most memory that this process can get, in bytes.
+pub fn memory_size() -> u64 {
+    let machine = rustix::system::sysinfo();
+    let machine = u64::from(machine.mem_unit).saturating_mul(machine.totalram as u64);
+    control_groups(Path::new("/")).iter().filter_map(|group| number(group, "memory.max")).fold(machine, u64::min)
+}
+
 /// `root`: the folder with `proc` and `sys`. If a file is missing there, memory counts as enough.
 fn is_short(root: &Path) -> bool {
-    let read = |path: &str| std::fs::read_to_string(root.join(path)).unwrap_or_default();
-    let machine = read("proc/meminfo");
+    let machine = read(root, "proc/meminfo");
     let machine = field(&machine, "MemAvailable:").zip(field(&machine, "MemTotal:"));
-    // In a container, these are the files of its own group. The kernel can free its file cache.
-    let of_group = |name: &str| read(&format!("sys/fs/cgroup/memory.{name}"));
-    let (limit, used) = (of_group("max").trim().parse::<u64>(), of_group("current").trim().parse::<u64>());
-    let cached = field(&of_group("stat"), "inactive_file").unwrap_or_default();
-    let group = limit.ok().zip(used.ok()).map(|(limit, used)| {
-        let taken = used.saturating_sub(cached);
-        (limit.saturating_sub(taken), limit)
+    let groups = control_groups(root).into_iter().filter_map(|group| {
+        let (limit, used) = (number(&group, "memory.max")?, number(&group, "memory.current")?);
+        // The kernel can free its file cache.
+        let cached = field(&read(&group, "memory.stat"), "inactive_file").unwrap_or_default();
+        Some((limit.saturating_sub(used.saturating_sub(cached)), limit))
     });
-    machine.into_iter().chain(group).any(|(free, all)| free < all / SPARE_PART)
+    machine.into_iter().chain(groups).any(|(free, all)| free < all / SPARE_PART)
+}
+
+/// The folders of this process's control group (version 2) and of those above it. Each may have a limit.
+fn control_groups(root: &Path) -> Vec<PathBuf> {
+    let groups = read(root, "proc/self/cgroup");
+    let own = Path::new(groups.lines().find_map(|line| line.strip_prefix("0::/")).unwrap_or_default());
+    own.ancestors().map(|group| root.join("sys/fs/cgroup").join(group)).collect()
+}
+
+fn read(folder: &Path, file: &str) -> String {
+    std::fs::read_to_string(folder.join(file)).unwrap_or_default()
+}
+
+fn number(folder: &Path, file: &str) -> Option<u64> {
+    read(folder, file).trim().parse().ok()
 }
 
 /// The number after `name` at the beginning of a line.
@@ -90,6 +109,12 @@ mod tests {
         write("sys/fs/cgroup/memory.current", "1090\n");
         assert!(is_short(root.path()));
         write("sys/fs/cgroup/memory.max", "max\n");
+        write("sys/fs/cgroup/system.slice/memory.max", "1000\n");
+        write("sys/fs/cgroup/system.slice/memory.current", "990\n");
+        assert!(!is_short(root.path()), "the process is not in that group");
+        write("proc/self/cgroup", "0::/system.slice/callboard.service\n");
+        assert!(is_short(root.path()));
+        write("proc/self/cgroup", "0::/\n");
         write("proc/meminfo", "MemTotal:  2000 kB\nMemAvailable:  99 kB\n");
         assert!(is_short(root.path()));
     }

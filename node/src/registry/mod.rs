@@ -62,6 +62,7 @@ use crate::http::server::OpenCounter;
 use crate::network::meta::MetaClient;
 use crate::network::node_client::NodeClient;
 use crate::os::disk_room::DiskRoom;
+use crate::os::memory_room::memory_size;
 use crate::tasks::{TaskKind, Tasks};
 
 /// How long a request waits for a leader, or for the first rows.
@@ -135,7 +136,7 @@ impl ServiceRegistry {
             contended: tokio::sync::Mutex::default(),
             has_switched: AtomicBool::default(),
             is_current: AtomicBool::default(),
-            memory_limit: held::usual_limit(),
+            memory_limit: held::usual_limit(memory_size()),
             sockets: OpenCounter::new(MAX_SOCKETS),
         });
         tasks.spawn(TaskKind::Service, "registry-rows", registry.clone().follow());
