@@ -10,7 +10,7 @@
 use std::fmt::Write;
 
 use crate::app::path::{BadEscape, push_verbatim};
-use crate::http::escaping::{PlusMeaning, UnescapeError, percent_decode};
+use crate::http::escaping::{PlusMeaning, UnescapeError, decode_fully, percent_decode};
 
 /// The method of an app.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,7 +48,7 @@ impl InvokedMethod {
         };
         let decoded = percent_decode(method.path.as_bytes(), PlusMeaning::Itself)?;
         check_control(&decoded)?;
-        if decoded.split(|byte| matches!(byte, b'/' | b'\\')).any(|name| name == b"..") {
+        if decode_fully(&method.path).split(['/', '\\']).any(|name| name == "..") {
             return Err(MethodError::Hidden(quote(&decoded)));
         }
         Ok(method)
@@ -197,12 +197,14 @@ mod tests {
             ("a/b/.", "/a/b/"),
             ("a/..", "/"),
             ("../../a%23/../b", "/b"),
-            ("%252e%252e/a", "/%252e%252e/a"),
+            ("%252e/a", "/%252e/a"),
         ] {
             let expected = InvokedMethod { path: expected.to_owned(), name: None };
             assert_eq!(InvokedMethod::read(WantedMethod::Path(path)), Ok(expected), "{path}");
         }
-        for path in ["a%2F..%2Fb", "%2e%2E/b", "a/%2e./b", "a%5C..%5Cb", "a%00", "a%0D", "a%7f", "%zz", "%"] {
+        for path in
+            ["a%2F..%2Fb", "%2e%2E/b", "%252e%252e/a", "a/%2e./b", "a%5C..%5Cb", "a%00", "a%0D", "a%7f", "%zz", "%"]
+        {
             assert!(InvokedMethod::read(WantedMethod::Path(path)).is_err(), "{path}");
         }
     }

@@ -197,17 +197,24 @@ pub struct RouteError {
 
 /// Finds the route by the method and the escaped path.
 pub fn route(method: &Method, path: &str) -> Result<ApiRoute, RouteError> {
-    let has_dots = || path.split('/').any(|name| matches!(name, "." | ".."));
-    // The slashes of a key are part of it, so the path is not cleaned.
-    if let Some(rest) = path.strip_prefix("/v1.0/state/").filter(|_| !has_dots())
+    // Slashes and dots in a key are part of it, so the path is not cleaned. `before`: the names in front of the key.
+    let with_key = |prefix: &str, before: usize| {
+        path.strip_prefix(prefix).filter(|rest| !rest.split('/').take(before).any(|name| matches!(name, "." | "..")))
+    };
+    if let Some(rest) = with_key("/v1.0/state/", 1)
         && let Some(found) = state(method, rest)?
     {
         return Ok(ApiRoute::State(found));
     }
-    if let Some(rest) = path.strip_prefix("/v1.0/actors/").filter(|_| !has_dots())
+    if let Some(rest) = with_key("/v1.0/actors/", 3)
         && let Some(found) = actors(method, rest)?
     {
         return Ok(ApiRoute::Actor(found));
+    }
+    if let Some(rest) = with_key("/v1.0/secrets/", 1)
+        && let Some(found) = secret(method, rest)?
+    {
+        return Ok(ApiRoute::Secret(found));
     }
     let path = clean(path);
     match matched(method, &path)? {
@@ -276,15 +283,8 @@ fn api(method: &Method, rest: &str) -> Result<Option<ApiRoute>, RouteError> {
     if let Some(rest) = rest.strip_prefix("state/") {
         return Ok(state(method, rest)?.map(ApiRoute::State));
     }
-    if let Some((store, name)) = rest.strip_prefix("secrets/").and_then(|rest| rest.split_once('/')) {
-        if method != Method::GET || store.is_empty() || name.is_empty() {
-            return Ok(None);
-        }
-        let name = if name == "bulk" { None } else { Some(unescape("key", name)?.into_owned()) };
-        return Ok(Some(ApiRoute::Secret(SecretRoute {
-            store: unescape("secretStoreName", store)?.into_owned(),
-            name,
-        })));
+    if let Some(rest) = rest.strip_prefix("secrets/") {
+        return Ok(secret(method, rest)?.map(ApiRoute::Secret));
     }
     if let Some(key) = rest.strip_prefix("metadata/") {
         if method == Method::PUT && !key.is_empty() && !key.contains('/') {
@@ -300,6 +300,15 @@ fn api(method: &Method, rest: &str) -> Result<Option<ApiRoute>, RouteError> {
         _ => return Ok(None),
     };
     Ok(Some(route))
+}
+
+fn secret(method: &Method, rest: &str) -> Result<Option<SecretRoute>, RouteError> {
+    let Some((store, name)) = rest.split_once('/') else { return Ok(None) };
+    if method != Method::GET || store.is_empty() || name.is_empty() {
+        return Ok(None);
+    }
+    let name = if name == "bulk" { None } else { Some(unescape("key", name)?.into_owned()) };
+    Ok(Some(SecretRoute { store: unescape("secretStoreName", store)?.into_owned(), name }))
 }
 
 fn job(method: &Method, rest: &str) -> Result<Option<JobRoute>, RouteError> {

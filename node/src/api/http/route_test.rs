@@ -127,6 +127,19 @@ fn the_path_is_cleaned_before_it_is_routed() {
 }
 
 #[test]
+fn dots_and_slashes_in_a_key_never_name_another_key() {
+    for key in ["a/../b", "./b", "a/./b", "a//b", "..", "b/."] {
+        let (store, name) = ("s".to_owned(), key.to_owned());
+        let deleted = StateRoute { store: store.clone(), call: StateCall::Delete { key: name.clone() } };
+        assert_eq!(routed("DELETE", &format!("/v1.0/state/s/{key}")), ApiRoute::State(deleted));
+        let read = ActorRoute::GetState { actor: actor("t", "i"), key: name.clone() };
+        assert_eq!(routed("GET", &format!("/v1.0/actors/t/i/state/{key}")), ApiRoute::Actor(read));
+        let secret = SecretRoute { store, name: Some(name) };
+        assert_eq!(routed("GET", &format!("/v1.0/secrets/s/{key}")), ApiRoute::Secret(secret));
+    }
+}
+
+#[test]
 fn encoded_dots_and_slashes_do_not_change_the_path() {
     assert_eq!(
         routed("PUT", "/v1.0/actors/t/i/method/%2E%2E%2F..%2Fsecret"),

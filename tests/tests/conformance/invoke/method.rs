@@ -95,7 +95,9 @@ fn expected_path(method: &str) -> Option<String> {
     let has_dots = method.split('/').any(|name| name == "." || name == "..");
     let path = if has_dots { cleaned(method) } else { method.to_owned() };
     let decoded = percent_decoded(path.as_bytes());
-    let hides_dots = decoded.split(|byte| b"/\\".contains(byte)).any(|name| name == b"..");
+    // Some apps decode a path twice.
+    let twice = String::from_utf8_lossy(&decoded).to_lowercase().replace("%2e", ".").replace("%2f", "/");
+    let hides_dots = twice.replace("%5c", "/").as_bytes().split(|byte| b"/\\".contains(byte)).any(|name| name == b"..");
     (!hides_dots && !decoded.iter().any(u8::is_ascii_control)).then(|| format!("/{path}"))
 }
 
@@ -111,6 +113,7 @@ fn the_expected_path_is_what_was_sent() {
         ("a%252e%252e", Some("/a%252e%252e")),
         ("a%2F%2e%2E", None),
         ("a/..%5Cb", None),
+        ("a/%252e%252e/b", None),
         ("a%00", None),
         ("a%7f", None),
     ] {
