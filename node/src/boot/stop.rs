@@ -24,6 +24,7 @@ use super::app_port;
 use super::servers::RunningServers;
 use crate::api::admission::RequestAdmission;
 use crate::api::context::{NodeContext, NodePhase};
+use crate::http::tunnel;
 use crate::os::port_holder::{self, PortTransport};
 use crate::os::{app_process, supervisor};
 use crate::tasks::{TaskKind, Tasks};
@@ -157,6 +158,9 @@ pub async fn drain(node: &NodeContext, servers: &RunningServers, child: Option<S
     for server in &servers.servers {
         in_order &= server.close(at_least(left())).await == 0;
     }
+    // A server no longer counts a connection that has become a websocket. It is no error if one is still open at the
+    // end, because many never end.
+    let _ = tokio::time::timeout(left(), tunnel::all_ended()).await;
     node.cluster.unregister(at_least(left())).await;
     // Last, because other nodes still wait for answers.
     node.cluster.joined.local.peers.close(at_least(left())).await;

@@ -38,6 +38,11 @@ const LINGER: Duration = Duration::from_secs(5);
 /// The websockets of this process.
 static OPEN: LazyLock<Arc<OpenCounter>> = LazyLock::new(|| OpenCounter::new(MOST));
 
+/// Resolves when no client of this process has a websocket open.
+pub async fn all_ended() {
+    OPEN.ended().await;
+}
+
 /// Too many websockets are open.
 #[derive(Debug, thiserror::Error)]
 #[error("{MOST} websockets are open, and this node allows no more")]

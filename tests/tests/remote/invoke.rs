@@ -8,7 +8,7 @@ use callboard_tests::app::{App, Reply, TOO_SHORT};
 use callboard_tests::grpc::client;
 use callboard_tests::grpc::common::InvokeRequest;
 use callboard_tests::grpc::runtime::InvokeServiceRequest;
-use callboard_tests::http::{length_of, send_chunks};
+use callboard_tests::http::{Answer, length_of, send_chunks};
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::ports;
 use callboard_tests::process::{forget_peak, peak};
@@ -138,8 +138,12 @@ async fn an_answer_of_another_nodes_app_that_breaks_off_is_no_answer() {
     let _node = guest(Setup::new("too-long").app(&app)).await;
     let caller = stage().await.node(0);
     known(caller, "too-long").await;
-    let answer = caller.get("/v1.0/invoke/too-long/method/stale").try_send().await;
-    assert!(answer.as_ref().map_or(true, |answer| answer.status >= 500), "{answer:?}");
+    // The node may notice the end before or after it has sent the head.
+    for _ in 0..20 {
+        let answer = caller.get("/v1.0/invoke/too-long/method/stale").try_send().await;
+        let is_refusal = |answer: &Answer| answer.status >= 500 && answer.text().contains("unexpected EOF");
+        assert!(answer.as_ref().map_or(true, is_refusal), "{answer:?}");
+    }
 }
 
 /// daprd/serviceinvocation/http/appapitoken/remotereceiverhastoken.go

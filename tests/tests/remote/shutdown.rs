@@ -7,6 +7,8 @@ use callboard_tests::app::App;
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::ports;
 use callboard_tests::wait::{Gate, PATIENCE, busy, eventually};
+use callboard_tests::websocket;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinHandle;
 
 use crate::stage::{CAT, PLAIN, guest, stage, turns, unique};
@@ -47,6 +49,22 @@ async fn finishes(call: RunningCall, ends: impl Fn(&mut RunningCall) -> &mut Nod
     assert_eq!((&mut call.answer).await.expect("sent"), Some(200));
     assert_eq!(ends(&mut call).wait_end(PATIENCE).await.code(), Some(0));
     assert_eq!(call.app.count("/block"), 1);
+}
+
+#[tokio::test]
+async fn a_websocket_goes_on_while_the_node_of_its_client_stops() {
+    let app = websocket::echo_app().await;
+    let _callee = guest(Setup::new("live").app(&app)).await;
+    let mut caller = guest(Setup::new("live-caller").arg(GRACE)).await;
+    let open = async || websocket::open(caller.http(), "/v1.0/invoke/live/method/x").await.ok();
+    let mut socket = eventually(PATIENCE, "the websocket is open", open).await;
+    caller.terminate();
+    // After this time the node waits only for the websocket.
+    busy(Duration::from_secs(5)).await;
+    socket.write_all(b"x").await.expect("the node reads");
+    assert_eq!(tokio::time::timeout(PATIENCE, socket.read_u8()).await.expect("in time").ok(), Some(b'x'));
+    drop(socket);
+    assert_eq!(caller.wait_end(PATIENCE).await.code(), Some(0));
 }
 
 /// Otherwise an app could not finish its last requests if they need another instance of the same app.

@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::forward_proxy::ServerRoute;
-use super::net::{ByteMeter, ClientStream, DialError, ServerAddress};
+use super::net::{ByteMeter, ClientStream, DialError, ServerAddress, describe};
 use crate::clock;
 use crate::http::MAX_HEADERS;
 use crate::http::body::{self, Body};
@@ -359,27 +359,6 @@ fn classify(error: &hyper::Error, written: bool) -> SendError {
         return SendError::Malformed(text);
     }
     if written { SendError::Lost(text) } else { SendError::NotSent(text) }
-}
-
-/// The text of a hyper error with its causes. Uses Dapr's text if there is one.
-pub fn describe(error: &hyper::Error) -> String {
-    if error.is_incomplete_message() {
-        return "EOF".to_owned();
-    }
-    let mut text = error.to_string();
-    let mut source = std::error::Error::source(error);
-    while let Some(inner) = source {
-        let inner_text = match inner.downcast_ref::<std::io::Error>() {
-            Some(io) => super::net::tls_text(io),
-            None => inner.to_string(),
-        };
-        if !text.contains(&inner_text) {
-            text.push_str(": ");
-            text.push_str(&inner_text);
-        }
-        source = inner.source();
-    }
-    text
 }
 
 /// The body of an answer, and the connection it arrives on.

@@ -23,8 +23,8 @@ use hyper::client::conn::http2;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::{Mutex, MutexGuard};
 
-use super::http1::{ReadError, SendError, WriteGate, describe};
-use super::net::ServerAddress;
+use super::http1::{ReadError, SendError, WriteGate};
+use super::net::{ServerAddress, describe};
 use crate::clock;
 use crate::http::body::{self, Body};
 use crate::http::{CONNECTION_WINDOW, tunnel};

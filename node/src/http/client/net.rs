@@ -117,6 +117,32 @@ impl ServerAddress {
     }
 }
 
+/// The text of a hyper error with its causes. Uses Dapr's text if there is one.
+pub fn describe(error: &hyper::Error) -> String {
+    if error.is_incomplete_message() {
+        return "EOF".to_owned();
+    }
+    let mut text = error.to_string();
+    let mut source = std::error::Error::source(error);
+    while let Some(inner) = source {
+        // This is how another node says that a body which it passes on has ended early.
+        let is_cut = |error: &h2::Error| error.is_reset() && error.reason() == Some(h2::Reason::INTERNAL_ERROR);
+        if inner.downcast_ref().is_some_and(is_cut) {
+            return "unexpected EOF".to_owned();
+        }
+        let inner_text = match inner.downcast_ref::<std::io::Error>() {
+            Some(io) => tls_text(io),
+            None => inner.to_string(),
+        };
+        if !text.contains(&inner_text) {
+            text.push_str(": ");
+            text.push_str(&inner_text);
+        }
+        source = inner.source();
+    }
+    text
+}
+
 /// The text for a failed handshake. For a certificate that is not trusted, it is Dapr's text.
 pub fn tls_text(error: &io::Error) -> String {
     use tokio_rustls::rustls::Error as Rustls;

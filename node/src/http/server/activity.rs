@@ -1,7 +1,7 @@
 //! Counts open connections and requests, and decides when a connection is idle or stuck.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -76,6 +76,8 @@ pub struct ConnectionActivity {
     idle_since: AtomicU64,
     /// Since when the client takes no more bytes. 0 if it does.
     unread_since: AtomicU64,
+    /// The client would take the end of the connection for the end of an answer that is not complete.
+    is_inside_answer: AtomicBool,
 }
 
 /// A request in flight on a connection.
@@ -96,7 +98,12 @@ impl ConnectionActivity {
     /// A new connection. It counts as one whose first head has begun, so that a client that sends nothing is cut, too.
     pub fn new(now: Instant) -> Arc<Self> {
         let (head_since, idle_since) = (AtomicU64::new(now.0.max(1)), AtomicU64::new(now.0));
-        Arc::new(Self { in_flight: AtomicU32::new(0), head_since, idle_since, unread_since: AtomicU64::new(0) })
+        let (in_flight, unread_since, is_inside_answer) = Default::default();
+        Arc::new(Self { in_flight, head_since, idle_since, unread_since, is_inside_answer })
+    }
+
+    pub fn is_inside_answer(&self) -> bool {
+        self.is_inside_answer.load(Ordering::Relaxed)
     }
 
     /// Records that bytes have arrived.
@@ -155,6 +162,13 @@ pub enum HeadProgress {
     Visible,
     /// HTTP/2: the bytes may be other frames.
     Hidden,
+}
+
+impl RequestInFlight {
+    /// Records whether more is to come of an answer that ends with its connection.
+    pub fn set_inside_answer(&self, is_inside: bool) {
+        self.0.is_inside_answer.store(is_inside, Ordering::Relaxed);
+    }
 }
 
 impl Drop for RequestInFlight {

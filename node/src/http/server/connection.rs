@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
-use http::{HeaderValue, Request, Response, StatusCode, header};
+use http::{HeaderValue, Request, Response, StatusCode, Version, header};
 use http_body::{Frame, SizeHint};
 use hyper::body::Incoming;
 use hyper::server::conn::{http1, http2};
@@ -126,7 +126,9 @@ async fn serve_http1<S: ServerStream, H: RequestHandler>(
                         Err(unchanged) => request = *unchanged,
                     }
                 }
-                Ok(serving(handler.handle(request).await, in_flight))
+                let ends_with_connection = request.version() == Version::HTTP_10;
+                let answer = serving(handler.handle(request).await, in_flight);
+                Ok(answer.map(|body| ServedBody { ends_with_connection, ..body }))
             }
         })
     };
@@ -253,14 +255,21 @@ fn refuse_head(request: &Request<Incoming>, limit: usize) -> Option<Response<Ser
 }
 
 fn serving(response: Response<ServedAnswer>, in_flight: RequestInFlight) -> Response<ServedBody> {
-    response.map(|answer| ServedBody { answer, waiting: WaitingAnswer::of_task(), _in_flight: in_flight })
+    response.map(|answer| ServedBody {
+        answer,
+        waiting: WaitingAnswer::of_task(),
+        in_flight,
+        ends_with_connection: false,
+    })
 }
 
 /// The body of an answer. It counts as a request in flight until it is dropped.
 pub(super) struct ServedBody {
     answer: ServedAnswer,
     waiting: Option<Arc<WaitingAnswer>>,
-    _in_flight: RequestInFlight,
+    in_flight: RequestInFlight,
+    /// HTTP/1.0 has no chunks. If such an answer breaks off, only a reset of the connection tells the client.
+    ends_with_connection: bool,
 }
 
 impl http_body::Body for ServedBody {
@@ -271,6 +280,14 @@ impl http_body::Body for ServedBody {
         let frame = Pin::new(&mut self.answer.body).poll_frame(cx);
         if let Some(waiting) = &self.waiting {
             waiting.on_part(frame.is_ready());
+        }
+        if self.ends_with_connection {
+            let is_complete = match &frame {
+                Poll::Ready(None) => true,
+                Poll::Ready(Some(Ok(_))) => self.answer.body.is_end_stream(),
+                Poll::Ready(Some(Err(_))) | Poll::Pending => false,
+            };
+            self.in_flight.set_inside_answer(!is_complete);
         }
         frame
     }
@@ -285,13 +302,21 @@ impl http_body::Body for ServedBody {
 }
 
 /// A stream that first returns the data that was read to recognise the protocol, and that records when bytes pass.
-pub(super) struct WatchedStream<S> {
+pub(super) struct WatchedStream<S: ServerStream> {
     first: Bytes,
     inner: S,
     activity: Arc<ConnectionActivity>,
 }
 
-impl<S> WatchedStream<S> {
+impl<S: ServerStream> Drop for WatchedStream<S> {
+    fn drop(&mut self) {
+        if self.activity.is_inside_answer() {
+            self.inner.reset_on_drop();
+        }
+    }
+}
+
+impl<S: ServerStream> WatchedStream<S> {
     fn written<T>(&self, polled: Poll<T>) -> Poll<T> {
         self.activity.on_write(polled.is_pending(), clock::monotonic);
         polled

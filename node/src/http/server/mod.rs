@@ -239,9 +239,20 @@ async fn refuse<S: ServerStream>(mut stream: S, _counted: OpenCount) {
     let _ = tokio::time::timeout(REFUSAL_TIME, answered).await;
 }
 
-pub(crate) trait ServerStream: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
+pub(crate) trait ServerStream: AsyncRead + AsyncWrite + Unpin + Send + 'static {
+    /// Makes the client see an error, and not a normal end, when the stream is dropped. TLS does so by itself, and a
+    /// Unix socket cannot.
+    fn reset_on_drop(&self) {}
+}
 
-impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> ServerStream for S {}
+impl ServerStream for TcpStream {
+    fn reset_on_drop(&self) {
+        // This fails only on a broken socket.
+        let _ = socket2::SockRef::from(self).set_linger(Some(Duration::ZERO));
+    }
+}
+
+impl ServerStream for UnixStream {}
 
 trait AcceptConnections: Send + Sync + 'static {
     type Stream: ServerStream;

@@ -22,7 +22,7 @@ use tokio_rustls::rustls::{self, ServerConfig};
 use tokio_rustls::server::TlsStream;
 use tokio_rustls::{Accept, TlsAcceptor};
 
-use super::AcceptConnections;
+use super::{AcceptConnections, ServerStream};
 use crate::tasks::{TaskKind, Tasks};
 
 /// How often the files are read again.
@@ -133,6 +133,8 @@ impl TlsConnection {
         })
     }
 }
+
+impl ServerStream for TlsConnection {}
 
 impl AsyncRead for TlsConnection {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {

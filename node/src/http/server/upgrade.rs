@@ -222,7 +222,9 @@ pub fn opening_length(gathered: &[u8]) -> io::Result<Option<usize>> {
     Ok((gathered.len() >= end).then_some(end))
 }
 
-impl<S: ServerStream> AsyncRead for UpgradeReplay<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> ServerStream for UpgradeReplay<S> {}
+
+impl<S: AsyncRead + Unpin> AsyncRead for UpgradeReplay<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = &mut *self;
         loop {
@@ -258,7 +260,7 @@ impl<S: ServerStream> AsyncRead for UpgradeReplay<S> {
     }
 }
 
-impl<S: ServerStream> AsyncWrite for UpgradeReplay<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for UpgradeReplay<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.inner).poll_write(cx, buf)
     }

@@ -1,10 +1,16 @@
 //! Status and body of the app, as the caller gets them.
 
+use std::io::ErrorKind;
+use std::time::Duration;
+
 use bytes::Bytes;
 use callboard_tests::app::{App, Reply, TOO_SHORT};
 use callboard_tests::node::Setup;
-use callboard_tests::wait::PATIENCE;
+use callboard_tests::raw::{read_request, send};
+use callboard_tests::wait::{PATIENCE, busy};
 use serde_json::json;
+use tokio::io::AsyncReadExt;
+use tokio::net::TcpStream;
 
 use super::echoing_body;
 
@@ -30,6 +36,31 @@ async fn an_answer_that_breaks_off_is_no_answer() {
     let node = Setup::default().app(&app).ready().await;
     let answer = node.get("/v1.0/invoke/myapp/method/stale").try_send().await;
     assert!(answer.as_ref().map_or(true, |answer| answer.status >= 500), "{answer:?}");
+}
+
+/// Without a length, the end of the connection is the end of such an answer.
+#[tokio::test]
+async fn a_client_of_http_1_0_can_tell_an_answer_that_breaks_off_from_a_whole_one() {
+    const BEGUN: &str = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n5\r\nhello\r\n";
+    let app = App::scripted(|mut stream| async move {
+        let Ok(head) = read_request(&mut stream).await else { return };
+        send(&mut stream, BEGUN).await;
+        // So the node has begun to pass the answer on.
+        busy(Duration::from_millis(100)).await;
+        if !head.contains("/cut") {
+            send(&mut stream, "0\r\n\r\n").await;
+        }
+    })
+    .await;
+    let node = Setup::default().app(&app).ready().await;
+    for (method, error) in [("whole", None), ("cut", Some(ErrorKind::ConnectionReset))] {
+        let mut stream = TcpStream::connect(node.http()).await.expect("connect");
+        send(&mut stream, &format!("GET /v1.0/invoke/myapp/method/{method} HTTP/1.0\r\n\r\n")).await;
+        let mut answer = Vec::new();
+        let read = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut answer)).await.expect("an end in time");
+        assert_eq!(read.err().map(|error| error.kind()), error, "{method}");
+        assert!(error.is_some() || answer.ends_with(b"\r\n\r\nhello"), "{}", String::from_utf8_lossy(&answer));
+    }
 }
 
 /// dapr.md 1.5
