@@ -20,7 +20,7 @@ use crate::network::peer::NodeLinks;
 use crate::tasks::{TaskKind, Tasks};
 
 /// Memory of the store of a gateway, which keeps only copies of small rows.
-const GATEWAY_MEMORY: usize = 32 << 20;
+const GATEWAY_MEMORY: usize = 8 << 20;
 /// The store is flushed when the log has grown by this much since the last flush, or after this time.
 const FLUSH_BYTES: u64 = 64 << 20;
 const FLUSH_EVERY: Duration = Duration::from_secs(60);

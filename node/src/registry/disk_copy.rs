@@ -10,8 +10,11 @@ use super::rows::LocalRows;
 
 /// About how many bytes are written or read at once.
 const STEP_BYTES: usize = 1 << 20;
+/// A whole copy is flushed after this many steps. Otherwise a slow disk would leave much of it in memory a second time.
+const STEPS_PER_FLUSH: usize = 4;
 
 pub struct DiskCopy {
+    groups: Groups,
     copy: RegistryCopy,
     /// The changes that are not on disk yet. `None`: the disk lacks more than these.
     changes: Option<Vec<CopiedChange>>,
@@ -21,7 +24,8 @@ pub struct DiskCopy {
 
 impl DiskCopy {
     pub fn open(groups: &Groups, recovery_generation: u64) -> Result<Self, Error> {
-        Ok(Self { copy: groups.registry_copy(recovery_generation)?, changes: None, index: 0 })
+        let copy = groups.registry_copy(recovery_generation)?;
+        Ok(Self { groups: groups.clone(), copy, changes: None, index: 0 })
     }
 
     /// The rows from this key on. `None`: the disk has no complete copy.
@@ -62,7 +66,7 @@ impl DiskCopy {
 
     async fn save_all(&mut self, rows: &LocalRows, index: u64) -> Result<(), Error> {
         self.copy.restart()?;
-        let mut from: Box<[u8]> = Box::default();
+        let (mut from, mut steps) = (Box::<[u8]>::default(), 0);
         loop {
             let (mut step, mut bytes, mut next) = (Vec::new(), 0, None);
             for (key, row) in rows.read().below_from(b"", &from) {
@@ -78,7 +82,11 @@ impl DiskCopy {
                 Some(next) => from = next,
                 None => return Ok(()),
             }
-            tokio::task::yield_now().await;
+            steps += 1;
+            match steps % STEPS_PER_FLUSH {
+                0 => self.groups.flush().await?,
+                _ => tokio::task::yield_now().await,
+            }
         }
     }
 }

@@ -13,9 +13,10 @@ use callboard_machine::registry::{RegistryCommand, RowWrite, is_large};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-/// Commands kept for followers, and the bytes of their writes.
-const TAIL_COMMANDS: usize = 65_536;
-const TAIL_BYTES: usize = 16 << 20;
+/// The memory of the commands that are kept for followers, in bytes: about 7,000 registrations of instances.
+const TAIL_BYTES: usize = 8 << 20;
+/// What a write takes in memory beside its key and its value.
+const WRITE_OVERHEAD: usize = 200;
 
 #[derive(Default)]
 pub struct RegistryFeed {
@@ -56,12 +57,12 @@ impl RegistryFeed {
                 if command.writes.is_empty() {
                     continue;
                 }
-                tail.bytes += size(&command);
+                tail.bytes += memory(&command);
                 tail.commands.push_back((index, Arc::new(command)));
             }
-            while tail.commands.len() > TAIL_COMMANDS || tail.bytes > TAIL_BYTES {
+            while tail.bytes > TAIL_BYTES {
                 let Some((index, command)) = tail.commands.pop_front() else { break };
-                tail.bytes -= size(&command);
+                tail.bytes -= memory(&command);
                 tail.from = index;
             }
             tail.index = index;
@@ -102,6 +103,10 @@ fn for_followers(command: &RegistryCommand) -> RegistryCommand {
         RowWrite::DeleteBelow { prefix } => Some(RowWrite::DeleteBelow { prefix: copy(prefix) }),
     });
     RegistryCommand { id: command.id, checks: Vec::new(), writes: writes.collect(), answer: Bytes::new() }
+}
+
+fn memory(command: &RegistryCommand) -> usize {
+    size(command) + command.writes.len() * WRITE_OVERHEAD
 }
 
 fn size(command: &RegistryCommand) -> usize {

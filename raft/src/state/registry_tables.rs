@@ -98,7 +98,8 @@ pub fn copy_rows(
         range.end = keyspace::registry_row(row_prefix, end);
     }
     let (mut found, mut bytes) = (Vec::new(), 0);
-    db.visit(StateTable::State, range, &mut |key, row| {
+    // A view leaves the cache of the store alone. Each node has these rows in memory already.
+    db.view()?.visit(StateTable::State, range, &mut |key, row| {
         bytes += key.len() + row.len();
         found.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(row)));
         bytes < limit

@@ -44,7 +44,11 @@ impl StateView for StateSnapshot {
         take: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), Error> {
         let (inner, snapshot) = (self.0.borrow_owner(), self.0.borrow_dependent());
-        visit(&range, take, |read| snapshot.raw_iterator_cf_opt(inner.family(table), read))
+        visit(&range, take, |mut read| {
+            // Snapshots and lists read each row once. They would push the rows of active actors out of the cache.
+            read.fill_cache(false);
+            snapshot.raw_iterator_cf_opt(inner.family(table), read)
+        })
     }
 
     fn scan_back(&self, table: StateTable, range: Range<Bytes>, limit: usize) -> Result<Vec<KeyValue>, Error> {

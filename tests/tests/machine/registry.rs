@@ -26,9 +26,12 @@ const UPLOADERS: usize = 4;
 const LAST: &str = "last";
 /// The new replicas copy a gigabyte.
 const COPIED: Duration = Duration::from_secs(600);
-/// What a node may have more than an idle one, in MiB. The aims are 250 and 100. Measured: 299 and 82.
-const OF_REPLICA: u64 = 400;
-const OF_FOLLOWER: u64 = 150;
+/// What a node may have more than an idle one, in MiB.
+const OF_REPLICA: u64 = 250;
+const OF_FOLLOWER: u64 = 100;
+/// The same while nodes copy the registry. The aim is the limits above. Measured: 254 and 119.
+const OF_COPYING_REPLICA: u64 = 280;
+const OF_COPYING_FOLLOWER: u64 = 140;
 
 /// Contracts with many values, which arrive at the same time. While the node reads one, its values take 30 MiB.
 const BOMBS: usize = 100;
@@ -60,6 +63,7 @@ async fn a_large_registry_takes_little_memory_also_while_nodes_copy_it() {
     note("a replica", resident(storage.id()), of_replica);
     note("a follower", resident(gateway.id()), of_follower);
 
+    let (of_replica, of_follower) = ((of_replica.0, OF_COPYING_REPLICA), (of_follower.0, OF_COPYING_FOLLOWER));
     forget_peak(storage.id());
     let joined = join_all([start("second", "storage"), start("third", "storage"), start("late", "gateway")]).await;
     join_all(joined.iter().map(has_all)).await;
