@@ -262,8 +262,15 @@ pub fn actor_calls(data: &[u8]) {
         }
     }
     let (cluster, now) = (ClusterId(1), Instant(1_000));
-    crossed(data, |ask| {
-        convert::decode_actor_request(cluster, ask).ok().map(|(actor, ask)| convert::encode_actor_request(&actor, &ask))
+    crossed(data, |mut ask: wire::ActorRequest| {
+        let (actor, read) = convert::decode_actor_request(cluster, ask.clone()).ok()?;
+        let mut written = convert::encode_actor_request(&actor, &read);
+        // The clock runs between reading and writing, so less time may be left.
+        if let (Some(given), Some(left)) = (patience_of(&mut ask), patience_of(&mut written)) {
+            assert!(*left <= *given);
+            *left = *given;
+        }
+        Some(written)
     });
     crossed(data, |answer| convert::decode_actor_response(answer).ok().map(convert::encode_actor_response));
     crossed(data, |report| {
@@ -275,6 +282,18 @@ pub fn actor_calls(data: &[u8]) {
         Some(convert::encode_handover(partition, &handed))
     });
     crossed(data, |scan| scan::decode_scan(scan).ok().map(|(partition, scan)| scan::encode_scan(partition, &scan)));
+}
+
+/// The milliseconds for which a request may still wait.
+fn patience_of(ask: &mut wire::ActorRequest) -> Option<&mut u64> {
+    use wire::actor_request::Request::{Delete, Import, Turn};
+    let (Turn(wire::Turn { patience_ms, .. })
+    | Delete(wire::Delete { patience_ms })
+    | Import(wire::Import { patience_ms, .. })) = ask.request.as_mut()?
+    else {
+        return None;
+    };
+    Some(patience_ms)
 }
 
 /// A segment stays one segment, a method keeps its slashes, both decode to the original, and every path is a URI.

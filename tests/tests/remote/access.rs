@@ -116,7 +116,8 @@ async fn only_what_is_allowed_of_an_http_app_reaches_it_however_it_is_written() 
         ("admin%22x", 403),
         ("admin%2Ax", 403),
         ("public;/../admin", 403),
-        ("public%252F..%252Fadmin", 403),
+        ("public%252F..%252Fadmin", 400),
+        ("public%252Fadmin", 403),
         ("admin%3Fx", 403),
         ("admin%00public", 400),
     ] {

@@ -45,7 +45,7 @@ impl Home {
     async fn restart_app(&mut self) {
         self.app.kill();
         eventually(STARTED_WITHIN, "the node knows that its app is gone", async || {
-            self.node.log().contains("the app's process is gone").then_some(())
+            self.node.log().contains("the app's port is closed").then_some(())
         })
         .await;
         self.app = app(self.kit, self.port, &self.node);

@@ -413,23 +413,6 @@ fn a_spike_arrest_may_count_in_place_of_spreading() {
 }
 
 #[test]
-fn a_payload_of_another_type_is_read_if_it_can_be() {
-    let extract = "<ExtractVariables name='EV'><JSONPayload><Variable name='a'><JSONPath>$.a</JSONPath></Variable></JSONPayload>\
-        <XMLPayload><Variable name='b'><XPath>/b</XPath></Variable></XMLPayload></ExtractVariables>";
-    let proxy = TestBundle::of(&[extract]).dump(&["a", "b"]).compile();
-    for (kind, body, found) in [
-        ("application/json", r#"{"a": 1}"#, ["1", ""]),
-        ("text/xml", "<b>2</b>", ["", "2"]),
-        ("text/plain", r#"{"a": 1}"#, ["1", ""]),
-        ("text/plain", "a", ["", ""]),
-    ] {
-        let answer = TestIngress::default().send(&proxy, "POST", "/p", &[("content-type", kind)], Some(body));
-        assert_eq!([0, 1].map(|at| header(&answer, &format!("d-{at}"))), found, "{kind}");
-    }
-    assert_eq!(TestIngress::default().get(&proxy, "/p", &[]).status, StatusCode::OK, "there is no payload");
-}
-
-#[test]
 fn the_extraction_from_xml_may_end_with_the_first_value() {
     for (stops, found) in [("false", ["", "2", "3"]), ("true", ["", "2", ""])] {
         let values = ["a", "b", "c"].map(|name| format!("<Variable name='{name}'><XPath>/x/{name}</XPath></Variable>"));

@@ -115,3 +115,20 @@ fn a_reference_without_a_value_unsets_the_variable_that_it_is_assigned_to() {
     let answer = ingress.get(&TestBundle::of(&[&assign]).with_target(target).compile(), "/p", &[("x", "1")]);
     assert_eq!((answer.status, ingress.last().message.headers.get("x")), (StatusCode::OK, None));
 }
+
+#[test]
+fn a_payload_of_another_type_is_read_if_it_can_be() {
+    let extract = "<ExtractVariables name='EV'><JSONPayload><Variable name='a'><JSONPath>$.a</JSONPath></Variable></JSONPayload>\
+        <XMLPayload><Variable name='b'><XPath>/b</XPath></Variable></XMLPayload></ExtractVariables>";
+    let proxy = TestBundle::of(&[extract]).dump(&["a", "b"]).compile();
+    for (kind, body, found) in [
+        ("application/json", r#"{"a": 1}"#, ["1", ""]),
+        ("text/xml", "<b>2</b>", ["", "2"]),
+        ("text/plain", r#"{"a": 1}"#, ["1", ""]),
+        ("text/plain", "a", ["", ""]),
+    ] {
+        let answer = TestIngress::default().send(&proxy, "POST", "/p", &[("content-type", kind)], Some(body));
+        assert_eq!([0, 1].map(|at| header(&answer, &format!("d-{at}"))), found, "{kind}");
+    }
+    assert_eq!(TestIngress::default().get(&proxy, "/p", &[]).status, StatusCode::OK, "there is no payload");
+}

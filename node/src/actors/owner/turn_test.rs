@@ -1,10 +1,16 @@
 //! Turns of an actor: what the owner sends to the app, which answers it releases, and callers that leave.
 
+use bytes::Bytes;
+use callboard_engine::Instant;
 use callboard_engine::actor::drain::DrainCause;
+use callboard_types::Activation;
+use http::HeaderMap;
 
-use super::stage_test::{PATIENCE, Stage, answered};
+use super::stage_test::{PATIENCE, Stage, answered, cat};
 use super::{DrainOutcome, Error};
+use crate::actors::host::TurnDispatch;
 use crate::app::Error as AppError;
+use crate::app::call::AppCall;
 use crate::clock;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -85,6 +91,29 @@ async fn a_turn_lasts_until_the_app_has_answered_even_if_its_caller_has_left() {
     assert_eq!(asked.line, "PUT /actors/Cat/felix/method/stroke");
     asked.answer();
     assert_eq!(answered(next).await.expect("an answer").body(), "purr");
+    stage.end().await;
+}
+
+/// The caller of a host may be an owner on another node, whose link breaks.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_host_follows_a_request_to_its_end_even_if_the_owner_has_left() {
+    let mut stage = Stage::open().await;
+    let (host, felix) = (stage.owner.context.hosts.local().clone(), cat("felix"));
+    let uri = "/actors/Cat/felix/method/stroke".parse().expect("a path");
+    let dispatch = TurnDispatch {
+        token: stage.owner.table.lock().mailboxes.token(Activation(1)),
+        opens: true,
+        chain: None,
+        idle_deadline: Instant::MAX,
+        session: None,
+        tick: None,
+        call: AppCall { uri, headers: HeaderMap::new(), body: Bytes::new() },
+    };
+    let mut left = Box::pin(host.dispatch(&felix, dispatch, || true));
+    let running = stage.asked_by(&mut left).await;
+    drop(left);
+    assert!(host.has_turn(&felix), "the app still runs the handler");
+    running.answer();
     stage.end().await;
 }
 
