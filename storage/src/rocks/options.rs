@@ -12,8 +12,8 @@
 use std::sync::Arc;
 
 use rocksdb::{
-    BlockBasedOptions, Cache, ColumnFamilyDescriptor, CompactionDecision, DBCompressionType, DBRecoveryMode,
-    FlushOptions, IngestExternalFileOptions, Options, ReadOptions, WriteBufferManager, WriteOptions,
+    BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, CompactionDecision, DBCompressionType,
+    DBRecoveryMode, FlushOptions, IngestExternalFileOptions, Options, ReadOptions, WriteBufferManager, WriteOptions,
 };
 
 use super::expiry::ExpiryFilter;
@@ -112,6 +112,9 @@ pub fn state_db(memory: &StoreMemory) -> Options {
 pub fn state_family(memory: &StoreMemory) -> Options {
     let mut blocks = blocks(memory);
     blocks.set_bloom_filter(BLOOM_BITS, false);
+    // In one piece, the filter of a large file is larger than a shard of the cache. Each read would load it again.
+    blocks.set_partition_filters(true);
+    blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     let mut options = Options::default();
     options.set_compression_type(DBCompressionType::Lz4);
     options.set_write_buffer_size(STATE_WRITE_BUFFER);
