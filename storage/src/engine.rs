@@ -185,7 +185,7 @@ pub trait StateDb: StateView + 'static {
     /// A consistent view that later writes do not change. Rows that expired over an hour ago may still disappear from
     /// it.
     fn view(&self) -> Result<Box<dyn StateView>, Error>;
-    /// Loads the pairs of a received snapshot in bulk. Their keys must rise strictly. This is not atomic: the caller
+    /// Loads many pairs, such as those of a snapshot. Their keys must rise strictly. This is not atomic: the caller
     /// loads them under an unused row prefix, flushes, and then switches to that prefix.
     fn ingest(&self, table: StateTable, pairs: &mut dyn Iterator<Item = Result<KeyValue, Error>>) -> Result<(), Error>;
     /// As [`LogDb::verify`].

@@ -248,7 +248,7 @@ fn rows<T: serde::de::DeserializeOwned>(
 ) -> Vec<(Vec<String>, T)> {
     let prefix = RowKey::<T>::new(table, texts);
     let found = rows.below(prefix.bytes());
-    found.filter_map(|(key, row)| Some((crate::keys::texts(key), read(&row.value).ok()?))).collect()
+    found.filter_map(|row| Some((crate::keys::texts(row.key()), read(row.value()).ok()?))).collect()
 }
 
 /// What is deployed in an environment: kind, name, deployment.

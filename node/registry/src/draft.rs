@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 use crate::accounts::guard::LoginResult;
 use crate::answer::Failure;
 use crate::keys::RowKey;
-use crate::store::RowStore;
+use crate::store::{RowStore, StoredRow};
 use crate::v4::dependencies::NewDependency;
 
 /// Finds a large row, which not every node holds. `None`: it is not here; the handler fails with
@@ -95,7 +95,7 @@ impl<'a> Draft<'a> {
 
     /// The row, with what this draft has written. The commit is refused if the stored row has changed meanwhile.
     pub fn get<T: DeserializeOwned>(&mut self, key: &RowKey<T>) -> Result<Option<T>, Failure> {
-        let revision = self.stored.get(key.bytes()).map(|row| row.revision);
+        let revision = self.stored.get(key.bytes()).map(StoredRow::revision);
         let check = RowCheck::Revision { key: key.bytes().clone(), revision };
         self.checks.entry(key.bytes().clone()).or_insert(check);
         self.peek(key)
@@ -106,14 +106,14 @@ impl<'a> Draft<'a> {
         let value = match self.written.get(key.bytes()) {
             Some(written) => written.as_deref(),
             None if self.cleared.iter().any(|prefix| key.bytes().starts_with(prefix)) => None,
-            None => self.stored.get(key.bytes()).map(|row| &*row.value),
+            None => self.stored.get(key.bytes()).map(StoredRow::value),
         };
         value.map(|value| read(value)).transpose()
     }
 
     /// The stored row's last change, without what this draft has written.
     pub fn revision<T>(&self, key: &RowKey<T>) -> Option<u64> {
-        self.stored.get(key.bytes()).map(|row| row.revision)
+        self.stored.get(key.bytes()).map(StoredRow::revision)
     }
 
     /// A large row. The commit is refused if it has changed meanwhile.
@@ -130,18 +130,18 @@ impl<'a> Draft<'a> {
 
     /// The stored rows whose key begins with `prefix`, in key order, without what this draft has written.
     pub fn below<T: DeserializeOwned>(&self, prefix: &RowKey<T>) -> Result<Vec<T>, Failure> {
-        self.stored.below(prefix.bytes()).map(|(_, row)| read(&row.value)).collect()
+        self.stored.below(prefix.bytes()).map(|row| read(row.value())).collect()
     }
 
     /// As [`Draft::below`], with the texts of each key.
     pub fn keyed_below<T: DeserializeOwned>(&self, prefix: &RowKey<T>) -> Result<Vec<(Vec<String>, T)>, Failure> {
         let rows = self.stored.below(prefix.bytes());
-        rows.map(|(key, row)| Ok((crate::keys::texts(key), read(&row.value)?))).collect()
+        rows.map(|row| Ok((crate::keys::texts(row.key()), read(row.value())?))).collect()
     }
 
     /// The stored rows below `prefix` as they are: JSON texts, which an answer can hold unchanged.
     pub fn texts_below<T>(&self, prefix: &'a RowKey<T>) -> impl Iterator<Item = &'a [u8]> + use<'a, T> {
-        self.stored.below(prefix.bytes()).map(|(_, row)| &*row.value)
+        self.stored.below(prefix.bytes()).map(StoredRow::value)
     }
 
     /// As [`Draft::texts_below`], with key and revision of each row.
@@ -149,7 +149,7 @@ impl<'a> Draft<'a> {
         &self,
         prefix: &'a RowKey<T>,
     ) -> impl Iterator<Item = (&'a [u8], u64, &'a [u8])> + use<'a, T> {
-        self.stored.below(prefix.bytes()).map(|(key, row)| (key, row.revision, &*row.value))
+        self.stored.below(prefix.bytes()).map(|row| (row.key(), row.revision(), row.value()))
     }
 
     /// As [`Draft::texts_below`], with the keys, and without the rows before the key `first`.
@@ -158,7 +158,7 @@ impl<'a> Draft<'a> {
         prefix: &'a RowKey<T>,
         first: &[u8],
     ) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a, T> {
-        self.stored.below_from(prefix.bytes(), first).map(|(key, row)| (key, &*row.value))
+        self.stored.below_from(prefix.bytes(), first).map(|row| (row.key(), row.value()))
     }
 
     /// Whether a stored key begins with `prefix`. The commit does not depend on it.
@@ -173,7 +173,7 @@ impl<'a> Draft<'a> {
         let stays = |key: &[u8]| {
             !self.written.contains_key(key) && !self.cleared.iter().any(|cleared| key.starts_with(cleared))
         };
-        written.any(|(_, value)| value.is_some()) || self.stored.below(prefix).any(|(key, _)| stays(key))
+        written.any(|(_, value)| value.is_some()) || self.stored.below(prefix).any(|row| stays(row.key()))
     }
 
     /// How many rows the tenant of `key` has in the key's table.

@@ -129,14 +129,14 @@ impl RegistryListing {
             let tenant = service.tenant();
             let (all, id) = (tenant.instances(&service.service_id), after.unwrap_or_default());
             let first = tenant.instance(&service.service_id, id);
-            let rows = store.below_from(all.bytes(), first.bytes()).filter(|(key, _)| *key != first.bytes());
+            let rows = store.below_from(all.bytes(), first.bytes()).filter(|row| row.key() != first.bytes());
             let overview = |row: &[u8]| {
                 let instance: MicroServiceInstance = read(row)?;
                 let MicroServiceInstance { instance_id, host_name: host, status, endpoints, .. } = instance;
                 let service = service.clone();
                 Ok((instance_id.clone(), InstanceOverview { service, instance_id, host, status, endpoints }))
             };
-            rows.take(room).map(|(_, row)| overview(&row.value)).collect()
+            rows.take(room).map(|row| overview(row.value())).collect()
         })
     }
 
@@ -174,12 +174,12 @@ impl RegistryListing {
         let names = |texts: &[&str]| RowKey::<String>::new(RegistryTable::ServiceName, texts);
         let place = self.after.as_ref().map(|after| after.each_ref().map(String::as_str));
         let (wanted, first) = (names(&tenant), names(place.as_ref().map_or(&[][..], |texts| &texts[..NAME_TEXTS])));
-        for (key, row) in store.below_from(wanted.bytes(), first.bytes()) {
-            let Some(service) = ServiceIdentity::of(keys::texts(key), read(&row.value)?) else { continue };
+        for row in store.below_from(wanted.bytes(), first.bytes()) {
+            let Some(service) = ServiceIdentity::of(keys::texts(row.key()), read(row.value())?) else { continue };
             if !self.has(&service) {
                 continue;
             }
-            let after = place.filter(|_| key == first.bytes()).map(|texts| texts[NAME_TEXTS]);
+            let after = place.filter(|_| row.key() == first.bytes()).map(|texts| texts[NAME_TEXTS]);
             let rows = rows_of(&service, after, self.limit - page.rows.len())?;
             let last = rows.last().map(|(id, _)| id.clone());
             page.rows.extend(rows.into_iter().map(|(_, row)| row));

@@ -5,26 +5,23 @@
 //!
 //! Changes may arrive twice, or older than a row that was copied meanwhile; a change never replaces a newer row.
 
-use std::collections::{BTreeMap, HashMap};
+mod row;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
 
 use callboard_machine::registry::RowWrite;
 
+use self::row::RowByKey;
+pub use self::row::StoredRow;
 use crate::keys::{self, RegistryTable};
 
 /// A new status or time enlarges a row by fewer bytes than this.
 const SMALL_CHANGE: usize = 64;
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StoredRow {
-    /// The log index of the entry that wrote it.
-    pub revision: u64,
-    pub value: Box<[u8]>,
-}
-
 #[derive(Debug, Clone, Default)]
 pub struct RowStore {
-    rows: BTreeMap<Box<[u8]>, StoredRow>,
+    rows: BTreeSet<RowByKey>,
     /// Rows of each [`keys::family`].
     counts: HashMap<Box<[u8]>, usize>,
     /// Of all keys and values.
@@ -60,7 +57,7 @@ impl RowStore {
     pub fn is_enlarged_by(&self, write: &RowWrite) -> bool {
         match write {
             RowWrite::Put { key, value } if !keys::is_large(key) => {
-                self.get(key).is_none_or(|stored| value.len() > stored.value.len() + SMALL_CHANGE)
+                self.get(key).is_none_or(|stored| value.len() > stored.value().len() + SMALL_CHANGE)
             }
             RowWrite::Put { .. } | RowWrite::Delete { .. } | RowWrite::DeleteBelow { .. } => false,
         }
@@ -75,31 +72,30 @@ impl RowStore {
     }
 
     pub fn get(&self, key: &[u8]) -> Option<&StoredRow> {
-        self.rows.get(key)
+        self.rows.get(key).map(|RowByKey(row)| row)
     }
 
     /// All rows whose key begins with `prefix`, in key order.
-    pub fn below<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = (&'a [u8], &'a StoredRow)> {
+    pub fn below<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = &'a StoredRow> {
         self.below_from(prefix, prefix)
     }
 
     /// As [`RowStore::below`], without the rows before the key `first`.
-    pub fn below_from<'a>(
-        &'a self,
-        prefix: &'a [u8],
-        first: &[u8],
-    ) -> impl Iterator<Item = (&'a [u8], &'a StoredRow)> + use<'a> {
-        let from = (Bound::Included(prefix.max(first)), Bound::Unbounded);
-        let rows = self.rows.range::<[u8], _>(from).map(|(key, row)| (&**key, row));
-        rows.take_while(move |(key, _)| key.starts_with(prefix))
+    pub fn below_from<'a>(&'a self, prefix: &'a [u8], first: &[u8]) -> impl Iterator<Item = &'a StoredRow> + use<'a> {
+        self.range(prefix.max(first), None).take_while(move |row| row.key().starts_with(prefix))
+    }
+
+    fn range<'a>(&'a self, from: &[u8], to: Option<&[u8]>) -> impl Iterator<Item = &'a StoredRow> + use<'a> {
+        let end = to.map_or(Bound::Unbounded, Bound::Excluded);
+        self.rows.range::<[u8], _>((Bound::Included(from), end)).map(|RowByKey(row)| row)
     }
 
     /// A copy of the rows of these tables.
     pub fn only(&self, tables: &[RegistryTable]) -> Self {
         let mut copy = Self { index: self.index, ..Self::default() };
         for table in tables {
-            for (key, row) in self.below(&[*table as u8]) {
-                copy.put(key, row.clone());
+            for row in self.below(&[*table as u8]) {
+                copy.put(row.clone());
             }
         }
         copy
@@ -126,12 +122,12 @@ impl RowStore {
         for write in writes {
             match write {
                 RowWrite::Put { key, value } if !keys::is_large(key) => {
-                    changes.extend(self.put(key, StoredRow { revision: index, value: (**value).into() }));
+                    changes.extend(self.put(StoredRow::new(key, index, value)));
                 }
                 RowWrite::Put { .. } => {}
                 RowWrite::Delete { key } => changes.extend(self.delete(index, key)),
                 RowWrite::DeleteBelow { prefix } => {
-                    let below: Vec<Box<[u8]>> = self.below(prefix).map(|(key, _)| key.into()).collect();
+                    let below: Vec<Box<[u8]>> = self.below(prefix).map(|row| row.key().into()).collect();
                     changes.extend(below.iter().filter_map(|key| self.delete(index, key)));
                 }
             }
@@ -141,36 +137,32 @@ impl RowStore {
     }
 
     /// Replaces a row, unless it is newer.
-    pub fn put(&mut self, key: &[u8], row: StoredRow) -> Option<RowChange> {
-        match self.rows.get_mut(key) {
-            Some(stored) if stored.revision > row.revision => None,
-            Some(stored) => {
-                self.bytes = self.bytes - stored.value.len() + row.value.len();
-                let before = Some(std::mem::replace(stored, row.clone()));
-                Some(RowChange { key: key.into(), before, after: Some(row) })
-            }
-            None => {
-                self.bytes += key.len() + row.value.len();
-                self.rows.insert(key.into(), row.clone());
-                *self.counts.entry(keys::family(key).into()).or_default() += 1;
-                Some(RowChange { key: key.into(), before: None, after: Some(row) })
-            }
+    pub fn put(&mut self, row: StoredRow) -> Option<RowChange> {
+        if self.get(row.key()).is_some_and(|stored| stored.revision() > row.revision()) {
+            return None;
         }
+        let before = self.rows.replace(RowByKey(row.clone())).map(|RowByKey(before)| before);
+        self.bytes += row.size();
+        match &before {
+            Some(before) => self.bytes -= before.size(),
+            None => *self.counts.entry(keys::family(row.key()).into()).or_default() += 1,
+        }
+        Some(RowChange { key: row.key().into(), before, after: Some(row) })
     }
 
     fn delete(&mut self, index: u64, key: &[u8]) -> Option<RowChange> {
-        if self.rows.get(key)?.revision > index {
+        if self.get(key)?.revision() > index {
             return None;
         }
-        let (key, row) = self.rows.remove_entry(key)?;
-        self.bytes -= key.len() + row.value.len();
-        if let Some(count) = self.counts.get_mut(keys::family(&key)) {
+        let RowByKey(row) = self.rows.take(key)?;
+        self.bytes -= row.size();
+        if let Some(count) = self.counts.get_mut(keys::family(key)) {
             *count -= 1;
             if *count == 0 {
-                self.counts.remove(keys::family(&key));
+                self.counts.remove(keys::family(key));
             }
         }
-        Some(RowChange { key, before: Some(row), after: None })
+        Some(RowChange { key: key.into(), before: Some(row), after: None })
     }
 
     /// Replaces a range by the copied `rows`, which are as of log `index`. A copy of all rows arrives in several such
@@ -179,16 +171,14 @@ impl RowStore {
         &mut self,
         index: u64,
         (from, to): (&[u8], Option<&[u8]>),
-        rows: Vec<(Box<[u8]>, StoredRow)>,
+        rows: Vec<StoredRow>,
     ) -> Vec<RowChange> {
-        let end = to.map_or(Bound::Unbounded, Bound::Excluded);
-        let range = self.rows.range::<[u8], _>((Bound::Included(from), end));
-        let copied = |key: &[u8]| rows.binary_search_by(|(copied, _)| (**copied).cmp(key)).is_ok();
-        let gone: Vec<Box<[u8]>> = range.filter(|(key, _)| !copied(key)).map(|(key, _)| key.clone()).collect();
+        let is_gone = |key: &&[u8]| rows.binary_search_by(|copied| copied.key().cmp(key)).is_err();
+        let gone: Vec<Box<[u8]>> = self.range(from, to).map(StoredRow::key).filter(is_gone).map(Box::from).collect();
         let mut changes: Vec<_> = gone.iter().filter_map(|key| self.delete(index, key)).collect();
-        for (key, row) in rows {
-            if self.rows.get(&key) != Some(&row) {
-                changes.extend(self.put(&key, row));
+        for row in rows {
+            if self.get(row.key()) != Some(&row) {
+                changes.extend(self.put(row));
             }
         }
         changes

@@ -15,19 +15,23 @@ fn write() -> impl Strategy<Value = RowWrite> {
     ]
 }
 
+fn all_rows(store: &RowStore) -> Vec<StoredRow> {
+    store.below(b"").cloned().collect()
+}
+
 #[test]
 fn a_row_of_an_older_copy_or_change_does_not_replace_a_newer_one() {
     let key = Bytes::from_static(b"\x04a");
     let put = |value| RowWrite::Put { key: key.clone(), value: Bytes::from_static(value) };
     let mut store = RowStore::default();
     store.apply(7, [&put(b"new")]);
-    let before = store.rows.clone();
-    let copied = || StoredRow { revision: 6, value: (*b"old").into() };
-    assert_eq!(store.put(&key, copied()), None);
-    assert_eq!(store.replace_range(6, (b"", None), vec![((*key).into(), copied())]), []);
+    let before = all_rows(&store);
+    let copied = || StoredRow::new(&key, 6, b"old");
+    assert_eq!(store.put(copied()), None);
+    assert_eq!(store.replace_range(6, (b"", None), vec![copied()]), []);
     assert_eq!(store.replace_range(6, (b"", None), Vec::new()), []);
     assert_eq!(store.apply(6, [&put(b"old"), &RowWrite::Delete { key: key.clone() }]), []);
-    assert_eq!((store.rows, store.index), (before, 7));
+    assert_eq!((all_rows(&store), store.index), (before, 7));
 }
 
 #[test]
@@ -48,6 +52,13 @@ fn a_row_grows_by_more_than_a_status() {
 
 proptest! {
     #[test]
+    fn a_row_returns_what_it_was_made_of(key: Vec<u8>, revision: u64, value: Vec<u8>) {
+        let row = StoredRow::new(&key, revision, &value);
+        prop_assert_eq!((row.key(), row.revision(), row.value()), (&*key, revision, &*value));
+        prop_assert_eq!(row.size(), key.len() + value.len());
+    }
+
+    #[test]
     fn a_copy_made_while_rows_change_is_equal_in_the_end(
         before in proptest::collection::vec(write(), 0..20),
         during in proptest::collection::vec(write(), 3..4),
@@ -66,8 +77,7 @@ proptest! {
         let bounds: [&[u8]; 4] = [b"", b"\x04a", b"\x04b", b"\x05"];
         for (piece, write) in during.iter().enumerate() {
             let (from, to) = (bounds[piece], bounds[piece + 1]);
-            let rows = source.below(b"").filter(|(key, _)| *key >= from && *key < to);
-            let rows = rows.map(|(key, row)| (key.into(), row.clone())).collect();
+            let rows = source.range(from, Some(to)).cloned().collect();
             copy.replace_range(source.index(), (from, Some(to)), rows);
             index += 1;
             source.apply(index, [write]);
@@ -77,7 +87,8 @@ proptest! {
         for (index, write) in log {
             copy.apply(index, [write]);
         }
-        prop_assert_eq!(&copy.rows, &source.rows);
+        prop_assert_eq!(all_rows(&copy), all_rows(&source));
+        prop_assert_eq!(copy.bytes(), all_rows(&source).iter().map(StoredRow::size).sum::<usize>());
         prop_assert_eq!(&copy.counts, &source.counts);
         prop_assert_eq!(copy.index(), source.index());
     }

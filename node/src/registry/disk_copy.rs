@@ -1,36 +1,42 @@
 //! The rows on the disk of a node that has no replica of the registry. With them it can answer after a restart, before
 //! it reaches another node. If the node has a replica, the replica stores the rows.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use bytes::Bytes;
-use callboard_raft::{CopiedChange, Groups, RegistryCopy, RegistryRow, RegistryUpdate};
+use callboard_engine::Instant;
+use callboard_raft::{CopiedChange, RegistryCopy, RegistryRow, RegistryUpdate};
 use callboard_registry::RowChange;
-use callboard_storage::Error;
+use callboard_registry::store::StoredRow;
+use callboard_storage::{Error, keyspace};
 
 use super::rows::LocalRows;
+use crate::clock;
+use crate::os::disk_room::DiskRoom;
 
-/// About how many bytes are written or read at once.
-const STEP_BYTES: usize = 1 << 20;
-/// A whole copy is flushed after this many steps. Otherwise a slow disk would leave much of it in memory a second time.
-const STEPS_PER_FLUSH: usize = 4;
+/// After all rows could not be written, the next attempt waits this long. Updates wait for each attempt.
+const RETRY_PAUSE: Duration = Duration::from_secs(60);
 
 pub struct DiskCopy {
-    groups: Groups,
     copy: RegistryCopy,
+    room: DiskRoom,
     /// The changes that are not on disk yet. `None`: the disk lacks more than these.
     changes: Option<Vec<CopiedChange>>,
     /// The disk is complete up to this log index.
     index: u64,
+    /// When all rows could not be written.
+    failed: Option<Instant>,
 }
 
 impl DiskCopy {
-    pub fn open(groups: &Groups, recovery_generation: u64) -> Result<Self, Error> {
-        let copy = groups.registry_copy(recovery_generation)?;
-        Ok(Self { groups: groups.clone(), copy, changes: None, index: 0 })
+    pub fn new(copy: RegistryCopy, room: DiskRoom) -> Self {
+        Self { copy, room, changes: None, index: 0, failed: None }
     }
 
-    /// The rows from this key on. `None`: the disk has no complete copy.
-    pub fn load(&mut self, from: Option<&[u8]>) -> Result<Option<RegistryUpdate>, Error> {
-        let update = self.copy.rows(from.unwrap_or_default(), STEP_BYTES)?;
+    /// About `limit` bytes of the rows from this key on. `None`: the disk has no complete copy.
+    pub fn load(&mut self, from: Option<&[u8]>, limit: usize) -> Result<Option<RegistryUpdate>, Error> {
+        let update = self.copy.rows(from.unwrap_or_default(), limit)?;
         if let Some(RegistryUpdate::Copy { index, next: None, .. }) = update {
             (self.changes, self.index) = (Some(Vec::new()), index);
         }
@@ -41,57 +47,45 @@ impl DiskCopy {
     pub fn note(&mut self, changes: &[RowChange]) {
         if let Some(noted) = &mut self.changes {
             noted.extend(changes.iter().map(|change| match &change.after {
-                Some(row) => put(&change.key, row.revision, &row.value),
+                Some(row) => CopiedChange::Put(copied(row)),
                 None => CopiedChange::Delete(Bytes::copy_from_slice(&change.key)),
             }));
         }
     }
 
-    /// From now on, a replica on this node stores the rows.
-    pub fn leave_to_replica(&mut self) {
+    /// Ends the notes of changes: the next [`DiskCopy::save`] writes all rows. Until then the disk keeps the old ones.
+    pub fn fall_behind(&mut self) {
         self.changes = None;
     }
 
-    /// Writes what the disk lacks. `index`: the rows are complete up to this log index; `None`: some are still missing.
-    pub async fn save(&mut self, rows: &LocalRows, index: Option<u64>) -> Result<(), Error> {
-        match (self.changes.take(), index) {
-            (Some(changes), _) if changes.is_empty() && index.is_none_or(|index| index == self.index) => {}
-            (Some(changes), _) => self.copy.change(changes, index)?,
-            (None, Some(index)) => self.save_all(rows, index).await?,
-            (None, None) => return Ok(()),
+    /// Writes what the disk lacks. The rows are complete up to log `index`.
+    ///
+    /// All rows need room beside the old ones. So on a disk that is nearly full, the old ones stay.
+    pub async fn save(&mut self, rows: &Arc<LocalRows>, index: u64) -> Result<(), Error> {
+        let has_just_failed = |failed| clock::monotonic().saturating_since(failed) < RETRY_PAUSE;
+        match self.changes.take() {
+            Some(changes) if changes.is_empty() && index == self.index => {}
+            Some(changes) => self.copy.change(changes, index)?,
+            None if self.room.is_short() || self.failed.is_some_and(has_just_failed) => return Ok(()),
+            None => self.save_all(rows.clone(), index).await.inspect_err(|_| self.failed = Some(clock::monotonic()))?,
         }
-        (self.changes, self.index) = (Some(Vec::new()), index.unwrap_or(self.index));
+        (self.changes, self.index) = (Some(Vec::new()), index);
         Ok(())
     }
 
-    async fn save_all(&mut self, rows: &LocalRows, index: u64) -> Result<(), Error> {
-        self.copy.restart()?;
-        let (mut from, mut steps) = (Box::<[u8]>::default(), 0);
-        loop {
-            let (mut step, mut bytes, mut next) = (Vec::new(), 0, None);
-            for (key, row) in rows.read().below_from(b"", &from) {
-                if bytes >= STEP_BYTES {
-                    next = Some(key.into());
-                    break;
-                }
-                bytes += key.len() + row.value.len();
-                step.push(put(key, row.revision, &row.value));
-            }
-            self.copy.change(step, next.is_none().then_some(index))?;
-            match next {
-                Some(next) => from = next,
-                None => return Ok(()),
-            }
-            steps += 1;
-            match steps % STEPS_PER_FLUSH {
-                0 => self.groups.flush().await?,
-                _ => tokio::task::yield_now().await,
-            }
-        }
+    /// The rows do not change meanwhile, because the task that changes them waits here.
+    async fn save_all(&mut self, rows: Arc<LocalRows>, index: u64) -> Result<(), Error> {
+        let former = self.copy.clone();
+        let saving = tokio::task::spawn_blocking(move || {
+            let first_from = |key: &[u8]| rows.read().below_from(b"", key).next().map(copied);
+            former.replace(std::iter::successors(first_from(b""), |row| first_from(&keyspace::after(&row.key))), index)
+        });
+        self.copy = saving.await.map_err(|_| Error::Stopped)??;
+        Ok(())
     }
 }
 
-fn put(key: &[u8], revision: u64, value: &[u8]) -> CopiedChange {
-    let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
-    CopiedChange::Put(RegistryRow { key, revision, value })
+fn copied(row: &StoredRow) -> RegistryRow {
+    let (key, value) = (Bytes::copy_from_slice(row.key()), Bytes::copy_from_slice(row.value()));
+    RegistryRow { key, revision: row.revision(), value }
 }

@@ -34,8 +34,8 @@ const STOPPING_PAUSE: Duration = Duration::from_millis(200);
 const IN_TOUCH_WITHIN: Duration = Duration::from_secs(3);
 /// How long such a replica waits for a change.
 const SHORT_WAIT: Duration = Duration::from_secs(1);
-/// About how many bytes an update has.
-const UPDATE_BYTES: usize = 1 << 20;
+/// About how many bytes an update has. On its way into the rows, an update is in memory several times.
+const UPDATE_BYTES: usize = 256 << 10;
 
 /// How far a follower is.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -48,8 +48,8 @@ pub struct FollowPosition {
 
 impl ServiceRegistry {
     pub(super) async fn follow(self: Arc<Self>) {
-        let (groups, generation) = (&self.context.groups, self.context.recovery_generation);
-        let mut disk = DiskCopy::open(groups, generation).inspect_err(report).ok();
+        let copy = self.context.groups.registry_copy(self.context.recovery_generation);
+        let mut disk = copy.inspect_err(report).ok().map(|copy| DiskCopy::new(copy, self.context.disk.clone()));
         let (mut position, mut turn) = (FollowPosition::default(), 0);
         if self.context.groups.registry().is_none()
             && let Some(disk) = &mut disk
@@ -86,7 +86,7 @@ impl ServiceRegistry {
 
     /// Takes the rows that this node's disk has.
     async fn load(&self, disk: &mut DiskCopy, position: &mut FollowPosition) -> Result<(), Error> {
-        while let Some(update) = disk.load(position.copy_from.as_deref())? {
+        while let Some(update) = disk.load(position.copy_from.as_deref(), UPDATE_BYTES)? {
             self.take_update(position, update, None).await;
             if position.copy_from.is_none() {
                 tracing::debug!(index = position.index, "the registry's rows are those of this node's disk");
@@ -97,11 +97,12 @@ impl ServiceRegistry {
     }
 
     async fn save(&self, disk: &mut DiskCopy, position: &FollowPosition) {
+        // A replica stores the rows itself.
         if self.context.groups.registry().is_some() {
-            return disk.leave_to_replica();
-        }
-        let complete = position.copy_from.is_none().then_some(position.index);
-        if let Err(error) = disk.save(&self.rows, complete).await {
+            disk.fall_behind();
+        } else if position.copy_from.is_none()
+            && let Err(error) = disk.save(&self.rows, position.index).await
+        {
             report(&error);
         }
     }
@@ -167,6 +168,9 @@ impl ServiceRegistry {
         update: RegistryUpdate,
         mut disk: Option<&mut DiskCopy>,
     ) {
+        if let (Some(disk), RegistryUpdate::Copy { .. }) = (&mut disk, &update) {
+            disk.fall_behind();
+        }
         let mut observe = |rows: &RowStore, changes: Vec<RowChange>| {
             if let Some(disk) = &mut disk {
                 disk.note(&changes);
@@ -185,9 +189,8 @@ impl ServiceRegistry {
                     position.index = index;
                     Bytes::new()
                 });
-                let rows = rows.into_iter().map(|RegistryRow { key, revision, value }| {
-                    ((*key).into(), StoredRow { revision, value: (*value).into() })
-                });
+                let rows =
+                    rows.iter().map(|RegistryRow { key, revision, value }| StoredRow::new(key, *revision, value));
                 let (range, rows) = ((&*from, next.as_deref()), rows.collect());
                 self.rows.change(|store| store.replace_range(index, range, rows), &mut observe).await;
                 position.copy_from = next;

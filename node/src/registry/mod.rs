@@ -93,7 +93,7 @@ pub struct RegistryContext {
 pub struct ServiceRegistry {
     context: RegistryContext,
     settings: RwLock<Arc<RegistrySettings>>,
-    rows: LocalRows,
+    rows: Arc<LocalRows>,
     watchers: WatcherTable,
     feed: ChangeFeed,
     /// `None`: this node does not lead the registry's group.
@@ -125,7 +125,7 @@ impl ServiceRegistry {
         let registry = Arc::new(Self {
             context,
             settings: RwLock::new(Arc::new(settings)),
-            rows: LocalRows::default(),
+            rows: Arc::default(),
             watchers: WatcherTable::default(),
             feed: ChangeFeed::default(),
             duties: Mutex::default(),

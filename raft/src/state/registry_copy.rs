@@ -1,7 +1,7 @@
 //! The copy of the registry's rows on a node without a replica of the registry's group, so that the node can answer
 //! after a restart even if it reaches no other node.
 //!
-//! As for [`super::meta_copy`], nothing is synced, and the rows are under a prefix of their own.
+//! As for [`super::meta_copy`], changes are not synced, and the rows are under a prefix of their own.
 //!
 //! After a recovery, the log may have other entries under the same indexes. So a copy is used only in the recovery
 //! generation in which it was written.
@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use callboard_storage::codec::StoredValue;
-use callboard_storage::{Error, StateBatch, StateDb, StateTable, StateView, keyspace};
+use callboard_storage::{Error, KeyValue, StateBatch, StateDb, StateTable, StateView, keyspace};
 
 use super::group_state::AppliedState;
 use super::registry_tables::copy_rows;
@@ -26,6 +26,7 @@ pub enum CopiedChange {
     Delete(Bytes),
 }
 
+#[derive(Clone)]
 pub struct RegistryCopy {
     db: Arc<dyn StateDb>,
     row_prefixes: Arc<RowPrefixes>,
@@ -57,46 +58,54 @@ impl RegistryCopy {
         }
     }
 
-    /// Writes rows that have changed. `index`: with them the copy is complete up to this log index; `None`: others are
-    /// still to come.
-    pub fn change(&self, changes: Vec<CopiedChange>, index: Option<u64>) -> Result<(), Error> {
+    /// Writes rows that have changed. With them the copy is complete up to log `index`.
+    pub fn change(&self, changes: Vec<CopiedChange>, index: u64) -> Result<(), Error> {
         let Some(row_prefix) = self.row_prefix else { return Err(Error::Stopped) };
         let mut batch = StateBatch::default();
         for change in changes {
             match change {
-                CopiedChange::Put(RegistryRow { key, revision, value }) => {
-                    let row = StoredValue { expires_at: None, revision, value }.encode();
-                    batch.put(StateTable::State, keyspace::registry_row(row_prefix, &key), row);
+                CopiedChange::Put(row) => {
+                    let (key, value) = encode_row(row_prefix, row);
+                    batch.put(StateTable::State, key, value);
                 }
                 CopiedChange::Delete(key) => {
                     batch.delete(StateTable::State, keyspace::registry_row(row_prefix, &key));
                 }
             }
         }
-        if let Some(index) = index {
-            batch.put(
-                StateTable::System,
-                keyspace::applied(row_prefix),
-                log_id(self.recovery_generation, index).encode(),
-            );
-        }
+        self.put_index(&mut batch, row_prefix, index);
         self.db.write(batch)
     }
 
-    /// Begins an empty copy in place of the former one.
-    pub fn restart(&mut self) -> Result<(), Error> {
+    /// Writes a copy that is complete up to log `index`, and deletes this one. `rows` are in key order. Blocks.
+    ///
+    /// The rows go straight into files, so they are not in memory a second time. After a crash, the node has either
+    /// copy, and its start deletes the rows of the other one.
+    pub fn replace(self, rows: impl Iterator<Item = RegistryRow>, index: u64) -> Result<Self, Error> {
         let row_prefix = self.row_prefixes.allocate()?;
+        self.db.ingest(StateTable::State, &mut rows.map(|row| Ok(encode_row(row_prefix, row))))?;
+        self.db.flush()?;
         let mut batch = StateBatch::default();
-        if let Some(former) = self.row_prefix {
+        // The record is read again, because an earlier call may have failed after it has changed the record.
+        if let Some(former) = self::row_prefix(&*self.db)? {
             for table in StateTable::ALL {
                 batch.delete_range(table, keyspace::prefix_range(former));
             }
         }
         batch.put(StateTable::System, keyspace::registry_copy(), CopyRecord { row_prefix }.encode());
+        self.put_index(&mut batch, row_prefix, index);
         self.db.write(batch)?;
-        self.row_prefix = Some(row_prefix);
-        Ok(())
+        self.db.flush()?;
+        Ok(Self { row_prefix: Some(row_prefix), ..self })
     }
+
+    fn put_index(&self, batch: &mut StateBatch, row_prefix: u64, index: u64) {
+        batch.put(StateTable::System, keyspace::applied(row_prefix), log_id(self.recovery_generation, index).encode());
+    }
+}
+
+fn encode_row(row_prefix: u64, RegistryRow { key, revision, value }: RegistryRow) -> KeyValue {
+    (keyspace::registry_row(row_prefix, &key), StoredValue { expires_at: None, revision, value }.encode())
 }
 
 /// The prefix of the copy's rows.
@@ -131,33 +140,38 @@ mod tests {
     #[test]
     fn a_restarted_node_finds_the_rows_of_a_complete_copy() {
         let disk = MemoryDisk::new();
-        let mut kept = open(&disk);
-        assert_eq!(kept.rows(b"", 9).unwrap(), None);
-        kept.restart().unwrap();
-        kept.change(vec![CopiedChange::Put(row("a", 1)), CopiedChange::Put(row("b", 2))], None).unwrap();
-        assert_eq!(kept.rows(b"", 999).unwrap(), None);
-        kept.change(vec![CopiedChange::Delete("a".into()), CopiedChange::Put(row("c", 5))], Some(7)).unwrap();
+        assert_eq!(open(&disk).rows(b"", 9).unwrap(), None);
+        let kept = open(&disk).replace([row("a", 1), row("b", 2)].into_iter(), 2).unwrap();
+        kept.change(vec![CopiedChange::Delete("a".into()), CopiedChange::Put(row("c", 5))], 7).unwrap();
         kept.db.flush().unwrap();
         disk.crash();
-        let mut kept = open(&disk);
+        let kept = open(&disk);
         assert_eq!(kept.rows(b"", 999).unwrap(), copy(7, vec![row("b", 2), row("c", 5)]));
         assert_eq!(kept.rows(b"c", 999).unwrap(), copy(7, vec![row("c", 5)]));
-        kept.restart().unwrap();
-        assert_eq!(kept.rows(b"", 999).unwrap(), None);
+    }
+
+    #[test]
+    fn a_copy_is_used_until_the_next_one_is_complete_and_then_is_deleted() {
+        let disk = MemoryDisk::new();
+        let former = open(&disk).replace([row("a", 1)].into_iter(), 1).unwrap();
+        let db = former.db.clone();
+        // The store refuses rows that are out of order.
+        assert!(former.clone().replace([row("c", 2), row("b", 2)].into_iter(), 2).is_err());
+        assert_eq!(open(&disk).rows(b"", 999).unwrap(), copy(1, vec![row("a", 1)]));
+        let former_prefix = former.row_prefix.unwrap();
+        former.replace([row("b", 3)].into_iter(), 3).unwrap();
+        assert!(!keyspace::row_prefixes(&*db).unwrap().contains(&former_prefix));
+        disk.crash();
+        assert_eq!(open(&disk).rows(b"", 999).unwrap(), copy(3, vec![row("b", 3)]));
     }
 
     #[test]
     fn a_copy_from_before_a_recovery_is_not_used() {
         let disk = MemoryDisk::new();
-        let mut kept = open(&disk);
-        kept.restart().unwrap();
-        kept.change(vec![CopiedChange::Put(row("lost", 8))], Some(8)).unwrap();
-        kept.db.flush().unwrap();
-        let mut kept = open_in(5, &disk);
+        open(&disk).replace([row("lost", 8)].into_iter(), 8).unwrap();
+        let kept = open_in(5, &disk);
         assert_eq!(kept.rows(b"", 999).unwrap(), None);
-        kept.restart().unwrap();
-        kept.change(vec![CopiedChange::Put(row("new", 7))], Some(7)).unwrap();
-        kept.db.flush().unwrap();
+        kept.replace([row("new", 7)].into_iter(), 7).unwrap();
         assert_eq!(open_in(5, &disk).rows(b"", 999).unwrap(), copy(7, vec![row("new", 7)]));
     }
 }

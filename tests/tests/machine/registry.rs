@@ -26,12 +26,9 @@ const UPLOADERS: usize = 4;
 const LAST: &str = "last";
 /// The new replicas copy a gigabyte.
 const COPIED: Duration = Duration::from_secs(600);
-/// What a node may have more than an idle one, in MiB.
+/// What a node may have more than an idle one, in MB, also while nodes copy the registry.
 const OF_REPLICA: u64 = 250;
 const OF_FOLLOWER: u64 = 100;
-/// The same while nodes copy the registry. The aim is the limits above. Measured: 254 and 119.
-const OF_COPYING_REPLICA: u64 = 280;
-const OF_COPYING_FOLLOWER: u64 = 140;
 
 /// Contracts with many values, which arrive at the same time. While the node reads one, its values take 30 MiB.
 const BOMBS: usize = 100;
@@ -45,7 +42,7 @@ async fn a_large_registry_takes_little_memory_also_while_nodes_copy_it() {
     let storage = Setup::new("storage").arg("--role=storage").ready().await;
     let join = format!("--join={}", storage.peer());
     let start = |name: &str, role: &str| Setup::new(name).arg(format!("--role={role}")).arg(&join).ready();
-    let gateway = start("gateway", "gateway").await;
+    let mut gateway = start("gateway", "gateway").await;
     let of_replica = (resident(storage.id()), OF_REPLICA);
     let of_follower = (resident(gateway.id()), OF_FOLLOWER);
     fill(&storage).await;
@@ -53,8 +50,8 @@ async fn a_large_registry_takes_little_memory_also_while_nodes_copy_it() {
 
     let mut too_much = Vec::new();
     let mut note = |what: &str, bytes: u64, (idle, most): (u64, u64)| {
-        let more = bytes.saturating_sub(idle) >> 20;
-        let line = format!("{what} has {more} MiB more than an idle node");
+        let more = bytes.saturating_sub(idle).div_ceil(1_000_000);
+        let line = format!("{what} has {more} MB more than an idle node");
         println!("{line}");
         if more > most {
             too_much.push(line);
@@ -63,7 +60,12 @@ async fn a_large_registry_takes_little_memory_also_while_nodes_copy_it() {
     note("a replica", resident(storage.id()), of_replica);
     note("a follower", resident(gateway.id()), of_follower);
 
-    let (of_replica, of_follower) = ((of_replica.0, OF_COPYING_REPLICA), (of_follower.0, OF_COPYING_FOLLOWER));
+    gateway.terminate();
+    gateway.wait_end(PATIENCE).await;
+    gateway.restart_ready().await;
+    has_all(&gateway).await;
+    note("a follower that loads its disk", peak(gateway.id()), of_follower);
+
     forget_peak(storage.id());
     let joined = join_all([start("second", "storage"), start("third", "storage"), start("late", "gateway")]).await;
     join_all(joined.iter().map(has_all)).await;

@@ -59,6 +59,35 @@ async fn a_node_without_a_replica_answers_after_a_restart_even_if_it_reaches_no_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_node_without_a_replica_that_has_to_copy_all_rows_again_keeps_the_new_ones() {
+    let mut cluster = RegistryCluster::of(1).await;
+    let storage = cluster.node_mut(0);
+    let mut entrance =
+        Setup::new("entrance").arg("--role=gateway").arg(format!("--join={}", storage.peer())).ready().await;
+    let instances = path(&format!("microservices/{}/instances", create_service(entrance.http(), "stock").await));
+    entrance.post(&instances).json(&instance("old", 30)).send().await.expect(200);
+    entrance.terminate();
+    entrance.wait_end(PATIENCE).await;
+
+    storage.delete(&format!("{instances}/old")).send().await.expect(200);
+    storage.post(&instances).json(&instance("new", 30)).send().await.expect(200);
+    // After a restart, the replica no longer has these two writes for its followers.
+    storage.terminate();
+    storage.wait_end(PATIENCE).await;
+    storage.restart_ready().await;
+    entrance.restart_ready().await;
+    entrance.get(&format!("{instances}/new?noCache=1")).send().await.expect(200);
+
+    entrance.terminate();
+    entrance.wait_end(PATIENCE).await;
+    storage.kill();
+    entrance.restart().await;
+    let found = entrance.get(&instances).send().await.expect(200).json();
+    let ids: Vec<_> = found["instances"].as_array().expect("a list").iter().map(|one| &one["instanceId"]).collect();
+    assert_eq!(ids, ["new"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_loses_the_quorum_still_finds_instances_and_refuses_writes_until_the_others_are_back() {
     let mut cluster = RegistryCluster::of(3).await;
     let node = cluster.address(0);

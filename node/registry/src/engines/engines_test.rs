@@ -194,7 +194,7 @@ fn a_deleted_engine_takes_its_data_with_it_and_can_be_created_again() {
 /// Stores a row as if a client had, in both forms.
 fn insert(registry: &mut MemoryRegistry, table: RegistryTable, texts: &[&str]) {
     let key = RowKey::<()>::new(table, texts).bytes().clone();
-    registry.store.put(&key, StoredRow { revision: 1, value: (*b"{}").into() });
+    registry.store.put(StoredRow::new(&key, 1, b"{}"));
     registry.rows.rows.insert(key, (1, "{}".into()));
 }
 

@@ -43,7 +43,7 @@ impl PollWait {
     /// Whether the change is one that the client waits for.
     pub fn ends(&self, change: &RowChange) -> bool {
         let has_labels = |row: &StoredRow| {
-            let stored = serde_json::from_slice::<ConfigRow>(&row.value);
+            let stored = serde_json::from_slice::<ConfigRow>(row.value());
             stored.is_ok_and(|stored| self.labels.accepts(&stored.shown.labels))
         };
         change.key.starts_with(&self.below) && change.after.as_ref().or(change.before.as_ref()).is_some_and(has_labels)

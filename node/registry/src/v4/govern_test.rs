@@ -14,8 +14,7 @@ use crate::v4::test_client::TestClient;
 const NONE: Value = Value::Null;
 
 fn put<T: Serialize>(client: &mut TestClient, key: &RowKey<T>, value: &Value) {
-    let value = serde_json::to_vec(value).unwrap().into_boxed_slice();
-    client.registry.store.put(key.bytes(), StoredRow { revision: 1, value });
+    client.registry.store.put(StoredRow::new(key.bytes(), 1, value.to_string().as_bytes()));
 }
 
 /// A provider in two versions, of which one has instances, and its consumer.

@@ -8,7 +8,7 @@ use super::version_rule::VersionRule;
 use crate::call::Tenant;
 use crate::draft::read;
 use crate::keys::{self, RegistryTable};
-use crate::store::RowStore;
+use crate::store::{RowStore, StoredRow};
 
 /// How long a version has no instance before it is removed.
 const IDLE_TIME: Duration = Duration::from_secs(24 * 3600);
@@ -50,9 +50,9 @@ impl IdleVersions {
 /// Old versions without instances, and the last change of their instances.
 fn idle_versions(store: &RowStore, kept: usize) -> impl Iterator<Item = (ServiceVersion, Option<u64>)> {
     let mut versions_of: HashMap<[String; 5], Vec<(String, String)>> = HashMap::new();
-    for (key, row) in store.below(&[RegistryTable::ServiceName as u8]) {
+    for row in store.below(&[RegistryTable::ServiceName as u8]) {
         if let (Ok([domain, project, environment, application, name, version]), Ok(service_id)) =
-            (<[String; 6]>::try_from(keys::texts(key)), read(&row.value))
+            (<[String; 6]>::try_from(keys::texts(row.key())), read(row.value()))
         {
             let service = [domain, project, environment, application, name];
             versions_of.entry(service).or_default().push((version, service_id));
@@ -64,7 +64,7 @@ fn idle_versions(store: &RowStore, kept: usize) -> impl Iterator<Item = (Service
     });
     old.filter_map(|(tenant, service_id)| {
         let has_instances = store.below(tenant.instances(&service_id).bytes()).next().is_some();
-        let change = store.get(tenant.instance_change(&service_id).bytes()).map(|row| row.revision);
+        let change = store.get(tenant.instance_change(&service_id).bytes()).map(StoredRow::revision);
         (!has_instances).then_some(((tenant, service_id), change))
     })
 }

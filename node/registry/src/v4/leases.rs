@@ -90,8 +90,8 @@ impl LeaseTable {
     /// The table of a node that becomes the leader: every instance has its full time.
     pub fn of(store: &RowStore, now: Duration) -> Self {
         let mut table = Self::default();
-        for (key, row) in store.below(&[RegistryTable::Instance as u8]) {
-            table.begin(key, lifetime_of_row(&row.value), now);
+        for row in store.below(&[RegistryTable::Instance as u8]) {
+            table.begin(row.key(), lifetime_of_row(row.value()), now);
         }
         table
     }
@@ -110,7 +110,7 @@ impl LeaseTable {
             return;
         }
         match (&change.before, &change.after) {
-            (None, Some(row)) => self.begin(&change.key, lifetime_of_row(&row.value), now),
+            (None, Some(row)) => self.begin(&change.key, lifetime_of_row(row.value()), now),
             (_, None) => self.end(&change.key),
             (Some(_), Some(_)) => {}
         }

@@ -49,7 +49,7 @@ fn nothing_of_a_deleted_service_is_left() {
     let shop = client.done("POST microservices", &body)["serviceId"].as_str().unwrap().to_owned();
     depend(&mut client, &[&shop, "web"], &["shop", "stock"]);
     client.done(&format!("DELETE microservices/{shop}?force=1"), &Value::Null);
-    let left: Vec<_> = client.registry.store.below(&[]).map(|(key, _)| crate::keys::texts(key)).collect();
+    let left: Vec<_> = client.registry.store.below(&[]).map(|row| crate::keys::texts(row.key())).collect();
     let stock = ["", "default", "stock"];
     assert_eq!(
         left,

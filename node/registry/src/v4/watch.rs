@@ -23,7 +23,7 @@ use crate::answer::{Failure, Handled, RegistryAnswer};
 use crate::call::{Call, Tenant};
 use crate::draft::Draft;
 use crate::keys::{self, RegistryTable};
-use crate::store::{RowChange, RowStore};
+use crate::store::{RowChange, RowStore, StoredRow};
 
 /// The only frame for the watcher of a service that does not exist. The connection is closed after it.
 pub const UNKNOWN_SERVICE: &str = "service does not exist";
@@ -118,7 +118,8 @@ pub fn frames_of(
     let (removed, no_large_rows) = (removed_rows(changes), |_: &Bytes| None);
     let removed = Draft::new(&removed, &no_large_rows, 0);
     let mut frames = Vec::new();
-    for (provider, changes) in by_service(RegistryTable::Instance, changes) {
+    let with_service = instances_with_service(changes, rows);
+    for (provider, changes) in by_service(RegistryTable::Instance, changes.iter().chain(&with_service)) {
         let Some(audience) = Audience::of(&provider, &[rows, &removed], is_watched)? else { continue };
         let audience = audience.only_admitted(rows)?;
         frames.extend(changes.into_iter().filter_map(|change| audience.instance_frame(change)));
@@ -149,6 +150,30 @@ pub fn frames_of(
     Ok(frames)
 }
 
+/// The unchanged instances of services that have come or gone, as if they had come or gone, too.
+///
+/// Only a node that copies the rows has such instances: it gets a service and its instances in different pieces.
+/// Changes of instances have no frames while their service is missing, since a frame names the service.
+fn instances_with_service(changes: &[RowChange], rows: &Draft<'_>) -> Vec<RowChange> {
+    let changed: BTreeSet<&[u8]> =
+        changes.iter().filter(|change| has_new_value(change)).map(|change| &*change.key).collect();
+    let mut instances = Vec::new();
+    for ((tenant, service_id), changes) in by_service(RegistryTable::Service, changes) {
+        let was_there = changes.first().is_some_and(|change| change.before.is_some());
+        let is_there = changes.last().is_some_and(|change| change.after.is_some());
+        if was_there == is_there {
+            continue;
+        }
+        let prefix = tenant.instances(&service_id);
+        for (key, revision, value) in rows.revised_below(&prefix).filter(|(key, ..)| !changed.contains(key)) {
+            let row = Some(StoredRow::new(key, revision, value));
+            let (before, after) = if is_there { (None, row) } else { (row, None) };
+            instances.push(RowChange { key: key.into(), before, after });
+        }
+    }
+    instances
+}
+
 /// Tells a consumer to find its providers again.
 fn expiries(
     tenant: &Tenant,
@@ -168,18 +193,22 @@ fn expiries(
 type ServiceRef = (Tenant, String);
 
 /// The rows of a table whose value has changed, by the service to which they belong.
-fn by_service(table: RegistryTable, changes: &[RowChange]) -> BTreeMap<ServiceRef, Vec<&RowChange>> {
+fn by_service<'a>(
+    table: RegistryTable,
+    changes: impl IntoIterator<Item = &'a RowChange>,
+) -> BTreeMap<ServiceRef, Vec<&'a RowChange>> {
     let mut services: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for change in changes.iter().filter(|change| is_in(table, change)) {
-        let [before, after] = [&change.before, &change.after].map(|row| row.as_ref().map(|row| &row.value));
-        if before != after
-            && let [domain, project, service_id, ..] = &*keys::texts(&change.key)
-        {
+    for change in changes.into_iter().filter(|change| is_in(table, change) && has_new_value(change)) {
+        if let [domain, project, service_id, ..] = &*keys::texts(&change.key) {
             let tenant = Tenant { domain: domain.clone(), project: project.clone() };
             services.entry((tenant, service_id.clone())).or_default().push(change);
         }
     }
     services
+}
+
+fn has_new_value(change: &RowChange) -> bool {
+    change.before.as_ref().map(StoredRow::value) != change.after.as_ref().map(StoredRow::value)
 }
 
 fn is_in(table: RegistryTable, change: &RowChange) -> bool {
@@ -193,7 +222,7 @@ fn removed_rows(changes: &[RowChange]) -> RowStore {
     for change in changes.iter().filter(|change| change.after.is_none()) {
         let is_needed = is_in(RegistryTable::Service, change) || is_in(RegistryTable::Consumer, change);
         if let Some(row) = change.before.as_ref().filter(|_| is_needed) {
-            removed.put(&change.key, row.clone());
+            removed.put(row.clone());
         }
     }
     removed
@@ -243,9 +272,9 @@ impl Audience {
 
     fn instance_frame(&self, change: &RowChange) -> Option<WatchFrame> {
         match (&change.before, &change.after) {
-            (None, Some(row)) => self.frame("CREATE", &row.value),
-            (Some(_), Some(row)) => self.frame("UPDATE", &row.value),
-            (Some(row), None) => self.frame("DELETE", &row.value),
+            (None, Some(row)) => self.frame("CREATE", row.value()),
+            (Some(_), Some(row)) => self.frame("UPDATE", row.value()),
+            (Some(row), None) => self.frame("DELETE", row.value()),
             (None, None) => None,
         }
     }

@@ -77,6 +77,45 @@ fn consumers_are_told_of_every_instance_that_one_request_changes() {
     assert_eq!(told(&client, &consumer), both("DELETE"));
 }
 
+/// Copies the rows of the tables from `first` on, without those from `end` on. Returns what the consumer is told.
+fn copy(source: &TestClient, copy: &mut TestClient, [first, end]: [u8; 2], consumer_id: &str) -> Vec<[Value; 3]> {
+    let source = &source.registry.store;
+    let rows = (first..end).flat_map(|table| source.below(&[table]).cloned().collect::<Vec<_>>()).collect();
+    copy.changes = copy.registry.store.replace_range(source.index(), (&[first], Some(&[end])), rows);
+    told(copy, consumer_id)
+}
+
+const SERVICES: [u8; 2] = [0, RegistryTable::Instance as u8];
+const THE_REST: [u8; 2] = [RegistryTable::Instance as u8, u8::MAX];
+
+#[test]
+fn a_node_that_copies_the_rows_in_pieces_tells_of_the_instances_of_a_deleted_service() {
+    let (mut source, consumer, provider) = shop();
+    source.put_instance(&provider, "a", "host");
+    let mut follower = TestClient::default();
+    follower.registry.store = source.registry.store.clone();
+    source.done(&format!("DELETE microservices/{provider}?force=1"), &Value::Null);
+    let told = [SERVICES, THE_REST].map(|piece| copy(&source, &mut follower, piece, &consumer));
+    assert_eq!(told.concat(), [triple("DELETE", "stock", "a")]);
+}
+
+#[test]
+fn a_node_that_copies_the_rows_in_pieces_tells_of_the_instances_of_a_service_that_is_created_meanwhile() {
+    let (mut source, consumer, _) = shop();
+    let mut follower = TestClient::default();
+    follower.registry.store = source.registry.store.clone();
+    let mut frames = copy(&source, &mut follower, SERVICES, &consumer);
+    let service = json!({ "serviceName": "stock", "version": "2.0.0" });
+    let instance = json!({ "instanceId": "a", "hostName": "host" });
+    source.done("POST microservices", &json!({ "service": service, "instances": [instance] }));
+    frames.extend(copy(&source, &mut follower, THE_REST, &consumer));
+    // After the copy, the node gets the writes that were made meanwhile.
+    let written = source.changes.iter().filter_map(|change| change.after.clone());
+    follower.changes = written.filter_map(|row| follower.registry.store.put(row)).collect();
+    frames.extend(told(&follower, &consumer));
+    assert_eq!(frames, [triple("CREATE", "stock", "a")]);
+}
+
 #[test]
 fn a_frame_names_the_provider_and_has_the_whole_instance() {
     let (mut client, consumer, provider) = shop();
