@@ -41,7 +41,8 @@ async fn an_answer_that_breaks_off_is_no_answer() {
 /// Without a length, the end of the connection is the end of such an answer.
 #[tokio::test]
 async fn a_client_of_http_1_0_can_tell_an_answer_that_breaks_off_from_a_whole_one() {
-    const BEGUN: &str = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n5\r\nhello\r\n";
+    // The app answers once on each connection. It says so, or the node could send the second call on the first one.
+    const BEGUN: &str = "HTTP/1.1 200 OK\r\nconnection: close\r\ntransfer-encoding: chunked\r\n\r\n5\r\nhello\r\n";
     let app = App::scripted(|mut stream| async move {
         let Ok(head) = read_request(&mut stream).await else { return };
         send(&mut stream, BEGUN).await;
@@ -58,8 +59,8 @@ async fn a_client_of_http_1_0_can_tell_an_answer_that_breaks_off_from_a_whole_on
         send(&mut stream, &format!("GET /v1.0/invoke/myapp/method/{method} HTTP/1.0\r\n\r\n")).await;
         let mut answer = Vec::new();
         let read = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut answer)).await.expect("an end in time");
-        assert_eq!(read.err().map(|error| error.kind()), error, "{method}");
-        assert!(error.is_some() || answer.ends_with(b"\r\n\r\nhello"), "{}", String::from_utf8_lossy(&answer));
+        assert_eq!(read.err().map(|error| error.kind()), error, "{method}: {}", answer.escape_ascii());
+        assert!(error.is_some() || answer.ends_with(b"\r\n\r\nhello"), "{}", answer.escape_ascii());
     }
 }
 
