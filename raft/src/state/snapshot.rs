@@ -26,8 +26,9 @@ use crate::type_config::{LogId, TypeConfig};
 
 /// Rows of one chunk.
 const CHUNK_ROWS: usize = 256;
-/// A chunk gets no further row when its keys and values have this size.
-const CHUNK_BYTES: usize = 1 << 20;
+/// A chunk gets no further row when its keys and values have this size. The sender has each chunk in memory several
+/// times, so large rows go one by one.
+const CHUNK_BYTES: usize = 256 << 10;
 
 pub type GroupSnapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotChunks>;
 
