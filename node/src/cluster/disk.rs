@@ -73,3 +73,19 @@ pub fn private(path: &Path) -> std::io::Result<()> {
         _ => std::fs::set_permissions(path, Permissions::from_mode(0o700)),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_keeps_its_id_only_together_with_its_store() {
+        let dir = tempfile::tempdir().unwrap();
+        let (dir, store) = (dir.path(), dir.path().join(STORE));
+        let first = node_id(dir).unwrap();
+        drop(callboard_storage::open(&store, &callboard_storage::OpenOptions::default()).unwrap());
+        assert_eq!(node_id(dir).unwrap(), first);
+        std::fs::remove_dir_all(store).unwrap();
+        assert_ne!(node_id(dir).unwrap(), first);
+    }
+}

@@ -136,6 +136,8 @@ fn undo(event: &[&str]) {
     let restore = |backup: &str, to: &str| {
         if backup != "-" {
             let _ = fs::remove_file(to);
+            // The node may have removed the folder after the file.
+            fs::create_dir_all(Path::new(to).parent().expect("a file is in a folder")).expect("bring a folder back");
             fs::hard_link(backup, to).expect("bring a file back");
         }
     };
