@@ -54,6 +54,11 @@ impl DiskRoom {
         room
     }
 
+    #[cfg(test)]
+    pub fn set_short(&self, is_short: bool) {
+        self.0.is_short.store(is_short, Ordering::Relaxed);
+    }
+
     pub fn is_short(&self) -> bool {
         self.0.is_short.load(Ordering::Relaxed)
     }

@@ -89,3 +89,72 @@ fn copied(row: &StoredRow) -> RegistryRow {
     let (key, value) = (Bytes::copy_from_slice(row.key()), Bytes::copy_from_slice(row.value()));
     RegistryRow { key, revision: row.revision(), value }
 }
+
+#[cfg(test)]
+mod tests {
+    use callboard_machine::partition::PartitionEffect;
+    use callboard_raft::{ApplyObserver, Groups, GroupsConfig, NoPeers};
+    use callboard_storage::MemoryDisk;
+    use callboard_types::{NodeId, PartitionId};
+
+    use super::*;
+
+    struct NoPartitions;
+
+    impl ApplyObserver for NoPartitions {
+        fn applied(&self, _partition: PartitionId, _effects: &[PartitionEffect]) {}
+    }
+
+    /// The copy of a node that has no replica, and rows for it.
+    async fn open(disk: &MemoryDisk) -> (DiskCopy, Arc<LocalRows>) {
+        let long = Duration::from_secs(3_600);
+        let config = GroupsConfig {
+            node: NodeId(1),
+            heartbeat: long,
+            election_min: long * 2,
+            election_max: long * 3,
+            flush_bytes: u64::MAX,
+            flush_every: long,
+            max_proposals: 1,
+        };
+        let groups = Groups::open(config, disk.open(), Arc::new(NoPartitions), Arc::new(NoPeers)).await.unwrap();
+        let rows = Arc::new(LocalRows::default());
+        rows.change(|store| store.put(StoredRow::new(b"key", 1, b"{}")).into_iter().collect(), |_, _| {}).await;
+        (DiskCopy::new(groups.registry_copy(0).unwrap(), DiskRoom::default()), rows)
+    }
+
+    /// The log index up to which the disk is complete.
+    fn stored_index(copy: &DiskCopy) -> Option<u64> {
+        match copy.copy.rows(b"", usize::MAX).unwrap()? {
+            RegistryUpdate::Copy { index, .. } => Some(index),
+            RegistryUpdate::Entries { .. } => None,
+        }
+    }
+
+    #[tokio::test]
+    async fn a_disk_that_is_nearly_full_takes_changes_but_no_second_copy_of_all_rows() {
+        let (mut copy, rows) = open(&MemoryDisk::new()).await;
+        copy.save(&rows, 1).await.unwrap();
+        copy.room.set_short(true);
+        copy.save(&rows, 2).await.unwrap();
+        assert_eq!(stored_index(&copy), Some(2));
+        copy.fall_behind();
+        copy.save(&rows, 3).await.unwrap();
+        assert_eq!(stored_index(&copy), Some(2));
+        copy.room.set_short(false);
+        copy.save(&rows, 4).await.unwrap();
+        assert_eq!(stored_index(&copy), Some(4));
+    }
+
+    #[tokio::test]
+    async fn after_a_failure_all_rows_are_written_again_only_after_a_pause() {
+        let disk = MemoryDisk::new();
+        let (mut copy, rows) = open(&disk).await;
+        // From here on, every write fails.
+        disk.crash();
+        assert!(copy.save(&rows, 1).await.is_err());
+        assert!(copy.save(&rows, 2).await.is_ok(), "there is no attempt");
+        copy.failed = copy.failed.map(|failed| failed.saturating_sub(RETRY_PAUSE));
+        assert!(copy.save(&rows, 3).await.is_err());
+    }
+}

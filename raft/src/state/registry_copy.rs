@@ -15,6 +15,7 @@ use callboard_storage::{Error, KeyValue, StateBatch, StateDb, StateTable, StateV
 use super::group_state::AppliedState;
 use super::registry_tables::copy_rows;
 use super::row_prefixes::RowPrefixes;
+use super::snapshot::delete_rows;
 use crate::convert::registry::{RegistryRow, RegistryUpdate};
 use crate::convert::{CopyRecord, Storable};
 use crate::type_config::{log_id, term_of};
@@ -88,9 +89,7 @@ impl RegistryCopy {
         let mut batch = StateBatch::default();
         // The record is read again, because an earlier call may have failed after it has changed the record.
         if let Some(former) = self::row_prefix(&*self.db)? {
-            for table in StateTable::ALL {
-                batch.delete_range(table, keyspace::prefix_range(former));
-            }
+            delete_rows(&mut batch, former);
         }
         batch.put(StateTable::System, keyspace::registry_copy(), CopyRecord { row_prefix }.encode());
         self.put_index(&mut batch, row_prefix, index);

@@ -198,10 +198,15 @@ pub fn install(state: &GroupState, mut staged: StagedRows) -> Result<(), Error> 
 /// Deletes every row under a prefix that no record refers to.
 pub fn clear(db: &dyn StateDb, row_prefix: u64) -> Result<(), Error> {
     let mut batch = StateBatch::default();
+    delete_rows(&mut batch, row_prefix);
+    db.write(batch)
+}
+
+/// Adds the deletion of every row under a prefix to a batch.
+pub fn delete_rows(batch: &mut StateBatch, row_prefix: u64) {
     for table in StateTable::ALL {
         batch.delete_range(table, keyspace::prefix_range(row_prefix));
     }
-    db.write(batch)
 }
 
 pub fn receive(

@@ -100,10 +100,12 @@ async fn idle_activations_live_on_when_their_partitions_move_and_what_they_cache
         cluster.node(0).post(&format!("/v1.0/actors/{LOOP}/{id}/timers/t")).json(&ticks).send().await.expect_empty();
         cluster.node(2).remind(LOOP, id, "r", json!({"dueTime": "1s", "period": "1s"})).await;
     }
+    // The idle time counts from the start of a call, not from its answer.
+    let mut used = Instant::now();
     for id in &brief {
+        used = Instant::now();
         who(BRIEF, id).await;
     }
-    let used = Instant::now();
 
     cluster.node(1).post("/cluster/v1/drain").within(DRAINED).send().await.expect(200);
     let moved = Instant::now();

@@ -1,7 +1,7 @@
 //! One row in memory.
 //!
 //! A node may have several 100,000 rows. So key, value and revision share one allocation, and a tree holds only the pointer
-//! to it. With an allocation each for key and value, the same rows take a quarter more memory.
+//! to it.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
