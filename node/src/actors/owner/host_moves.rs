@@ -67,12 +67,16 @@ impl OwnerState {
         self.context.hosts.presence(host) == Some(NodePresence::Leaving)
     }
 
-    /// Ends the activation of a turn that could not be sent to its host, if the host does not host the type any more.
-    /// The activations of a host leave in small groups, and each waits for the old app, which may hang. Without this,
-    /// calls would fail until it is the turn of their actor, although another app hosts it.
-    pub(super) fn leave_if_withdrawn(self: &Arc<Self>, actor: &ActorKey, host: NodeId) {
-        if self.must_leave(actor, Some(host)) {
-            let effects = self.table.lock().mailboxes.deactivate(clock::monotonic(), actor, EndReason::Withdrawn);
+    /// Ends the actor's activation if its host does not host the type any more: at once, or after its running turn.
+    ///
+    /// Each call checks this first, because [`Self::leave_withdrawn_hosts`] may reach the actor late: it works in small
+    /// groups, and a new owner serves before it has begun. A turn would then start in an app that hangs, or whose node has
+    /// no time left for it.
+    pub(super) fn leave_if_withdrawn(self: &Arc<Self>, actor: &ActorKey) {
+        let mut table = self.table.lock();
+        if self.must_leave(actor, table.mailboxes.host_of(actor)) {
+            let effects = table.mailboxes.deactivate(clock::monotonic(), actor, EndReason::Withdrawn);
+            drop(table);
             self.carry_out(effects);
         }
     }

@@ -140,6 +140,7 @@ impl OwnerState {
         if self.overdue.lock().is_cancelled() {
             return Err(Error::NotServing(self.id()));
         }
+        self.leave_if_withdrawn(&turn.actor);
         let (call, start) = self.admitted(&turn, config).await?;
         let (state, limit) = (self.clone(), turn.limit);
         // The turn goes on if the caller leaves.
@@ -280,9 +281,8 @@ impl OwnerState {
         if start.opens && self.lacks_room(&answer) {
             self.make_room(host);
         }
-        let not_sent = matches!(answer, Err(host::Error::App(AppError::Unhealthy | AppError::NotSent(_))));
-        if not_sent || turn.last_host == Some(host) {
-            self.leave_if_withdrawn(&turn.actor, host);
+        if turn.last_host == Some(host) {
+            self.leave_if_withdrawn(&turn.actor);
         }
         match answer {
             Ok(response) => (Ok(response), DispatchEnd::Ended(TurnEnd::Done)),

@@ -220,14 +220,12 @@ async fn a_turn_that_outlives_the_time_of_a_node_that_stops_is_cut_off() {
 
 /// No task that looks for such activations runs in this test. In a node it may come late.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_actor_whose_call_cannot_be_sent_leaves_a_host_that_has_given_its_type_up() {
+async fn no_turn_starts_on_a_host_that_has_given_the_type_up() {
     let mut stage = Stage::open_checked().await;
     let mut call = stage.call("felix");
     stage.asked_by(&mut call).await.answer();
     answered(call).await.expect("an answer");
     stage.host_elsewhere().await;
-    let answer = answered(stage.call("felix")).await;
-    assert!(matches!(answer, Err(Error::App(AppError::Unhealthy))), "{answer:?}");
     let mut again = stage.call("felix");
     let asked = stage.asked_by(&mut again).await;
     assert_eq!(asked.line, "DELETE /actors/Cat/felix");

@@ -124,6 +124,11 @@ impl Mailboxes {
         self.slots[slot].life.map(|life| life.number)
     }
 
+    /// The host of the actor's current activation, if one has been chosen.
+    pub fn host_of(&self, actor: &ActorKey) -> Option<NodeId> {
+        self.slots[self.slots.find(actor)?].life?.host
+    }
+
     /// Every entry of every running turn.
     pub fn running(&self) -> impl Iterator<Item = RunningEntry> + '_ {
         self.slots.iter().flat_map(|(number, slot)| {
