@@ -60,11 +60,11 @@ sim: tools ## the whole cluster in one thread, many seeds: SEEDS=20000; CALLBOAR
 	@CALLBOARD_SIM_SEEDS=$(SEEDS) CALLBOARD_SIM_FROM=$(or $(FROM),1) \
 	$(PROGRESS) cargo test --locked --release -p callboard-sim --test seeds -- --nocapture
 
-faults: sim build ## whatever may break, breaks, under load: the full dose, and a table of it (up to an hour)
+faults: sim build ## whatever may break, breaks, under load: the full dose, and a table of it (about an hour)
 	@.ci/packages nftables faketime
 	@table=$$(mktemp); \
 	CALLBOARD_CI=1 CALLBOARD_BIN=$(RELEASE) CALLBOARD_FAULT_ROUNDS=50 CALLBOARD_REMINDERS=100000 CALLBOARD_FAULT_TABLE=$$table \
-	$(PROGRESS) timeout --foreground 50m cargo test --locked --no-fail-fast -p callboard-tests --test faults --test cluster -- \
+	$(PROGRESS) timeout --foreground 90m cargo test --locked --no-fail-fast -p callboard-tests --test faults --test cluster -- \
 		--include-ignored --skip hour:: --nocapture --test-threads=1 && result=0 || result=$$?; \
 	echo; echo "| fault | dose | result |"; echo "|---|---|---|"; cat "$$table"; exit $$result
 
