@@ -10,7 +10,7 @@
 mod registry;
 mod rows;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -44,6 +44,9 @@ use rows::{members, observed, replaced, wanted};
 const LOST_AFTER: Duration = Duration::from_secs(300);
 /// The loops look again at least this often.
 const LOOK_AGAIN: Duration = Duration::from_millis(250);
+/// How long a node leads a group before it gives way to the preferred leader. The move of a replica may need two
+/// hand-overs, and no call should wait for both.
+const LEADS_AT_LEAST: Duration = Duration::from_secs(1);
 /// A replica that has answered within this time can lead at once.
 const HEARD_LATELY: Duration = Duration::from_millis(500);
 /// The next owner gets the message of a hand-over within this time, or the activations end.
@@ -117,21 +120,28 @@ impl PlacementController {
         let mut changes = self.joined.groups().changes();
         // Groups whose last step has not ended. The other groups take their steps meanwhile.
         let busy: Arc<Mutex<BTreeSet<GroupId>>> = Arc::default();
+        let mut leads_since = BTreeMap::new();
         loop {
             let state = self.joined.meta.state();
             self.observe(&mut nodes, &state);
             let mut transfers = self.limits.transfers;
             let off = self.joined.clocks_off(&state);
             for (group, row) in state.placement_rows() {
-                let Some(status) = self.joined.groups().status(group).filter(GroupStatus::is_leader) else { continue };
+                let Some(status) = self.joined.groups().status(group).filter(GroupStatus::is_leader) else {
+                    leads_since.remove(&group);
+                    continue;
+                };
+                let now = clock::monotonic();
+                let led = now.saturating_since(*leads_since.entry(group).or_insert(now));
                 if !is_recent(&state, (self.joined.node(), self.node_start), &status) {
                     continue;
                 }
-                let limits = CatchUpLimits { nodes: &nodes, caught_up: self.limits.caught_up, now: clock::monotonic() };
+                let limits = CatchUpLimits { nodes: &nodes, caught_up: self.limits.caught_up, now };
                 let step = match step::next(&wanted(row), &observed(&status, row), limits) {
                     // The replicas are where the row says: this is committed first, then the leadership moves.
                     StepDecision::Settled | StepDecision::Prefer(_) if !row.is_settled() => None,
                     StepDecision::Settled | StepDecision::Waiting | StepDecision::Blocked => continue,
+                    StepDecision::Prefer(_) if led < LEADS_AT_LEAST => continue,
                     // A node that leaves has just handed its groups over: it must not get them back.
                     StepDecision::Prefer(node) if transfers == 0 || self.is_leaving(node, &state) => continue,
                     StepDecision::Prefer(node) if off.contains_key(&node) || self.is_disk_short(node) => continue,

@@ -1,4 +1,6 @@
 //! Carries out the placement table: `node/src/cluster/placement.rs`, step by step.
+//!
+//! Here a new leader gives way to the preferred one at once, so that more hand-overs overlap.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -39,8 +39,10 @@ use crate::actors::host::OngoingTurns;
 use crate::clock;
 use crate::tasks::TaskKind;
 
-/// The pause after a failed claim.
-const CLAIM_AGAIN: Duration = Duration::from_millis(50);
+/// The pause after a failed claim doubles from the first to the longest. A new leader refuses proposals for some
+/// milliseconds, and the calls of the partition wait meanwhile.
+const FIRST_CLAIM_PAUSE: Duration = Duration::from_millis(3);
+const LONGEST_CLAIM_PAUSE: Duration = Duration::from_millis(50);
 /// The pause before a host that did not answer the seal is asked again.
 const SEAL_AGAIN: Duration = Duration::from_millis(50);
 /// How often partitions that serve calls between two pauses check whether a turn still runs.
@@ -68,7 +70,7 @@ impl PartitionOwner {
     }
 
     async fn own_while_leading(&self) {
-        let mut leading = self.partition.leading();
+        let (mut leading, mut pause) = (self.partition.leading(), FIRST_CLAIM_PAUSE);
         loop {
             if leading.wait_for(|leads| *leads).await.is_err() {
                 return;
@@ -81,11 +83,15 @@ impl PartitionOwner {
                 continue;
             }
             match self.partition.claim(rand::random(), clock::wall(), self.context.max_clock_offset).await {
-                Ok(lease) => self.run_epoch(lease, claiming).await,
+                Ok(lease) => {
+                    self.run_epoch(lease, claiming).await;
+                    pause = FIRST_CLAIM_PAUSE;
+                }
                 Err(error) => {
                     drop(claiming);
                     tracing::debug!(partition = %self.id(), %error, "cannot claim the partition; trying again");
-                    tokio::time::sleep(CLAIM_AGAIN).await;
+                    tokio::time::sleep(pause).await;
+                    pause = LONGEST_CLAIM_PAUSE.min(pause * 2);
                 }
             }
         }
