@@ -10,12 +10,13 @@ export CARGO_TERM_PROGRESS_WHEN ?= never
 
 PROGRESS := .ci/progress
 RELEASE := $(CARGO_TARGET_DIR)/release/callboard
+SHIPPED := $(CARGO_TARGET_DIR)/shipped/callboard
 
 # Runs of the simulation in `make faults` (`make sim`); `make test` makes as many as fit into a minute.
 SEEDS ?= 500
 DOSE ?= full
 
-.PHONY: help tools binaries build install test test-crate test-one sim sdk sdk-all pictures conversations mutants \
+.PHONY: help tools binaries build dist install test test-crate test-one sim sdk sdk-all pictures conversations mutants \
 	faults faults-small faults-full soak demo bench fuzz fmt lint package ci
 
 help: ## this list
@@ -38,6 +39,9 @@ build: tools ## the optimised binary and its benchmark, in the target folder's r
 	@$(PROGRESS) cargo build --locked --release -p callboard -p callboard-bench
 	@echo "built: $(RELEASE)"
 
+dist: tools ## the binary that is shipped, with profile-guided optimisation, in the target folder's shipped/ (90 minutes)
+	@.ci/pgo
+
 test: lint binaries ## formatting, lints and every test that needs nothing but this repository
 	@.ci/test --workspace
 
@@ -47,7 +51,7 @@ test-crate: tools ## the unit tests of one crate: C=actors, C=ingress-core, C=no
 test-one: binaries ## some tests of one program: T='-p callboard-tests --test cluster -- moves::'
 	@.ci/test $(T)
 
-package: tools ## a Debian package and a Python wheel of the binary, tried out (PROFILE=dev: of the shared build)
+package: tools ## a Debian package and a Python wheel of the shipped binary, tried out (PROFILE=dev: of the shared build)
 	@.ci/packages python3-venv dpkg-dev
 	@.ci/dist
 
@@ -98,10 +102,10 @@ soak: build ## what takes long: services come and go, bits rot, a million actors
 demo: binaries ## a cluster under load loses a node, grows and shrinks, in a minute; it runs on after it (KEEP=0 stops it)
 	@KEEP=$(KEEP) $(CARGO_TARGET_DIR)/debug/callboard-demo
 
-bench: build ## speed on this machine: a node, three nodes and the ingress beside a plain proxy, pub/sub beside NATS, and a link
-	@$(RELEASE) bench
+bench: dist ## speed of the shipped binary: a node, three nodes and the ingress beside a plain proxy, pub/sub beside NATS; a link
+	@$(SHIPPED) bench
 	@.ci/packages nats
-	@$(RELEASE) bench pubsub --nats-server /usr/sbin/nats-server
+	@$(SHIPPED) bench pubsub --nats-server /usr/sbin/nats-server
 	@$(PROGRESS) cargo bench --locked -p callboard-bench --bench peer
 
 # cargo-fuzz sets RUSTFLAGS, which hides those of .cargo/config.toml, and a sanitizer would go into RocksDB as well: either

@@ -5,16 +5,21 @@
 #   docker run -p 127.0.0.1:3500:3500 -v callboard:/var/lib/callboard callboard
 #   docker build -f deploy/Dockerfile -t callboard-demo --target demo .     the same, and an actor app to try it with
 #
+# For production, add `--build-arg PGO=1`. The build then takes 90 minutes more on two cores, and the node is faster:
+# see `callboard help performance`.
+#
 # The first build compiles RocksDB, 3 minutes on two cores; later ones take it from BuildKit's cache.
 FROM rust:1.95-bookworm AS build
 RUN apt-get update && apt-get install --yes --no-install-recommends libclang-dev
 WORKDIR /source
 COPY . .
 ENV CALLBOARD_CACHE=/cache CARGO_TARGET_DIR=/cache/target
+ARG PGO=
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/cache \
     .ci/rocksdb \
     && cargo build --locked --profile dist -p callboard -p callboard-bench -p callboard-tests --bin callboard --bin callboard-bench --bin callboard-demo \
     && install -D --target-directory=/built/bin /cache/target/dist/callboard /cache/target/dist/callboard-bench /cache/target/dist/callboard-demo \
+    && if [ -n "$PGO" ]; then .ci/pgo && install /cache/target/shipped/callboard /built/bin/; fi \
     && mkdir /built/data
 
 FROM gcr.io/distroless/cc-debian12 AS node
