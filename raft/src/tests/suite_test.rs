@@ -19,7 +19,7 @@ use crate::state::state_store::StateStore;
 use crate::type_config::{TypeConfig, log_id};
 
 /// One replica over `stores`. `tail_bytes`: how many synced entries it keeps in memory.
-fn replica(stores: StorePair, tail_bytes: usize) -> (LogStore, StateStore) {
+fn replica(stores: StorePair, tail_bytes: usize) -> (LogWriter, LogStore, StateStore) {
     let partition = PartitionId(0);
     let row_prefixes = Arc::new(RowPrefixes::open(stores.state.clone()).unwrap());
     let row_prefix = row_prefixes.allocate().unwrap();
@@ -28,15 +28,16 @@ fn replica(stores: StorePair, tail_bytes: usize) -> (LogStore, StateStore) {
     // The suite purges logs whose entries it never applies.
     state.set_durable(AppliedState { last: Some(log_id(u64::MAX, u64::MAX)), ..AppliedState::default() });
     let db = Arc::new(MarkedLog::open(&stores, &BTreeSet::new()).unwrap());
+    let writer = LogWriter::start(db.clone(), WriterConfig::default()).unwrap();
     let shared = LogShared {
-        db: db.clone(),
-        writer: LogWriter::start(db, WriterConfig::default()).unwrap(),
+        db,
+        writer: writer.clone(),
         budget: Arc::new(TailBudget::new(tail_bytes)),
         meter: Arc::new(LogMeter::new(u64::MAX)),
     };
     let rules = StateMachine::Partition(PartitionRules::new(partition, LiveHeader::new(), Arc::new(Seen::default())));
     let log = LogStore::open(shared, state.clone()).unwrap();
-    (log, StateStore::open(stores.state, row_prefixes, state, rules).unwrap())
+    (writer, log, StateStore::open(stores.state, row_prefixes, state, rules).unwrap())
 }
 
 struct InMemory {
@@ -45,19 +46,31 @@ struct InMemory {
 
 impl StoreBuilder<TypeConfig, LogStore, StateStore> for InMemory {
     async fn build(&self) -> Result<((), LogStore, StateStore), StorageError<TypeConfig>> {
-        let (log, state) = replica(MemoryDisk::new().open(), self.tail_bytes);
+        let (_, log, state) = replica(MemoryDisk::new().open(), self.tail_bytes);
         Ok(((), log, state))
     }
 }
 
 struct OnDisk;
 
-impl StoreBuilder<TypeConfig, LogStore, StateStore, tempfile::TempDir> for OnDisk {
-    async fn build(&self) -> Result<(tempfile::TempDir, LogStore, StateStore), StorageError<TypeConfig>> {
+/// Ends the writer's thread. Otherwise it could close RocksDB while the process exits, and that crashes.
+struct DiskGuard {
+    writer: LogWriter,
+    _dir: tempfile::TempDir,
+}
+
+impl Drop for DiskGuard {
+    fn drop(&mut self) {
+        self.writer.shutdown();
+    }
+}
+
+impl StoreBuilder<TypeConfig, LogStore, StateStore, DiskGuard> for OnDisk {
+    async fn build(&self) -> Result<(DiskGuard, LogStore, StateStore), StorageError<TypeConfig>> {
         let dir = tempfile::tempdir().unwrap();
         let options = OpenOptions { memory_bytes: 1 << 20, ..OpenOptions::default() };
-        let (log, state) = replica(callboard_storage::open(dir.path(), &options).unwrap(), 0);
-        Ok((dir, log, state))
+        let (writer, log, state) = replica(callboard_storage::open(dir.path(), &options).unwrap(), 0);
+        Ok((DiskGuard { writer, _dir: dir }, log, state))
     }
 }
 
