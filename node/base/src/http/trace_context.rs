@@ -191,15 +191,8 @@ impl TraceContext {
 
 /// Parses a `traceparent` of version 00, or of a later version that begins in the same way.
 fn parse_traceparent(value: &[u8]) -> Option<SpanContext> {
-    let number = |digits: &[u8]| {
-        digits.iter().try_fold(0, |number: u64, digit| match digit {
-            b'0'..=b'9' => Some(number << 4 | u64::from(digit - b'0')),
-            b'a'..=b'f' => Some(number << 4 | u64::from(digit - b'a' + 10)),
-            _ => None,
-        })
-    };
     let (text, rest) = value.trim_ascii().split_first_chunk::<55>()?;
-    let ends_well = match number(&text[..2])? {
+    let ends_well = match hex_number(&text[..2])? {
         0 => rest.is_empty(),
         0xff => false,
         _ => rest.first().is_none_or(|next| *next == b'-'),
@@ -207,9 +200,19 @@ fn parse_traceparent(value: &[u8]) -> Option<SpanContext> {
     if !ends_well || [text[2], text[35], text[52]] != *b"---" {
         return None;
     }
-    let trace = u128::from(number(&text[3..19])?) << 64 | u128::from(number(&text[19..35])?);
-    let (span, is_sampled) = (number(&text[36..52])?, number(&text[53..])? & 1 == 1);
+    let trace = u128::from(hex_number(&text[3..19])?) << 64 | u128::from(hex_number(&text[19..35])?);
+    let (span, is_sampled) = (hex_number(&text[36..52])?, hex_number(&text[53..])? & 1 == 1);
     (trace != 0 && span != 0).then_some(SpanContext { trace, span, is_sampled })
+}
+
+/// At most 16 hexadecimal digits in lower case. It has no branch on a digit: the digits are random, so the processor
+/// would predict a third of these branches wrongly.
+fn hex_number(digits: &[u8]) -> Option<u64> {
+    let (number, is_valid) = digits.iter().fold((0, true), |(number, is_valid), digit| {
+        let is_hex = digit.is_ascii_digit() | (b'a'..=b'f').contains(digit);
+        (number << 4 | u64::from((digit & 15) + 9 * (digit >> 6)), is_valid & is_hex)
+    });
+    is_valid.then_some(number)
 }
 
 /// Converts a `traceparent` into the form of `grpc-trace-bin`: a version, then each field with its number before it.
