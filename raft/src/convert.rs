@@ -99,6 +99,7 @@ records! { disk {
 records! { raft {
     Message: "raft message",
     Answer: "raft answer",
+    Acknowledged: "answer to heartbeats",
     MetaUpdate: "meta update",
     MetaAnswer: "meta answer",
     RegistryUpdate: "registry update",

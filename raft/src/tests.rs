@@ -29,6 +29,7 @@ mod membership_test;
 mod meta_test;
 mod owner_lease_test;
 mod purge_test;
+mod quiescence_test;
 mod reader_test;
 mod replication_test;
 mod snapshot_test;

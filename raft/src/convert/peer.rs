@@ -16,6 +16,27 @@ use openraft::raft::{
 use super::{FromDisk, Invalid, ReadAs, Storable, Stored, ToDisk, corrupt, need};
 use crate::type_config::{LogId, RaftEntry, SnapshotMeta, StoredMembership, TypeConfig, Vote, next};
 
+/// Far more groups than a node can hold. Further parts of a coalesced heartbeat are not acknowledged.
+const MAX_HEARTBEATS: usize = 1_024;
+
+/// A message of another node.
+#[derive(Debug)]
+pub enum PeerMessage {
+    /// For the replica `to` of one group.
+    Request { group: GroupId, to: u64, request: ReplicaRequest },
+    /// A coalesced heartbeat.
+    Heartbeats(Vec<GroupHeartbeat>),
+}
+
+/// One group's part of a coalesced heartbeat: the leader's vote and last entry, for the replica `to`.
+#[derive(Debug, Clone, Copy)]
+pub struct GroupHeartbeat {
+    pub group: GroupId,
+    pub to: u64,
+    pub vote: Vote,
+    pub last_log: LogId,
+}
+
 /// A request of one replica to another. `acknowledged`: the last entry that the receiver has confirmed to this leader.
 #[derive(Debug)]
 pub enum ReplicaRequest {
@@ -53,21 +74,37 @@ pub fn encode_message(group: GroupId, to: u64, body: raft::message::Body) -> Byt
     raft::Message { group: group.to_u32(), to, body: Some(body) }.into_record()
 }
 
-/// The group, the replica that the message is for, and the request.
-///
+pub fn encode_heartbeats(beats: &[GroupHeartbeat]) -> Bytes {
+    let groups = beats.iter().map(|beat| raft::Heartbeat {
+        group: beat.group.to_u32(),
+        to: beat.to,
+        vote: Some(beat.vote.to_disk()),
+        last_log: Some(beat.last_log.to_disk()),
+    });
+    let body = raft::message::Body::Heartbeats(raft::Heartbeats { groups: groups.collect() });
+    raft::Message { body: Some(body), ..raft::Message::default() }.into_record()
+}
+
+pub fn encode_acknowledged(groups: impl Iterator<Item = GroupId>) -> Bytes {
+    raft::Acknowledged { groups: groups.map(GroupId::to_u32).collect() }.into_record()
+}
+
+pub fn decode_acknowledged(body: &[u8]) -> Result<Vec<GroupId>, Error> {
+    Ok(raft::Acknowledged::from_record(body)?.groups.into_iter().map(GroupId::from_u32).collect())
+}
+
 /// # Errors
 ///
 /// [`Error::Corrupt`]: any part of the message is not valid, or its entries have a gap.
-pub fn decode_message(body: &[u8]) -> Result<(GroupId, u64, ReplicaRequest), Error> {
-    let message = raft::Message::from_record(body)?;
-    let (group, to) = (GroupId::from_u32(message.group), message.to);
-    decode_request(message).map(|request| (group, to, request))
-}
-
-fn decode_request(message: raft::Message) -> Result<ReplicaRequest, Error> {
+pub fn decode_message(body: &[u8]) -> Result<PeerMessage, Error> {
     use raft::message::Body as In;
+    let message = raft::Message::from_record(body)?;
     let invalid = |why: Invalid| corrupt("raft message", why);
-    Ok(match need("body", message.body).map_err(invalid)? {
+    let request = match need("body", message.body).map_err(invalid)? {
+        In::Heartbeats(beats) => {
+            let beats: Result<_, _> = beats.groups.into_iter().take(MAX_HEARTBEATS).map(heartbeat).collect();
+            return beats.map(PeerMessage::Heartbeats).map_err(invalid);
+        }
         In::Append(append) => {
             let entries = append.entries.iter().map(|entry| RaftEntry::decode(entry)).collect::<Result<Vec<_>, _>>()?;
             let prev_log_id = log_id(append.previous).map_err(invalid)?;
@@ -101,7 +138,13 @@ fn decode_request(message: raft::Message) -> Result<ReplicaRequest, Error> {
             ReplicaRequest::SnapshotChunk { transfer, sequence, chunk }
         }
         In::SnapshotEnd(raft::SnapshotEnd { transfer, chunks }) => ReplicaRequest::SnapshotEnd { transfer, chunks },
-    })
+    };
+    Ok(PeerMessage::Request { group: GroupId::from_u32(message.group), to: message.to, request })
+}
+
+fn heartbeat(beat: raft::Heartbeat) -> Result<GroupHeartbeat, Invalid> {
+    let (vote, last_log) = (some("vote", beat.vote)?, some("last entry", beat.last_log)?);
+    Ok(GroupHeartbeat { group: GroupId::from_u32(beat.group), to: beat.to, vote, last_log })
 }
 
 fn some<M: prost::Message, T: FromDisk<M>>(what: &'static str, field: Option<M>) -> Result<T, Invalid> {

@@ -15,8 +15,8 @@ use openraft::raft::{
 use super::Storable;
 use super::follow::MetaUpdate;
 use super::peer::{
-    ReplicaRequest, ReplicaResponse, SnapshotReceipt, append_out, begin_out, decode_message, encode_message,
-    transfer_out, vote_out,
+    PeerMessage, ReplicaRequest, ReplicaResponse, SnapshotReceipt, append_out, begin_out, decode_message,
+    encode_message, transfer_out, vote_out,
 };
 use crate::type_config::{
     EntryPayload, GroupMembership, LeaderId, RaftEntry, ReplicaMember, SnapshotMeta, StoredMembership, TypeConfig,
@@ -149,7 +149,8 @@ fn every_message_keeps_its_bytes() {
 #[test]
 fn every_message_is_decoded_to_what_was_sent() {
     for (name, body) in messages() {
-        let (group, to, ask) = decode_message(&encode_message(GROUP, 5, body)).unwrap();
+        let decoded = decode_message(&encode_message(GROUP, 5, body)).unwrap();
+        let PeerMessage::Request { group, to, request: ask } = decoded else { panic!("{decoded:?}") };
         assert_eq!((group, to), (GROUP, 5));
         let meant = match (name, &ask) {
             ("append", ReplicaRequest::Append { request, acknowledged: 0 }) => {

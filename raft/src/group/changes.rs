@@ -132,6 +132,9 @@ impl GroupReplica {
         if self.is_bound() {
             return Err(ChangeError::Busy(self.group));
         }
+        if self.promise.lock().holds(tokio::time::Instant::now()) {
+            return Ok(());
+        }
         self.raft.trigger().elect(true).await.map_err(|error| self.stopped(error))
     }
 
@@ -203,6 +206,7 @@ impl GroupReplica {
             if view.agreed && is_done(&view) {
                 return Ok(());
             }
+            self.wake().await;
             // Former voters stay as learners; the leader removes them when they are not needed any more.
             let outcome = self.answered(self.raft.change_membership(change.clone(), true)).await;
             outcome.ok_or_else(|| self.stopped(ENDED))?.map_err(|error| self.unchanged(error))?;

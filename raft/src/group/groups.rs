@@ -21,6 +21,7 @@ use tokio::task::JoinSet;
 use super::flusher::{FlushPolicy, StateFlusher};
 use super::holding::{self, ReplicaHoldings};
 use super::partition::PartitionReplica;
+use super::quiescence::HeartbeatCoalescer;
 use super::replica::{GroupReplica, NodeStores, ReplicaOptions};
 use super::status::{DataAlarms, GroupStatus};
 use super::{bootstrap, server, snapshot_transfer};
@@ -97,7 +98,7 @@ pub(crate) struct GroupsInner {
     pub(crate) full: RwLock<BTreeSet<GroupId>>,
     /// See [`DataAlarms::kept_stores`].
     kept_stores: Mutex<Vec<String>>,
-    /// The flusher, the task that frees the changes of backups, and one follower per group.
+    /// The flusher, the task that frees the changes of backups, that of coalesced heartbeats, and one follower per group.
     tasks: Mutex<JoinSet<()>>,
     failure: watch::Sender<Option<String>>,
     /// One bootstrap at a time.
@@ -213,6 +214,13 @@ impl Groups {
         });
         let ring = groups.inner.stores.changes.clone();
         groups.inner.tasks.lock().spawn(async move { ring.free_after_leases().await });
+        let coalescer = HeartbeatCoalescer {
+            replicas: groups.inner.replicas.subscribe(),
+            changes: groups.changes(),
+            transport: groups.inner.transport.clone(),
+            interval: groups.inner.config.heartbeat,
+        };
+        groups.inner.tasks.lock().spawn(coalescer.run());
         if let Err(error) = groups.inner.open_replicas(records).await {
             groups.shutdown().await;
             return Err(error);

@@ -111,7 +111,8 @@ impl OwnerLease {
             }
             metrics.last_quorum_acked
         };
-        let quorum = match acked.map(|acked| acked.into_inner()) {
+        let coalesced = self.source.replica.coalesced_ack(self.claimed.term);
+        let quorum = match acked.map(|acked| acked.into_inner()).max(coalesced) {
             Some(acked) if self.source.suspend_detector.lock().counts(acked, TokioInstant::now(), sleep_time()) => {
                 QuorumContact::Heard { ago: acked.elapsed() }
             }

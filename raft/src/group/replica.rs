@@ -45,7 +45,9 @@ use tokio::sync::{Semaphore, watch};
 
 use super::log_growth::LogGrowth;
 use super::proposal_gate::ProposalGate;
+use super::quiescence::CoalescedAck;
 use super::snapshot_transfer::{IncomingSnapshot, SnapshotStaging};
+use super::vote_promise::VotePromise;
 use crate::error::{ProposeError, StartError};
 use crate::log::log_store::{LogShared, LogStore};
 use crate::network::RaftTransport;
@@ -96,10 +98,15 @@ pub struct GroupReplica {
     pub changing: Arc<tokio::sync::Mutex<()>>,
     /// How the log has grown lately, while this replica leads.
     pub growth: Mutex<LogGrowth>,
+    /// What this replica has promised by acknowledging coalesced heartbeats.
+    pub promise: Arc<Mutex<VotePromise>>,
+    /// The last coalesced heartbeat of this replica that all members have acknowledged.
+    pub coalesced: Mutex<Option<CoalescedAck>>,
     leading: watch::Sender<bool>,
     /// The highest term whose leadership this replica has transferred, or tried to transfer.
     given_up: watch::Sender<u64>,
     places: Arc<Semaphore>,
+    max_proposals: usize,
     /// `None` in the meta group, which takes no part in a cut.
     gate: Option<Arc<ProposalGate>>,
     former: Option<FormerLease>,
@@ -140,7 +147,7 @@ pub struct ProposalOutcome {
 
 /// Waits until the next multiple of `every` on the wall clock. All groups send their heartbeats at the same moment, so a
 /// node wakes once for all of them, and they travel to each peer in one message.
-async fn next_beat(every: Duration) {
+pub async fn next_beat(every: Duration) {
     let since = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     let wall = Timestamp::default().saturating_add(since);
     tokio::time::sleep(wall.until_multiple_of(every)).await;
@@ -150,6 +157,7 @@ impl GroupReplica {
     /// Opens the replica's stores and starts its Raft, which does not campaign yet.
     pub async fn open(opening: ReplicaOptions<'_>, state: GroupState, rules: StateMachine) -> Result<Self, StartError> {
         let ReplicaOptions { stores, transport, snapshots, member, timing, max_proposals } = opening;
+        let max_proposals = max_proposals.clamp(1, Semaphore::MAX_PERMITS);
         let state = Arc::new(state);
         let group = state.group;
         let mut log = LogStore::open(stores.log.clone(), state.clone())?;
@@ -162,7 +170,9 @@ impl GroupReplica {
         let until = Instant::now() + timing.election_max;
         let former = log.voted_for().map(|leader| FormerLease { leader, until });
         let pins = Arc::<LogPins>::default();
-        let network = GroupNetwork { transport, group, replica: state.replica, pins: pins.clone() };
+        let promise = Arc::<Mutex<VotePromise>>::default();
+        let network =
+            GroupNetwork { transport, group, replica: state.replica, pins: pins.clone(), promise: promise.clone() };
         if let GroupId::Partition(partition) = group {
             machine.capture_into(ChangeTap::new(stores.changes.clone(), partition));
         }
@@ -181,9 +191,12 @@ impl GroupReplica {
             pins,
             changing: Arc::default(),
             growth: Mutex::default(),
+            promise,
+            coalesced: Mutex::default(),
             leading: watch::Sender::new(false),
             given_up: watch::Sender::new(0),
-            places: Arc::new(Semaphore::new(max_proposals.clamp(1, Semaphore::MAX_PERMITS))),
+            places: Arc::new(Semaphore::new(max_proposals)),
+            max_proposals,
             gate: (group != GroupId::Meta).then(|| stores.gate.clone()),
             former,
             leaves: AtomicBool::new(false),
@@ -353,6 +366,7 @@ impl GroupReplica {
             // Boxed: it would be a part of the future of every write.
             Box::pin(gate.pass()).await;
         }
+        self.wake().await;
         let (reply, answer) = ProposalReply::new(place);
         self.raft.client_write_ff(proposal, Some(reply)).await.map_err(|error| stopped(&error))?;
         match self.answered(answer).await {
@@ -402,14 +416,23 @@ impl GroupReplica {
         }
     }
 
+    /// Whether a proposal waits for its outcome.
+    pub fn has_proposals(&self) -> bool {
+        self.places.available_permits() < self.max_proposals
+    }
+
+    pub fn leads(&self) -> bool {
+        *self.leading.borrow()
+    }
+
     pub fn leading(&self) -> watch::Receiver<bool> {
         self.leading.subscribe()
     }
 
     /// Keeps [`GroupReplica::leading`] up to date until the group stops, and returns why it stopped. `changed` wakes at
-    /// each change of a role, a leader or a membership. While this replica leads, it sends the heartbeats. openraft's
-    /// own clock ticks often and a node has many groups, so it runs only at a voter that has not heard from a leader
-    /// for longer than a heartbeat.
+    /// each change of a role, a leader or a membership. While this replica leads, it sends the heartbeats, unless the
+    /// group is quiescent. openraft's own clock ticks often and a node has many groups, so it runs only at a voter that
+    /// has not heard from a leader for longer than a heartbeat.
     pub async fn follow(self: Arc<Self>, changed: watch::Sender<u64>) -> String {
         let mut server = self.raft.server_metrics();
         let bound_until = self.former.map(|lease| tokio::time::Instant::from_std(lease.until));
@@ -428,8 +451,8 @@ impl GroupReplica {
             self.leading.send_if_modified(|leading| std::mem::replace(leading, leads) != leads);
             changed.send_modify(|changes| *changes += 1);
             let has_just_started = self.former_leader().is_some();
-            self.raft.runtime_config().elect(!self.is_bound());
             // The only voter may campaign at once, even if its former leader still sends messages.
+            self.raft.runtime_config().elect(if is_only_voter { !self.is_bound() } else { self.may_time_out() });
             let listens = may_lead && !is_only_voter;
             if !listens {
                 self.raft.runtime_config().tick(may_lead);
@@ -460,8 +483,10 @@ impl GroupReplica {
         loop {
             let (term, last) = (self.vote().leader_id.term, self.log.last().map_or(0, |last| last.index));
             self.growth.lock().note(term, last, tokio::time::Instant::now());
-            // This fails when the group has stopped. `follow` notices that.
-            let _ = self.raft.trigger().heartbeat().await;
+            if !self.is_quiescent(term) {
+                // This fails when the group has stopped. `follow` notices that.
+                let _ = self.raft.trigger().heartbeat().await;
+            }
             next_beat(self.timing.heartbeat).await;
         }
     }
@@ -470,7 +495,7 @@ impl GroupReplica {
         loop {
             // openraft's clock must run before the earliest election, whose time also counts from the last message.
             let is_missed = self.heard.lock().elapsed() > self.timing.heartbeat * 3 / 2;
-            self.raft.runtime_config().elect(!self.is_bound());
+            self.raft.runtime_config().elect(self.may_time_out());
             self.raft.runtime_config().tick(is_missed);
             let is_follower = self.raft.server_metrics().borrow_watched().state == ServerState::Follower;
             if is_follower && self.former_leader() == Some(self.state.replica) && !self.lacks_entries() {
@@ -479,6 +504,13 @@ impl GroupReplica {
             }
             next_beat(self.timing.heartbeat).await;
         }
+    }
+
+    /// Whether openraft's election timeout may start an election. It has not seen the coalesced heartbeats, so after
+    /// them this waits as openraft would: for the lease, and then for the timeout. `listen` asks up to one beat later.
+    fn may_time_out(&self) -> bool {
+        let timeout = self.timing.election_min.saturating_sub(self.timing.heartbeat);
+        !self.is_bound() && !self.promise.lock().ended_within(timeout, tokio::time::Instant::now())
     }
 
     /// Notes that a message has come from the leader that this replica follows.

@@ -8,17 +8,23 @@
 //! entries gives its vote only to a candidate that has them, until it has them again itself.
 
 use bytes::Bytes;
-use openraft::raft::{AppendEntriesResponse, VoteRequest};
+use openraft::raft::{AppendEntriesResponse, VoteRequest, VoteResponse};
+use tokio::time::Instant;
 
 use super::full_disk;
 use super::groups::GroupsInner;
 use super::replica::GroupReplica;
-use crate::convert::peer::{ReplicaRequest, ReplicaResponse, decode_message};
+use crate::convert::peer::{
+    GroupHeartbeat, PeerMessage, ReplicaRequest, ReplicaResponse, decode_message, encode_acknowledged,
+};
 use crate::network::ReceiveError;
 use crate::type_config::{LogId, TypeConfig};
 
 pub async fn receive(inner: &GroupsInner, body: Bytes) -> Result<Bytes, ReceiveError> {
-    let (group, to, ask) = decode_message(&body).map_err(|error| ReceiveError::Malformed(error.to_string()))?;
+    let (group, to, ask) = match decode_message(&body).map_err(|error| ReceiveError::Malformed(error.to_string()))? {
+        PeerMessage::Request { group, to, request } => (group, to, request),
+        PeerMessage::Heartbeats(beats) => return Ok(acknowledge(inner, &beats)),
+    };
     let replica = inner.replica(group).filter(|replica| replica.state.replica == to);
     let replica = replica.ok_or(ReceiveError::NotHere { group, replica: to })?;
     if full_disk::needs_room(group, &ask) && inner.full.read().contains(&group) {
@@ -29,6 +35,11 @@ pub async fn receive(inner: &GroupsInner, body: Bytes) -> Result<Bytes, ReceiveE
         replica.log.mark_dropped().await.map_err(|error| ReceiveError::Stopped(error.to_string()))?;
     }
     answered
+}
+
+fn acknowledge(inner: &GroupsInner, beats: &[GroupHeartbeat]) -> Bytes {
+    let follows = |beat: &&GroupHeartbeat| inner.replica(beat.group).is_some_and(|replica| replica.acknowledge(beat));
+    encode_acknowledged(beats.iter().filter(follows).map(|beat| beat.group))
 }
 
 async fn answer(replica: &GroupReplica, ask: ReplicaRequest) -> Result<ReplicaResponse, ReceiveError> {
@@ -48,15 +59,26 @@ async fn answer(replica: &GroupReplica, ask: ReplicaRequest) -> Result<ReplicaRe
             if !request.leadership_transfer {
                 check_vote(replica, &request)?;
             }
+            let (term, is_transfer) = (request.vote.leader_id.term, request.leadership_transfer);
+            if !replica.promise.lock().admits_vote(term, is_transfer, Instant::now()) {
+                return Ok(not_granted(replica));
+            }
             Ok(ReplicaResponse::Voted(replica.deliver(raft.vote(request)).await.map_err(ReceiveError::Stopped)?))
         }
         ReplicaRequest::PreVote(request) => {
             check_vote(replica, &request)?;
+            if replica.promise.lock().holds(Instant::now()) {
+                return Ok(not_granted(replica));
+            }
             Ok(ReplicaResponse::Voted(replica.deliver(raft.pre_vote(request)).await.map_err(ReceiveError::Stopped)?))
         }
-        ReplicaRequest::TransferLeader(request) => Ok(ReplicaResponse::Transferred(
-            replica.deliver(raft.handle_transfer_leader(request)).await.map_err(ReceiveError::Stopped)?,
-        )),
+        ReplicaRequest::TransferLeader(request) => {
+            if *request.from_leader() == replica.vote() {
+                replica.promise.lock().release();
+            }
+            let response = replica.deliver(raft.handle_transfer_leader(request)).await;
+            Ok(ReplicaResponse::Transferred(response.map_err(ReceiveError::Stopped)?))
+        }
         ReplicaRequest::SnapshotBegin { transfer, vote, meta } => {
             check_leader(replica, vote.leader_id.term, meta.last_log_id.into_iter())?;
             let current = replica.vote();
@@ -69,6 +91,11 @@ async fn answer(replica: &GroupReplica, ask: ReplicaRequest) -> Result<ReplicaRe
             Ok(ReplicaResponse::Received(replica.incoming.end(transfer, chunks, replica).await?))
         }
     }
+}
+
+/// What openraft itself answers while it respects a lease.
+fn not_granted(replica: &GroupReplica) -> ReplicaResponse {
+    ReplicaResponse::Voted(VoteResponse::new(replica.vote(), replica.log.last(), false))
 }
 
 fn check_leader(replica: &GroupReplica, term: u64, ids: impl Iterator<Item = LogId>) -> Result<(), ReceiveError> {

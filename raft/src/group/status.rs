@@ -115,6 +115,8 @@ impl GroupReplica {
         let matched = metrics.replication.iter().flatten().filter(|(replica, _)| others(replica));
         let heard = metrics.heartbeat.iter().flatten().filter(|(replica, _)| others(replica));
         let expected = self.growth.lock().expected(metrics.current_term);
+        let coalesced = self.coalesced_ack(metrics.current_term).filter(|_| leads).map(|sent| sent.elapsed());
+        let younger = |own: Duration| coalesced.map_or(own, |coalesced| coalesced.min(own));
         GroupStatus {
             group: self.group,
             expected: expected.unwrap_or_else(|| last.as_ref().map_or(0, |last| last.index)),
@@ -142,12 +144,12 @@ impl GroupReplica {
                 .map(|(replica, matched)| (ReplicaId(*replica), matched.map_or(0, |id| id.index)))
                 .collect(),
             heard: heard
-                .filter_map(|(replica, at)| at.as_ref().map(|at| (ReplicaId(*replica), at.elapsed())))
+                .filter_map(|(replica, at)| at.as_ref().map(|at| (ReplicaId(*replica), younger(at.elapsed()))))
                 .collect(),
             quorum_ack: if is_sole_voter(&metrics, self.state.replica) {
                 leads.then_some(Duration::ZERO)
             } else {
-                metrics.last_quorum_acked.as_ref().map(|acked| acked.elapsed())
+                metrics.last_quorum_acked.as_ref().map(|acked| younger(acked.elapsed()))
             },
             transferring: leads && self.has_stopped_leading(metrics.current_term),
             members,

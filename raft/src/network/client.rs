@@ -26,6 +26,7 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2, StorageError};
+use parking_lot::Mutex;
 
 use super::pins::LogPins;
 use super::{MessageTarget, RaftLane, RaftTransport, TransportError};
@@ -33,6 +34,7 @@ use crate::convert::Storable;
 use crate::convert::peer::{
     ReplicaResponse, SnapshotReceipt, append_out, begin_out, encode_message, transfer_out, vote_out,
 };
+use crate::group::vote_promise::VotePromise;
 use crate::state::snapshot::{GroupSnapshot, SnapshotChunks};
 use crate::type_config::{LogId, ReplicaMember, TypeConfig, Vote};
 
@@ -56,6 +58,7 @@ pub struct GroupNetwork {
     pub group: GroupId,
     pub replica: u64,
     pub pins: Arc<LogPins>,
+    pub promise: Arc<Mutex<VotePromise>>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
@@ -294,6 +297,14 @@ impl RaftNetworkV2<TypeConfig> for ReplicaClient {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
+        // A candidate has voted for itself. Without the answers of others, that vote elects no leader.
+        if !self.network.promise.lock().admits_vote(
+            request.vote.leader_id.term,
+            request.leadership_transfer,
+            tokio::time::Instant::now(),
+        ) {
+            return Ok(VoteResponse::new(request.vote, None, false));
+        }
         let body = Body::Vote(vote_out(&request));
         match self.ask(RPCTypes::Vote, RaftLane::Raft, body, option.soft_ttl()).await? {
             ReplicaResponse::Voted(response) => Ok(response),

@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
 use super::*;
-use crate::convert::peer::{ReplicaRequest, decode_message};
+use crate::convert::peer::{PeerMessage, ReplicaRequest, decode_message};
 use crate::network::NoPeers;
 use crate::type_config::{EntryPayload, LeaderId, RaftEntry, log_id};
 
@@ -54,7 +54,7 @@ impl RaftTransport for Scripted {
 
 async fn peer(transport: Arc<dyn RaftTransport>) -> ReplicaClient {
     let group = GroupId::Meta;
-    let mut network = GroupNetwork { transport, group, replica: 1, pins: Arc::default() };
+    let mut network = GroupNetwork { transport, group, replica: 1, pins: Arc::default(), promise: Arc::default() };
     network.new_client(2, &ReplicaMember::default()).await
 }
 
@@ -111,7 +111,8 @@ async fn a_leader_tells_a_replica_what_that_has_confirmed_in_its_term() {
         let mut request = append(&vec![100; entries]);
         request.vote.leader_id.term = term;
         RaftNetworkV2::append_entries(&mut peer, request, option()).await.unwrap();
-        let (_, _, sent) = decode_message(&transport.last.lock()).unwrap();
+        let sent = decode_message(&transport.last.lock()).unwrap();
+        let PeerMessage::Request { request: sent, .. } = sent else { panic!("{sent:?}") };
         assert!(matches!(sent, ReplicaRequest::Append { acknowledged, .. } if acknowledged == told), "{sent:?}");
     }
 }
@@ -171,4 +172,16 @@ async fn a_follower_learns_late_what_is_committed_and_gets_entries_at_once() {
 async fn a_heartbeat_does_not_wait() {
     let (began, heartbeat) = (tokio::time::Instant::now(), stream::iter([append(&[])]));
     assert_eq!((with_late_commits(heartbeat).count().await, began.elapsed()), (1, Duration::ZERO));
+}
+
+#[tokio::test]
+async fn a_replica_asks_for_no_votes_while_its_promise_holds() {
+    let transport = Arc::new(crate::network::NoPeers);
+    let (mut peer, lease) = (peer(transport).await, Duration::from_secs(60));
+    assert!(peer.network.promise.lock().renew(4, lease, tokio::time::Instant::now()));
+    let refused = RaftNetworkV2::vote(&mut peer, VoteRequest::new(vote(), None), option()).await.unwrap();
+    assert!(!refused.vote_granted);
+    let transfer = VoteRequest { leadership_transfer: true, ..VoteRequest::new(vote(), None) };
+    assert!(RaftNetworkV2::vote(&mut peer, transfer, option()).await.is_err(), "it goes to the transport");
+    assert!(!peer.network.promise.lock().renew(4, lease, tokio::time::Instant::now()), "it has voted for itself");
 }

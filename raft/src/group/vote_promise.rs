@@ -1,0 +1,91 @@
+//! The promise behind a lease, for a quiescent group ([`super::quiescence`]). Pure code.
+//!
+//! A replica that acknowledges a heartbeat promises to help no candidate win during the lease, not even itself. openraft
+//! keeps that promise for the heartbeats that it sees. It does not see coalesced heartbeats, so this file keeps it for
+//! them. Each request for a vote passes [`VotePromise::admits_vote`] before openraft gets it, or before it leaves the
+//! node. So whichever comes first, the request or the heartbeat, the other one is refused.
+//!
+//! A restart loses the promise. The replica is then bound to its former leader instead ([`super::replica`]).
+//!
+//! Source: Ongaro's thesis, sections 4.2.3 and 6.4.1.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// What one replica has promised, and in which elections it has taken part.
+#[derive(Debug, Default)]
+pub struct VotePromise {
+    /// The end of the last promise.
+    until: Option<Instant>,
+    /// The highest term in which the replica may have voted since its start.
+    voted_in: u64,
+}
+
+impl VotePromise {
+    /// Promises the leader of `term` to give no vote for `lease`. `false`: the replica may have voted in a later term.
+    pub fn renew(&mut self, term: u64, lease: Duration, now: Instant) -> bool {
+        let is_current = term >= self.voted_in;
+        if is_current {
+            self.until = self.until.max(Some(now + lease));
+        }
+        is_current
+    }
+
+    /// Whether the replica may take part in the election of `term`. A leader that transfers its leadership has ended its
+    /// lease before, so that election needs no wait.
+    pub fn admits_vote(&mut self, term: u64, is_transfer: bool, now: Instant) -> bool {
+        let admits = is_transfer || !self.holds(now);
+        if admits {
+            self.voted_in = self.voted_in.max(term);
+        }
+        admits
+    }
+
+    /// The leader has ended its lease, so any replica may be elected at once.
+    pub fn release(&mut self) {
+        self.until = None;
+    }
+
+    /// Whether a promise runs at `now`.
+    pub fn holds(&self, now: Instant) -> bool {
+        self.ended_within(Duration::ZERO, now)
+    }
+
+    /// Whether a promise runs, or has ended less than `time` before `now`.
+    pub fn ended_within(&self, time: Duration, now: Instant) -> bool {
+        self.until.is_some_and(|until| now < until + time)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LEASE: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn a_promise_refuses_every_vote_for_the_length_of_the_lease_except_that_of_a_transfer() {
+        let start = Instant::now();
+        for (after, is_transfer, admits) in
+            [(0, false, false), (999, false, false), (1_000, false, true), (0, true, true)]
+        {
+            let mut promise = VotePromise::default();
+            assert!(promise.renew(7, LEASE, start));
+            let now = start + Duration::from_millis(after);
+            assert_eq!(promise.admits_vote(8, is_transfer, now), admits, "after {after} ms");
+            assert_eq!(promise.renew(7, LEASE, now), !admits, "a refused vote leaves the leader its follower");
+        }
+    }
+
+    #[test]
+    fn after_a_vote_only_the_leaders_of_that_term_or_a_later_one_get_a_promise() {
+        let now = Instant::now();
+        for (term, promises) in [(7, false), (8, true), (9, true)] {
+            let mut promise = VotePromise::default();
+            assert!(promise.admits_vote(8, false, now) && promise.admits_vote(3, false, now));
+            assert_eq!(promise.renew(term, LEASE, now), promises, "term {term}");
+            assert_eq!(promise.holds(now), promises);
+        }
+    }
+}
