@@ -70,6 +70,19 @@ pub fn next_beat(every: Duration) -> tokio::time::Sleep {
     tokio::time::sleep(wall().until_multiple_of(every))
 }
 
+/// The moments of [`next_beat`] as an interval, for a loop that also waits for other events. The first tick comes at once.
+/// Ticks that were missed are left out.
+///
+/// # Panics
+///
+/// If `every` is zero.
+pub fn beats(every: Duration) -> tokio::time::Interval {
+    let next = runtime() + wall().until_multiple_of(every);
+    let mut beats = tokio::time::interval_at(next.checked_sub(every).unwrap_or(next), every);
+    beats.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
+    beats
+}
+
 fn since_boot() -> Duration {
     match simulated::machine() {
         None => Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or_default(),

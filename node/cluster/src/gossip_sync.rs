@@ -247,12 +247,14 @@ impl GossipSync {
             for status in &orphaned {
                 let _ = self.joined.groups().campaign(status.group).await;
             }
-            let again = if orphaned.is_empty() { LOOK_AGAIN } else { CAMPAIGN_EVERY };
+            let pause = if orphaned.is_empty() { LOOK_AGAIN } else { CAMPAIGN_EVERY };
+            // While a node is dead, this is not on the beat: candidates that ask at the same moment split the votes.
+            let again = if dead.is_empty() { clock::next_beat(LOOK_AGAIN) } else { tokio::time::sleep(pause) };
             tokio::select! {
                 biased;
                 () = self.joined.tasks().stopping() => return,
                 changed = view.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(again) => {}
+                () = again => {}
             }
         }
     }

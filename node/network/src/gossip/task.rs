@@ -26,7 +26,6 @@ use chitchat::transport::Transport;
 use chitchat::{Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, spawn_chitchat};
 use rand::seq::IteratorRandom;
 use tokio::sync::watch;
-use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
 use super::announce::{self, GossipKeys, NodeAnnouncement};
@@ -120,8 +119,7 @@ impl GossipTask {
         let mut library = GossipLibrary { handle, me, read: BTreeMap::new() };
         let mut ended = pin!(library.handle.termination_watcher());
         let tuning = self.config.tuning.clone();
-        let mut ticks = tokio::time::interval(tuning.interval / READS_PER_ROUND);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = clock::beats(tuning.interval / READS_PER_ROUND);
         let (mut tick, mut awake) = (0u32, time.now());
         self.publish(&mut library, &mut said).await;
         let mut may_publish = time.now();

@@ -260,8 +260,7 @@ impl PeerDialler {
             let _live = (live, counted);
             // If this task panics or is aborted, waiting calls must end too: their answers would never be read.
             let _end = EndsLink(&link);
-            let mut look = tokio::time::interval(dialler.config.clock_every);
-            look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+            let mut look = clock::beats(dialler.config.clock_every);
             let mut cut = std::pin::pin!(link.is_cut());
             let mut message = Ok(Some(rest));
             let why = loop {

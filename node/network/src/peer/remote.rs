@@ -285,8 +285,9 @@ impl RemoteNodes {
 
     /// Runs the rounds of the tunnels, and makes the links that their paths may need. Never returns.
     pub async fn run_tunnels(self: &Arc<Self>) {
+        let mut rounds = clock::beats(tunnels::ROUND);
         loop {
-            tokio::time::sleep(tunnels::ROUND).await;
+            rounds.tick().await;
             for node in self.tunnels().on_round() {
                 self.keep_link(node);
             }
