@@ -26,6 +26,7 @@ mod network;
 mod recovery;
 mod state;
 mod type_config;
+mod vote_promise;
 
 #[cfg(test)]
 mod testing;

@@ -18,4 +18,3 @@ pub mod replica;
 pub mod server;
 pub mod snapshot_transfer;
 pub mod status;
-pub mod vote_promise;

@@ -3,7 +3,7 @@
 //! A leader whose log does not grow ([`super::log_growth`]) names its group in a *coalesced heartbeat* to each member's
 //! node. A replica acknowledges it if it follows that leader and has applied the same log. No Raft core wakes for that.
 //! While all members acknowledge, the group is *quiescent*: its leader sends no heartbeats of its own, and the coalesced
-//! ones renew its lease. [`VotePromise`](super::vote_promise::VotePromise) makes that safe.
+//! ones renew its lease. [`VotePromise`](crate::vote_promise::VotePromise) makes that safe.
 //!
 //! After a write, or after a beat that a member has not acknowledged, the group has its own heartbeats again: that member
 //! may be down, slow, behind, or of an older version. openraft takes no proposal under a lease that it has not seen, so the

@@ -47,7 +47,6 @@ use super::log_growth::LogGrowth;
 use super::proposal_gate::ProposalGate;
 use super::quiescence::CoalescedAck;
 use super::snapshot_transfer::{IncomingSnapshot, SnapshotStaging};
-use super::vote_promise::VotePromise;
 use crate::error::{ProposeError, StartError};
 use crate::log::log_store::{LogShared, LogStore};
 use crate::network::RaftTransport;
@@ -63,6 +62,7 @@ use crate::type_config::{
     ElectionTiming, LogId, LogProposal, ProposalAnswer, ProposalReply, ReplicaMember, TypeConfig, Vote, log_id,
     raft_config, term_of,
 };
+use crate::vote_promise::VotePromise;
 
 pub type Raft = openraft::Raft<TypeConfig, StateStore>;
 

@@ -34,9 +34,9 @@ use crate::convert::Storable;
 use crate::convert::peer::{
     ReplicaResponse, SnapshotReceipt, append_out, begin_out, encode_message, transfer_out, vote_out,
 };
-use crate::group::vote_promise::VotePromise;
 use crate::state::snapshot::{GroupSnapshot, SnapshotChunks};
 use crate::type_config::{LogId, ReplicaMember, TypeConfig, Vote};
+use crate::vote_promise::VotePromise;
 
 /// An append gets no further entry when its encoded entries have this size.
 const APPEND_BYTES: usize = 2 << 20;

@@ -1,11 +1,11 @@
-//! The promise behind a lease, for a quiescent group ([`super::quiescence`]). Pure code.
+//! The promise behind a lease, for a quiescent group ([`crate::group::quiescence`]). Pure code.
 //!
 //! A replica that acknowledges a heartbeat promises to help no candidate win during the lease, not even itself. openraft
 //! keeps that promise for the heartbeats that it sees. It does not see coalesced heartbeats, so this file keeps it for
 //! them. Each request for a vote passes [`VotePromise::admits_vote`] before openraft gets it, or before it leaves the
 //! node. So whichever comes first, the request or the heartbeat, the other one is refused.
 //!
-//! A restart loses the promise. The replica is then bound to its former leader instead ([`super::replica`]).
+//! A restart loses the promise. The replica is then bound to its former leader instead ([`crate::group::replica`]).
 //!
 //! Source: Ongaro's thesis, sections 4.2.3 and 6.4.1.
 
