@@ -213,12 +213,16 @@ async fn actors_spread_over_all_hosts_and_a_new_host_gets_only_its_share_of_the_
     println!("{spread:?} of {} actors", actors.len());
     assert!(spread.iter().all(|load| *load > 0 && *load <= mean * 3 / 2), "{spread:?}");
 
-    let gone = deleted(&cluster, CAT);
+    // The probes do not count. They began before every host counted, so some of them may still be on the move.
+    let let_go = |cluster: &Cluster| -> usize {
+        (0..cluster.len()).map(|at| cluster.app(at).count_of("DELETE", &format!("/actors/{CAT}/spread-"))).sum()
+    };
+    let gone = let_go(&cluster);
     let newcomer = cluster.join_as(&["--role=gateway"], json!({"entities": [CAT]})).await;
     let share = actors.len() / 7;
     let mut seen = (0, Instant::now());
     let moved = eventually(REBALANCED, "actors at rest have moved, and no more do", async || {
-        let moved = deleted(&cluster, CAT) - gone;
+        let moved = let_go(&cluster) - gone;
         if moved != seen.0 {
             seen = (moved, Instant::now());
         }
