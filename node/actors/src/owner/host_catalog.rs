@@ -12,7 +12,7 @@ use std::sync::Arc;
 use callboard_engine::Instant;
 use callboard_engine::actor::actor_config::ActorTypeConfig;
 use callboard_engine::actor::drain::DrainConfig;
-use callboard_engine::cluster::view::{ClusterView, NodePresence};
+use callboard_engine::cluster::view::{ClusterView, NodePresence, NodeReport};
 use callboard_engine::placement::choice::hosts::HostSelector;
 use callboard_engine::reminder::job;
 use callboard_engine::reminder::missed::MissedFirings;
@@ -83,6 +83,8 @@ pub(crate) struct HostCatalog {
     directory: watch::Sender<Arc<HostDirectory>>,
     /// All nodes and their apps, for jobs.
     view: RwLock<Arc<ClusterView>>,
+    /// The nodes that have announced their stop, and have not been up since.
+    stopping: Mutex<BTreeSet<NodeId>>,
     /// The last known configuration of the types on other nodes. It is still needed when the last host of a type is
     /// leaving, and when this node has just started and has not heard from the hosts.
     configured: Mutex<HashMap<TypeKey, ActorTypeConfig>>,
@@ -91,7 +93,8 @@ pub(crate) struct HostCatalog {
 impl HostCatalog {
     pub fn new(node: NodeId, namespace: &str, local: ActorHost, configured: HashMap<TypeKey, ActorTypeConfig>) -> Self {
         let (directory, view) = (watch::Sender::new(Arc::default()), RwLock::default());
-        Self { node, namespace: namespace.into(), local, directory, view, configured: Mutex::new(configured) }
+        let (stopping, configured) = (Mutex::default(), Mutex::new(configured));
+        Self { node, namespace: namespace.into(), local, directory, view, stopping, configured }
     }
 
     pub fn local(&self) -> &ActorHost {
@@ -121,6 +124,14 @@ impl HostCatalog {
         if Arc::ptr_eq(&before, &view) {
             return;
         }
+        let mut stopping = self.stopping.lock();
+        let stops = |report: &&Arc<NodeReport>| match report.presence {
+            NodePresence::Up => false,
+            NodePresence::Leaving => true,
+            NodePresence::Down => stopping.contains(&report.node),
+        };
+        *stopping = view.nodes().filter(stops).map(|report| report.node).collect();
+        drop(stopping);
         *self.view.write() = view.clone();
         if view.healthy_apps().any(|(namespace, app_id)| !before.has_healthy(namespace, app_id)) {
             self.directory.send_modify(|_| {});
@@ -145,6 +156,11 @@ impl HostCatalog {
     pub fn may_restart(&self, actor: &ActorKey) -> bool {
         let key = (actor.namespace.clone(), actor.actor_type.clone());
         self.directory.borrow().restarting.contains(&key)
+    }
+
+    /// Whether the node stops in order, or has done so. A node that has crashed is down, too, but has not announced it.
+    pub fn has_announced_stop(&self, host: NodeId) -> bool {
+        self.stopping.lock().contains(&host)
     }
 
     /// Whether the node runs, stops, or is down. `None`: it is not known.

@@ -68,11 +68,16 @@ impl HostMoves {
         host.is_some_and(|host| self.catalog.has_withdrawn(host, actor))
     }
 
-    /// Whether the host has stopped in order.
+    /// Whether the host has stopped in order. Only then may a turn that was lost there run again.
     pub fn has_stopped(&self, host: NodeId, actor: &ActorKey) -> bool {
         let hosts = &self.catalog;
-        let is_up = hosts.presence(host) == Some(NodePresence::Up);
-        !is_up && hosts.may_restart(actor) && self.must_leave(actor, Some(host))
+        hosts.has_announced_stop(host) && hosts.may_restart(actor) && self.must_leave(actor, Some(host))
+    }
+
+    /// Whether the host is down, and has not announced that. Its turns are not cut off, because their calls would run
+    /// again. They end with the link.
+    pub fn has_crashed(&self, host: NodeId) -> bool {
+        self.catalog.presence(host) == Some(NodePresence::Down) && !self.catalog.has_announced_stop(host)
     }
 
     /// Whether the host's node is told to stop, and still lets its turns end.
@@ -121,7 +126,7 @@ impl HostMoves {
                 match plan.verdict(now, usize::from(table.mailboxes.is_current(&actor, activation))) {
                     DrainVerdict::Done => return,
                     DrainVerdict::Wait { until } => until,
-                    DrainVerdict::Cut if !self.catalog.has_withdrawn(host, &actor) => return,
+                    DrainVerdict::Cut if !self.catalog.has_withdrawn(host, &actor) || self.has_crashed(host) => return,
                     DrainVerdict::Cut if self.is_leaving(host) => now.saturating_add(LEAVING_POLL),
                     DrainVerdict::Cut => {
                         tracing::info!(

@@ -1,15 +1,20 @@
 //! Turns of an actor: what the owner sends to the app, which answers it releases, and callers that leave.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use bytes::Bytes;
 use callboard_base::clock;
 use callboard_engine::Instant;
 use callboard_engine::actor::drain::DrainCause;
+use callboard_engine::cluster::view::{ClusterView, NodePresence, NodeReport, ViewRole};
 use callboard_sidecar::app::Error as AppError;
 use callboard_sidecar::app::call::AppCall;
 use callboard_sidecar::os::checked;
-use callboard_types::Activation;
+use callboard_types::{Activation, NodeId};
 use http::HeaderMap;
 
+use super::host_client::{HeardNodes, HostDirectory};
 use super::stage_test::{Stage, TIMEOUT, answered, cat, upsert};
 use super::{DrainOutcome, Error};
 use crate::host::TurnDispatch;
@@ -279,6 +284,51 @@ async fn no_turn_starts_on_a_host_that_has_given_the_type_up() {
     let answer = stage.answered_unasked(again).await;
     assert!(matches!(answer, Err(Error::App(AppError::NotSent(_)))), "the other host is not there: {answer:?}");
     stage.end().await;
+}
+
+/// The call of a lost turn runs again if its host has stopped in order. After a crash that would be a second effect.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_host_that_crashes_while_another_one_restarts_has_not_stopped_in_order() {
+    use NodePresence::{Down, Leaving, Up};
+    let stage = Stage::open().await;
+    let (hosts, restarts, crashes) = (&stage.context.hosts, NodeId(20), NodeId(21));
+    let restarting = [("default".into(), "Cat".into())].into();
+    hosts.set_directory(HostDirectory { heard: HeardNodes::All, restarting, ..HostDirectory::default() });
+    for (presences, stopped, crashed) in [
+        ([Up, Up], [false, false], [false, false]),
+        ([Leaving, Up], [true, false], [false, false]),
+        ([Down, Down], [true, false], [false, true]),
+        ([Up, Down], [false, false], [false, true]),
+        ([Down, Down], [false, false], [true, true]),
+    ] {
+        let reports = [report(restarts, presences[0]), report(crashes, presences[1])];
+        hosts.set_view(Arc::new(ClusterView::new(0, 1, reports)));
+        let moves = &stage.owner.moves;
+        assert_eq!([restarts, crashes].map(|host| moves.has_stopped(host, &cat("felix"))), stopped, "{presences:?}");
+        assert_eq!([restarts, crashes].map(|host| moves.has_crashed(host)), crashed, "{presences:?}");
+    }
+    stage.end().await;
+}
+
+fn report(node: NodeId, presence: NodePresence) -> Arc<NodeReport> {
+    Arc::new(NodeReport {
+        node,
+        node_start: 1,
+        presence,
+        name: "".into(),
+        zone: "".into(),
+        role: ViewRole::Gateway,
+        peer: "".into(),
+        namespace: "default".into(),
+        app: None,
+        types: BTreeMap::new(),
+        recovery: 0,
+        owns: BTreeMap::new(),
+        disk_short: false,
+        disk_slow: false,
+        missed_firings: "".into(),
+        subscriptions: 0,
+    })
 }
 
 /// The app of the stage has room for 100 actors.
