@@ -96,6 +96,11 @@ impl SecuredLinks {
         self.while_permissive().is_some()
     }
 
+    /// Whether this process has begun as a permissive node. Other nodes may still be permissive, and dial without TLS.
+    pub(crate) fn began_permissive(&self) -> bool {
+        self.switching.is_some()
+    }
+
     /// Demands TLS from now on, and closes the accepted connections without it. This cannot be taken back.
     pub fn end_permissive(&self) {
         if let Some(switching) = self.while_permissive() {

@@ -236,3 +236,28 @@ async fn a_running_invocation_gets_its_answer_when_the_permissive_time_ends_and_
     holding.released.cancel();
     assert_eq!(running.await.unwrap().status(), 200);
 }
+
+#[tokio::test]
+async fn the_first_invocation_of_an_open_connection_may_be_repeated_if_the_permissive_time_ends_before_it() {
+    let member = permissive(1, &[1]);
+    member.peers.serve_requests(Arc::<Holding>::default());
+    let connect = async || {
+        let stream = callboard_base::sockets::TcpStream::connect(member.address).await.unwrap();
+        let (client, mut connection) = h2::client::handshake(stream).await.unwrap();
+        let mut pings = connection.ping_pong().unwrap();
+        member.tasks.spawn(callboard_base::tasks::TaskKind::Work, "client", async move { drop(connection.await) });
+        // The answer shows that the node serves the connection.
+        pings.ping(h2::Ping::opaque()).await.unwrap();
+        client
+    };
+    let may_be_repeated = async |mut client: h2::client::SendRequest<bytes::Bytes>| {
+        let request = http::Request::post(format!("http://peer{INVOKE_PATH}/fast")).body(()).unwrap();
+        let error = async { client.send_request(request, true)?.0.await }.await.unwrap_err();
+        let is_unprocessed = matches!(error.reason(), Some(h2::Reason::REFUSED_STREAM | h2::Reason::NO_ERROR));
+        assert!(is_unprocessed && error.is_remote(), "{error}");
+    };
+    let early = connect().await;
+    member.peers.secured().unwrap().end_permissive();
+    may_be_repeated(early).await;
+    may_be_repeated(connect().await).await;
+}

@@ -21,6 +21,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
+use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 use tonic::codegen::Service;
 use tonic::{Request, Response, Status, Streaming};
@@ -40,6 +41,7 @@ use super::session::{PeerSession, SessionOutbound};
 use super::traffic::{OpenRequest, RequestTraffic};
 use super::tunnels::{self, CarrierLink, PeerTunnels};
 use crate::foreign::{ForeignContact, ForeignContacts};
+use crate::mtls::SecuredLinks;
 
 /// When the switch to mTLS is complete, running invocations without it get this long to end.
 const PLAIN_CALLS_END_WITHIN: Duration = Duration::from_secs(10);
@@ -295,6 +297,9 @@ impl PeerListener {
         let traffic = Arc::<RequestTraffic>::default();
         let peers = PeerServer::new(self.clone()).max_decoding_message_size(MAX_MESSAGE);
         let is_refused = matches!(self.standing, DiallerStanding::Refused(_));
+        let has_switched = self.acceptor.secured.read().iter().flatten().any(SecuredLinks::began_permissive);
+        // The dialler may be a node that switches to mTLS a moment later. It must be able to repeat its invocations.
+        let is_late = is_refused && has_switched && matches!(stream, Either::Left(_));
         let service = {
             let traffic = traffic.clone();
             let others = self.acceptor.requests.clone();
@@ -314,9 +319,9 @@ impl PeerListener {
                 async move {
                     let response = match others {
                         _ if egress::is_marked(request.headers()) => forbidden(),
-                        Some(_) if is_refused => forbidden(),
+                        Some(_) if is_refused && !is_late => forbidden(),
                         // A client may ignore the GOAWAY. This code says that the request had no effect (RFC 9113, 8.7).
-                        Some(_) if is_ending => return Err(h2::Error::from(h2::Reason::REFUSED_STREAM)),
+                        Some(_) if is_ending || is_late => return Err(h2::Error::from(h2::Reason::REFUSED_STREAM)),
                         Some(others) => others.serve(request).await,
                         None if is_ending => unavailable(),
                         None => peers.call(request).await.unwrap_or_else(|never| match never {}),
@@ -334,7 +339,8 @@ impl PeerListener {
             let ended = tokio::select! {
                 biased;
                 () = &mut closing, if !is_closing => {
-                    if !traffic.is_in_use(&mut 0) {
+                    // If the node goes on, the first request may be on its way, and a reset would lose it.
+                    if self.acceptor.closing.is_cancelled() && !traffic.is_in_use(&mut 0) {
                         return;
                     }
                     // It takes no more requests, and ends when the last answer is written.
