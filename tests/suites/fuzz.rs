@@ -6,7 +6,6 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use callboard_tests::docs::root;
@@ -20,8 +19,8 @@ const INPUTS: usize = 2_000;
 const MAX_INPUT: usize = 4_096;
 /// Beginnings of one seed.
 const MAX_PREFIXES: usize = 64;
-/// A body that takes this long for all its inputs hangs. Usually they take a second.
-const HANGS: Duration = Duration::from_secs(120);
+/// A body that takes this long for one input hangs.
+const HANGS: Duration = Duration::from_secs(60);
 /// Bytes that have a meaning in some grammar.
 const TELLING: &[u8] = b"\0\x01\x7f\x80\xff/.%+-:;,=&?#|\"'\\{}[]<>()@$*~_ \t\r\n09aAzZeE";
 
@@ -49,26 +48,22 @@ with_every_body!(test_each);
 /// Runs a body with all its inputs, on a separate thread so that the test notices a hang.
 fn drive(target: &str, body: Body, timeout: Duration) {
     let inputs = inputs(target);
-    let current = Arc::new(Mutex::new(Vec::new()));
-    let (running, ended) = mpsc::channel::<()>();
-    let runner = std::thread::spawn({
-        let current = current.clone();
-        move || {
-            let _running = running;
-            for input in inputs {
-                current.lock().expect("the lock is not poisoned").clone_from(&input);
-                body(&input);
-            }
+    let (begins, begun) = mpsc::channel();
+    let runner = std::thread::spawn(move || {
+        for input in inputs {
+            begins.send(input.clone()).expect("the test waits");
+            body(&input);
         }
     });
-    let outcome = ended.recv_timeout(timeout);
-    let input = || current.lock().expect("the lock is not poisoned").escape_ascii().to_string();
-    match outcome {
-        Ok(()) | Err(RecvTimeoutError::Timeout) => panic!("{target} does not come back from b\"{}\"", input()),
-        Err(RecvTimeoutError::Disconnected) => {
-            assert!(runner.join().is_ok(), "{target} panics at b\"{}\"", input());
+    let mut input = Vec::new();
+    loop {
+        match begun.recv_timeout(timeout) {
+            Ok(next) => input = next,
+            Err(RecvTimeoutError::Timeout) => panic!("{target} does not come back from b\"{}\"", input.escape_ascii()),
+            Err(RecvTimeoutError::Disconnected) => break,
         }
     }
+    assert!(runner.join().is_ok(), "{target} panics at b\"{}\"", input.escape_ascii());
 }
 
 /// The inputs of a body: its seeds, their beginnings, and mutations up to [`INPUTS`].
