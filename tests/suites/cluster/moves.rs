@@ -70,7 +70,12 @@ async fn all_count(cluster: &Cluster, entrances: &[usize], actors: &[String], ex
 
 /// How many `DELETE` requests for actors of this type the apps have received.
 fn deleted(cluster: &Cluster, kind: &str) -> usize {
-    (0..cluster.len()).map(|at| cluster.app(at).count_of("DELETE", &format!("/actors/{kind}/"))).sum()
+    deleted_among(cluster, kind, "")
+}
+
+/// The same, for the actors whose ids begin with `prefix`.
+fn deleted_among(cluster: &Cluster, kind: &str, prefix: &str) -> usize {
+    (0..cluster.len()).map(|at| cluster.app(at).count_of("DELETE", &format!("/actors/{kind}/{prefix}"))).sum()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -214,15 +219,12 @@ async fn actors_spread_over_all_hosts_and_a_new_host_gets_only_its_share_of_the_
     assert!(spread.iter().all(|load| *load > 0 && *load <= mean * 3 / 2), "{spread:?}");
 
     // The probes do not count. They began before every host counted, so some of them may still be on the move.
-    let let_go = |cluster: &Cluster| -> usize {
-        (0..cluster.len()).map(|at| cluster.app(at).count_of("DELETE", &format!("/actors/{CAT}/spread-"))).sum()
-    };
-    let gone = let_go(&cluster);
+    let gone = deleted_among(&cluster, CAT, "spread-");
     let newcomer = cluster.join_as(&["--role=gateway"], json!({"entities": [CAT]})).await;
     let share = actors.len() / 7;
     let mut seen = (0, Instant::now());
     let moved = eventually(REBALANCED, "actors at rest have moved, and no more do", async || {
-        let moved = let_go(&cluster) - gone;
+        let moved = deleted_among(&cluster, CAT, "spread-") - gone;
         if moved != seen.0 {
             seen = (moved, Instant::now());
         }
