@@ -41,7 +41,7 @@ use crate::host::activation_journal::ActivationJournal;
 use crate::host::{ActorHost, HostLimits};
 use crate::protocol::{ActorTurn, EventMark};
 
-const NODE: NodeId = NodeId(7);
+pub const NODE: NodeId = NodeId(7);
 /// A node that the owner may know of, but cannot reach.
 const OTHER: NodeId = NodeId(8);
 const CLUSTER: ClusterId = ClusterId(9);
@@ -241,10 +241,11 @@ impl Stage {
         }
     }
 
-    /// Fails the app's health checks, so that only the app of another node hosts cats.
+    /// Fails the app's health checks, so that only the app of another node hosts cats. Their drain time is zero.
     pub async fn host_elsewhere(&self) {
         let hosts = &self.context.hosts;
-        let (config, selector) = (ActorTypeConfig::default(), HostSelector::new([(OTHER, 0)], 1));
+        let config = ActorTypeConfig { drain_timeout: Duration::ZERO, ..ActorTypeConfig::default() };
+        let selector = HostSelector::new([(OTHER, 0)], 1);
         let cats = TypeHosts { config, hosts: vec![OTHER], committing: vec![], selector, steady_from: Instant::MAX };
         let types = HashMap::from([(("default".into(), "Cat".into()), cats)]);
         hosts.set_directory(HostDirectory { types, heard: HeardNodes::All, ..HostDirectory::default() });

@@ -15,7 +15,7 @@ use callboard_types::{Activation, NodeId};
 use http::HeaderMap;
 
 use super::host_client::{HeardNodes, HostDirectory};
-use super::stage_test::{Stage, TIMEOUT, answered, cat, upsert};
+use super::stage_test::{NODE, Stage, TIMEOUT, answered, cat, upsert};
 use super::{DrainOutcome, Error};
 use crate::host::TurnDispatch;
 use crate::protocol::host_error::Error as HostError;
@@ -307,6 +307,25 @@ async fn a_host_that_crashes_while_another_one_restarts_has_not_stopped_in_order
         assert_eq!([restarts, crashes].map(|host| moves.has_stopped(host, &cat("felix"))), stopped, "{presences:?}");
         assert_eq!([restarts, crashes].map(|host| moves.has_crashed(host)), crashed, "{presences:?}");
     }
+    stage.end().await;
+}
+
+/// Gossip may report a crash before the link does. A cut would run the call again at the next host.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_host_that_crashes_keeps_its_running_turn_after_the_drain_time() {
+    let mut stage = Stage::open_checked().await;
+    let mut call = stage.call("felix");
+    let asked = stage.asked_by(&mut call).await;
+    stage.context.hosts.set_view(Arc::new(ClusterView::new(0, 1, [report(NODE, NodePresence::Down)])));
+    stage.host_elsewhere().await;
+    let moves = stage.owner.moves.clone();
+    tokio::select! {
+        () = moves.leave_withdrawn_hosts() => panic!("the hosts are not watched any more"),
+        () = stage.not_asked_by(&mut call) => {}
+    }
+    asked.answer();
+    answered(call).await.expect("the answer of the first attempt");
+    stage.answer_until_quiet().await;
     stage.end().await;
 }
 
