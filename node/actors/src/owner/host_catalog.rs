@@ -147,6 +147,11 @@ impl HostCatalog {
         self.local_config(actor).or_else(|| self.directory.borrow().type_hosts(actor).map(|hosted| hosted.config))
     }
 
+    /// Whether an app of another node hosts any type.
+    pub fn has_other_hosts(&self) -> bool {
+        !self.directory.borrow().types.is_empty()
+    }
+
     /// Whether an app of another node hosts the actor's type.
     pub fn hosted_elsewhere(&self, actor: &ActorKey) -> bool {
         self.directory.borrow().type_hosts(actor).is_some()

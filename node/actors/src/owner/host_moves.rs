@@ -150,7 +150,7 @@ impl HostMoves {
         // A new owner moves nothing at first, even if the hosts have been the same for long.
         tokio::time::sleep(REBALANCE).await;
         loop {
-            let mut rest = Some(0);
+            let mut rest = self.catalog.has_other_hosts().then_some(0);
             while let Some(from) = rest {
                 let (at_rest, next) = self.scheduler.table().mailboxes.at_rest(from, SLOTS_PER_LOCK);
                 rest = next;
