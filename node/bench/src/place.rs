@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use callboard_engine::placement::choice::hosts;
 use callboard_network::discovery::{NodeRegistry, RunningNode, api_authority};
 use callboard_sidecar::os::app_process::{self, AppGroup, AppOutput};
 use callboard_sidecar::os::env::ProcessEnv;
@@ -110,7 +111,10 @@ impl BenchPlace {
     pub async fn add_cluster(args: &BenchArgs, env: &ProcessEnv, places: &mut Vec<Self>) -> anyhow::Result<()> {
         let Some(nodes) = args.nodes else { return Ok(()) };
         let place = Self::start(args, env, BenchCluster::Nodes(nodes), EchoProtocol::Http, places).await?;
-        settled(place.targets[0].dapr).await
+        settled(place.targets[0].dapr).await?;
+        // Until then, all new actors go to the first app. They would move to their owners during the measurement.
+        tokio::time::sleep(hosts::STABLE).await;
+        Ok(())
     }
 
     /// Adds it to the places that are stopped at the end.
