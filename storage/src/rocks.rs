@@ -26,6 +26,7 @@ mod expiry;
 mod log;
 mod mark_file;
 mod options;
+mod preallocation;
 mod reclaim;
 mod state;
 mod verify;

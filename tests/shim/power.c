@@ -14,6 +14,9 @@
  * does not count as synced. If the process is killed, the record stays complete: each line is one write to the page
  * cache. Only paths below POWER_ROOT count. Backups are hard links in the folder POWER_KEEP.
  *
+ * The write-ahead log has zeros after its records, and later records replace them. So the sync of a file that is being
+ * written covers it only up to the position of its writer.
+ *
  * While the file that POWER_FAIL names exists, every sync fails, as on a disk that cannot write. While the file that
  * POWER_HANG names exists, every sync waits. While that of POWER_SLOW exists, every sync takes 1.1 seconds.
  */
@@ -140,6 +143,8 @@ static int syncing(int fd, long call) {
   }
   struct stat found;
   int known = fstat(fd, &found) == 0;
+  off_t written = (fcntl(fd, F_GETFL) & (O_ACCMODE | O_APPEND)) == O_WRONLY ? lseek(fd, 0, SEEK_CUR) : 0;
+  if (known && written > 0 && written < found.st_size) found.st_size = written;
   unsigned long covered = __atomic_load_n(&operations, __ATOMIC_SEQ_CST);
   int result = (int)syscall(call, fd);
   if (result == 0 && known) {

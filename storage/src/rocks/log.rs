@@ -14,10 +14,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use callboard_types::GroupId;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use rocksdb::{ColumnFamily, DB, DBRawIterator, WriteBatch, WriteOptions};
 
 use super::directory::{LockedDirectory, unopened};
+use super::preallocation::WalPreallocation;
 use super::{OpenOptions, options, verify, wal};
 use crate::{Error, LogDb, LogEntry, LogSlot, LogWrite, keyspace};
 
@@ -28,6 +29,8 @@ pub struct RocksLog {
     db: DB,
     write: WriteOptions,
     groups: RwLock<BTreeMap<GroupId, LogBounds>>,
+    /// `None` without syncs: batches could then reach the disk in any order, and zeros between them are damage.
+    preallocation: Option<Mutex<WalPreallocation>>,
     /// Unlocked after the database has closed.
     directory: Arc<LockedDirectory>,
 }
@@ -75,7 +78,9 @@ impl RocksLog {
         let families = options::log_families(memory);
         let db = DB::open_cf_descriptors(&options::log_db(memory, open.open_files), directory.log(), families)
             .map_err(|error| unopened("open the log store", &directory.log(), error))?;
-        let log = Self { db, write: options::log_write(open.sync), groups: RwLock::default(), directory };
+        let preallocation = open.sync.then(|| Mutex::new(WalPreallocation::new(directory.log())));
+        let log =
+            Self { db, write: options::log_write(open.sync), groups: RwLock::default(), preallocation, directory };
         *log.groups.write() = log.recover()?;
         Ok(log)
     }
@@ -253,7 +258,11 @@ impl LogDb for RocksLog {
             };
             after.insert(*group, self.add(&mut batch, *group, before, write));
         }
+        let bytes = batch.size_in_bytes();
         self.db.write_opt(batch, &self.write).map_err(|error| Error::io("sync the log", error))?;
+        if let Some(preallocation) = &self.preallocation {
+            preallocation.lock().written(bytes);
+        }
         let mut groups = self.groups.write();
         for (group, bounds) in after {
             match bounds {

@@ -61,7 +61,7 @@ impl StoreMemory {
 }
 
 fn common(memory: &StoreMemory, open_files: Option<usize>, own: &str) -> Options {
-    // Without preallocation, files are only as large as their content. RocksDB would reserve 79 MB for an idle node.
+    // With `fallocate`, RocksDB would reserve 79 MB for an idle node.
     let text = format!("{own}allow_fallocate=false");
     let mut options = Options::default().get_options_from_string(text).expect("the options of this version are valid");
     options.set_write_buffer_manager(&memory.rows);

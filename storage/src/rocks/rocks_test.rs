@@ -217,18 +217,39 @@ fn a_log_store_without_a_write_ahead_log_is_made_again_only_if_it_was_never_open
 
 #[test]
 fn an_incomplete_last_record_of_the_log_is_dropped() {
+    for zeros in [0, 9_000] {
+        let mut disk = OnDisk::new();
+        let stores = disk.open();
+        (1..=10).for_each(|index| append(&*stores.log, index));
+        disk.crash(stores);
+        let wal = newest_wal(&disk.dir().join("log"));
+        end_with_zeros(&wal, end_of_records(&wal) - 3, zeros);
+        let stores = disk.open();
+        assert_eq!(stores.log.last(GROUP).unwrap().map(|entry| entry.index), Some(9));
+        append(&*stores.log, 10);
+        disk.crash(stores);
+        assert_eq!(disk.open().log.entries(GROUP, 0..99, usize::MAX).unwrap().len(), 10);
+    }
+}
+
+#[test]
+fn small_commits_replace_zeros_and_all_survive_a_crash() {
     let mut disk = OnDisk::new();
     let stores = disk.open();
-    (1..=10).for_each(|index| append(&*stores.log, index));
-    disk.crash(stores);
     let wal = newest_wal(&disk.dir().join("log"));
-    let length = fs::metadata(&wal).unwrap().len();
-    fs::File::options().write(true).open(&wal).unwrap().set_len(length - 3).unwrap();
-    let stores = disk.open();
-    assert_eq!(stores.log.last(GROUP).unwrap().map(|entry| entry.index), Some(9));
-    append(&*stores.log, 10);
+    let length = || fs::metadata(&wal).unwrap().len() as usize;
+    let entry = |index| LogEntry { index, bytes: vec![7; if index == 100 { 1 << 20 } else { 4_000 }].into() };
+    let mut grown = 0;
+    for index in 0..200 {
+        let before = length();
+        stores.log.commit(&[(GROUP, LogWrite::Append { entries: vec![entry(index)] })]).unwrap();
+        grown += usize::from(length() > before);
+        assert!(length() - end_of_records(&wal) <= preallocation::STEP_BYTES);
+    }
+    assert_eq!(grown, 5, "the large entry, and two steps on each side of it");
     disk.crash(stores);
-    assert_eq!(disk.open().log.entries(GROUP, 0..99, usize::MAX).unwrap().len(), 10);
+    assert_eq!(length(), end_of_records(&wal), "a store that was closed has no zeros");
+    assert!(disk.open().log.entries(GROUP, 0..200, usize::MAX).unwrap().into_iter().eq((0..200).map(entry)));
 }
 
 #[test]
@@ -239,8 +260,7 @@ fn a_damaged_log_is_not_opened_without_its_later_records() {
     disk.crash(stores);
     let wal = newest_wal(&disk.dir().join("log"));
     let mut bytes = fs::read(&wal).unwrap();
-    let middle = bytes.len() / 2;
-    bytes[middle] ^= 1;
+    bytes[end_of_records(&wal) / 2] ^= 1;
     fs::write(&wal, bytes).unwrap();
     let error = refusal(disk.dir()).to_string();
     assert!(error.contains(&*wal.to_string_lossy()) && error.contains("is damaged at byte"), "{error}");
@@ -317,14 +337,16 @@ fn a_table_with_a_damaged_description_is_named() {
 }
 
 #[test]
-fn a_log_without_one_of_its_files_is_not_opened() {
+fn a_log_without_one_of_its_files_or_the_end_of_an_older_one_is_not_opened() {
     let dir = tempfile::tempdir().unwrap();
     let options = OpenOptions::default();
     let memory = StoreMemory::new(options.memory_bytes);
     let directory = Arc::new(LockedDirectory::claim(dir.path()).unwrap());
     let log = RocksLog::open(directory, &memory, &options).unwrap();
+    let mut without_vote = Vec::new();
     for index in 1..=3 {
         append(&log, index);
+        without_vote.push(end_of_records(&newest_wal(&dir.path().join("log"))));
         let slot = LogWrite::SetSlot { slot: LogSlot::Vote, bytes: Bytes::from_static(b"a vote") };
         log.commit(&[(GROUP, slot)]).unwrap();
         log.begin_next_file();
@@ -332,25 +354,32 @@ fn a_log_without_one_of_its_files_is_not_opened() {
     let copy = tempfile::tempdir().unwrap();
     copy_dir(dir.path(), copy.path());
     drop(log);
-    let files = fs::read_dir(copy.path().join("log")).unwrap().map(|entry| entry.unwrap().path());
-    let mut files: Vec<_> = files.filter(|path| path.extension().is_some_and(|end| end == "log")).collect();
-    files.sort();
+    let files = wal::files(&copy.path().join("log")).unwrap();
     assert!(files.len() > 2, "{files:?}");
-    let opens = |lost: Option<&PathBuf>| {
+    let opens = |change: &dyn Fn(&Path)| {
         let tried = tempfile::tempdir().unwrap();
         copy_dir(copy.path(), tried.path());
-        if let Some(lost) = lost {
-            fs::remove_file(tried.path().join("log").join(lost.file_name().unwrap())).unwrap();
-        }
-        reopen(tried.path()).is_ok()
+        change(&tried.path().join("log").join(files[1].file_name().unwrap()));
+        reopen(tried.path()).inspect_err(|error| assert!(error.is_damage(), "{error}")).is_ok()
     };
-    assert!(opens(None));
-    assert!(!opens(Some(&files[1])), "a file in the middle is missing");
+    assert!(opens(&|_| {}));
+    assert!(opens(&|file| end_with_zeros(file, end_of_records(file), 9_000)), "it was not closed before the crash");
+    assert!(!opens(&|file| end_with_zeros(file, without_vote[1], 9_000)), "zeros have replaced its last batch");
+    assert!(!opens(&|file| end_with_zeros(file, 0, 9_000)), "zeros have replaced all its batches");
+    assert!(!opens(&|file| fs::remove_file(file).unwrap()), "a file in the middle is missing");
 }
 
 fn newest_wal(dir: &Path) -> PathBuf {
-    let files = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-    files.filter(|path| path.extension().is_some_and(|end| end == "log")).max().unwrap()
+    wal::files(dir).unwrap().pop().unwrap()
+}
+
+/// No record of these tests ends with a zero.
+fn end_of_records(wal: &Path) -> usize {
+    fs::read(wal).unwrap().iter().rposition(|byte| *byte != 0).unwrap() + 1
+}
+
+fn end_with_zeros(file: &Path, kept: usize, zeros: usize) {
+    fs::write(file, [&fs::read(file).unwrap()[..kept], &vec![0; zeros]].concat()).unwrap();
 }
 
 #[test]

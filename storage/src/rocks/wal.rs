@@ -22,7 +22,7 @@ use crate::Error;
 
 const BLOCK: usize = 32 << 10;
 /// Checksum, length and type of a fragment.
-const HEADER: usize = 7;
+pub const HEADER: usize = 7;
 
 const FIRST: u8 = 2;
 const MIDDLE: u8 = 3;
@@ -31,13 +31,15 @@ const LAST: u8 = 4;
 /// What a file of the log has.
 #[derive(Debug, PartialEq, Eq)]
 enum WalContent {
-    /// Complete batches up to `end`, and then an incomplete one of `rest` bytes, which may be zeros.
+    /// Complete batches up to `end`, then an incomplete one of `rest` bytes, and then any number of zeros.
     Whole { end: usize, rest: usize },
     /// Complete batches follow a part that cannot be read.
     Damaged { at: usize },
 }
 
-/// Cuts off an incomplete batch at the end of the log in `folder`.
+/// Cuts off an incomplete batch at the end of the log in `folder`, and [preallocated](super::preallocation) zeros at the
+/// end of each file. Zeros may also have replaced acknowledged batches. If a later file has batches, RocksDB notices
+/// that, because each file names the length of the one before. Otherwise the [marks](super::mark_file) show it.
 ///
 /// # Errors
 ///
@@ -54,14 +56,16 @@ pub fn repair_end(folder: &Path) -> Result<(), Error> {
         if end == bytes.len() {
             continue;
         }
-        // Later commits are in the next file, so this one was complete.
-        if place + 1 < files.len() {
-            return Err(damaged(file, end));
+        if rest > 0 {
+            // Later commits are in the next file, so this one was complete.
+            if place + 1 < files.len() {
+                return Err(damaged(file, end));
+            }
+            tracing::warn!(
+                file = %file.display(), at = end, bytes = rest,
+                "the last write of the log is incomplete and is cut off: a crash has interrupted it, or the disk has changed it"
+            );
         }
-        tracing::warn!(
-            file = %file.display(), at = end, bytes = rest,
-            "the last write of the log is incomplete and is cut off: a crash has interrupted it, or the disk has changed it"
-        );
         let cut = || -> io::Result<()> {
             let file = File::options().write(true).open(file)?;
             file.set_len(end as u64)?;
@@ -104,7 +108,7 @@ fn damaged(file: &Path, at: usize) -> Error {
 }
 
 /// The files of the log, the oldest first.
-fn files(folder: &Path) -> io::Result<Vec<PathBuf>> {
+pub fn files(folder: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = match fs::read_dir(folder) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
@@ -125,11 +129,11 @@ fn content(bytes: &[u8]) -> WalContent {
     while let Some(next) = batch_end(bytes, end) {
         end = next;
     }
-    let tail = bytes.get(end..).unwrap_or_default();
+    let rest = bytes[end..].iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
     // Inside a block, a damaged length hides where the next fragment begins.
-    match (end + 1..bytes.len()).any(|at| batch_end(bytes, at).is_some()) {
+    match (end + 1..end + rest).any(|at| batch_end(bytes, at).is_some()) {
         true => WalContent::Damaged { at: end },
-        false => WalContent::Whole { end, rest: tail.len() },
+        false => WalContent::Whole { end, rest },
     }
 }
 
@@ -227,7 +231,9 @@ mod tests {
         }
         let mut padded = whole.clone();
         padded.resize(ends[3] + 9_000, 0);
-        assert_eq!(content(&padded), WalContent::Whole { end: ends[3], rest: 9_000 });
+        assert_eq!(content(&padded), WalContent::Whole { end: ends[3], rest: 0 });
+        padded[ends[3] - 10..].fill(0);
+        assert_eq!(content(&padded), WalContent::Whole { end: ends[2], rest: ends[3] - 10 - ends[2] });
         // The disk may have written the end of the batch and not its middle.
         let mut holed = whole;
         holed[ends[2] + 30_000..ends[2] + 40_000].fill(0);

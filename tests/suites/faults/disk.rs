@@ -191,6 +191,18 @@ pub fn log_file(data: &Path) -> PathBuf {
     files.filter(|path| path.extension().is_some_and(|end| end == "log")).max().expect("a file of the log")
 }
 
+/// Where the records of such a file end. Zeros may follow. A record has a header, and lies inside one block.
+pub fn end_of_records(file: &Path) -> u64 {
+    const BLOCK: usize = 32 << 10;
+    const HEADER: usize = 7;
+    let (bytes, mut end) = (fs::read(file).expect("read the log"), 0_usize);
+    loop {
+        let at = if BLOCK - end % BLOCK < HEADER { end.next_multiple_of(BLOCK) } else { end };
+        let Some(&[.., low, high, 1..=u8::MAX]) = bytes.get(at..at + HEADER) else { return end as u64 };
+        end = at + HEADER + usize::from(u16::from_le_bytes([low, high]));
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_log_is_damaged_says_so_and_gets_its_data_from_the_others() {
     let mut cluster = Cluster::of(3, &[KIND]).await;
@@ -199,8 +211,7 @@ async fn a_node_whose_log_is_damaged_says_so_and_gets_its_data_from_the_others()
     cluster.node_mut(VICTIM).kill();
     let file = log_file(&cluster.node(VICTIM).data());
     let mut bytes = fs::read(&file).expect("read the log");
-    let middle = bytes.len() / 2;
-    bytes[middle] ^= 1;
+    bytes[end_of_records(&file) as usize / 2] ^= 1;
     fs::write(&file, bytes).expect("write the log");
     cluster.node_mut(VICTIM).restart_ready().await;
     let log = cluster.node(VICTIM).log();

@@ -8,14 +8,14 @@ use callboard_tests::node::{Node, Setup};
 use callboard_tests::wait::{TIMEOUT, eventually};
 use serde_json::json;
 
-use crate::disk::log_file;
+use crate::disk::{end_of_records, log_file};
 use crate::dose::{ROUNDS, dose};
 use crate::register::KIND;
 use crate::scene::report;
 
 const KEYS: usize = 100;
 
-/// The newest file of a node's log, and its length at some moment.
+/// The newest file of a node's log, and the length of its records at some moment.
 struct LogPosition {
     file: PathBuf,
     length: u64,
@@ -24,12 +24,12 @@ struct LogPosition {
 impl LogPosition {
     fn of(data: &Path) -> Self {
         let file = log_file(data);
-        Self { length: fs::metadata(&file).expect("the log has a size").len(), file }
+        Self { length: end_of_records(&file), file }
     }
 
     /// Removes what was written since. Returns the former length.
     fn cut(&self) -> u64 {
-        let before = fs::metadata(&self.file).expect("the log has a size").len();
+        let before = end_of_records(&self.file);
         assert!(before > self.length, "nothing was written");
         self.resize(self.length);
         before

@@ -11,7 +11,8 @@
 //!   removed and replaced files come back.
 //! - Folders stay once they are created.
 //!
-//! The model does not cover overwriting in the middle of a file, because the logs of this product only grow.
+//! The model does not cover overwriting in the middle of a file, with one exception: records of the write-ahead log
+//! replace preallocated zeros. Those that were not synced become zeros again.
 
 use std::collections::HashMap;
 use std::fs;
@@ -24,6 +25,7 @@ use callboard_tests::docs::root;
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::wait::TIMEOUT;
 
+use crate::disk::end_of_records;
 use crate::dose::{ROUNDS, dose};
 use crate::ledger::{KIND, Ledger, LedgerCheck, NodeLoad, acknowledged, check, fresh, work_for_a_while};
 use crate::scene::report;
@@ -135,12 +137,24 @@ impl Shim {
             let found = fs::metadata(&path).expect("a file");
             let keep = synced.get(&found.ino()).copied().unwrap_or(0);
             if found.len() > keep {
-                bytes += found.len() - keep;
-                fs::File::options().write(true).open(&path).expect("open a file").set_len(keep).expect("cut a file");
+                bytes += lose_end(&path, keep);
             }
         }
         (bytes, undone)
     }
+}
+
+/// Removes what a file has after `keep` bytes, and returns how much that was. A preallocated log gets its zeros back.
+fn lose_end(path: &Path, keep: u64) -> u64 {
+    let file = fs::File::options().write(true).open(path).expect("open a file");
+    let length = file.metadata().expect("a file").len();
+    let is_log = path.extension().is_some_and(|end| end == "log");
+    let written = if is_log { end_of_records(path).clamp(keep, length) } else { length };
+    file.set_len(keep).expect("cut a file");
+    if written < length {
+        file.set_len(length).expect("add zeros");
+    }
+    written - keep
 }
 
 /// Undoes one change of a folder. A file that a later change has removed stays removed.
