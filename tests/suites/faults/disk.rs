@@ -18,6 +18,7 @@ use crate::dose::{ROUNDS, dose};
 use crate::power::Shim;
 use crate::register::KIND;
 use crate::scene::{Owners, Scene, report};
+use crate::wal::{end_of_records, log_file};
 
 const LOOPBACK: std::net::IpAddr = std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 /// The size of a large value. [`MOST`] of them need more space than any log reserves.
@@ -182,24 +183,6 @@ async fn write_much(cluster: &mut Cluster) {
             return;
         }
         cluster.node(0).put_state(KIND, &actor, "much", value.clone()).await;
-    }
-}
-
-/// The newest file of the node's write-ahead log.
-pub fn log_file(data: &Path) -> PathBuf {
-    let files = fs::read_dir(data.join("store/log")).expect("a log").map(|entry| entry.expect("a file").path());
-    files.filter(|path| path.extension().is_some_and(|end| end == "log")).max().expect("a file of the log")
-}
-
-/// Where the records of such a file end. Zeros may follow. A record has a header, and lies inside one block.
-pub fn end_of_records(file: &Path) -> u64 {
-    const BLOCK: usize = 32 << 10;
-    const HEADER: usize = 7;
-    let (bytes, mut end) = (fs::read(file).expect("read the log"), 0_usize);
-    loop {
-        let at = if BLOCK - end % BLOCK < HEADER { end.next_multiple_of(BLOCK) } else { end };
-        let Some(&[.., low, high, 1..=u8::MAX]) = bytes.get(at..at + HEADER) else { return end as u64 };
-        end = at + HEADER + usize::from(u16::from_le_bytes([low, high]));
     }
 }
 

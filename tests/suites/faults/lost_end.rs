@@ -8,10 +8,10 @@ use callboard_tests::node::{Node, Setup};
 use callboard_tests::wait::{TIMEOUT, eventually};
 use serde_json::json;
 
-use crate::disk::{end_of_records, log_file};
 use crate::dose::{ROUNDS, dose};
 use crate::register::KIND;
 use crate::scene::report;
+use crate::wal::{end_of_records, log_file};
 
 const KEYS: usize = 100;
 

@@ -39,3 +39,4 @@ mod register;
 mod registry;
 mod scene;
 mod turn_commits;
+mod wal;

@@ -25,10 +25,10 @@ use callboard_tests::docs::root;
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::wait::TIMEOUT;
 
-use crate::disk::end_of_records;
 use crate::dose::{ROUNDS, dose};
 use crate::ledger::{KIND, Ledger, LedgerCheck, NodeLoad, acknowledged, check, fresh, work_for_a_while};
 use crate::scene::report;
+use crate::wal::end_of_records;
 
 const WRITERS: usize = 16;
 
