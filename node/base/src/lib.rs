@@ -10,6 +10,7 @@
 //! | [`shares`] | how much of a common limit one actor type, app or client gets |
 //! | [`http`] | bodies with limits, the server, the clients, gRPC on top of them, and Dapr's errors |
 //! | [`metrics`] | the page for Prometheus, with Dapr's names |
+//! | [`problems`] | the list to which each part reports what an operator must know |
 //! | [`telemetry`] | spans, and their export to OpenTelemetry or Zipkin |
 //! | [`stats`] | what the node remembers of recent calls, for operators |
 //!
@@ -22,6 +23,7 @@ pub mod descriptors;
 pub mod fuzzing;
 pub mod http;
 pub mod metrics;
+pub mod problems;
 pub mod shares;
 pub mod simulated;
 pub mod sockets;

@@ -11,6 +11,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::Instrument;
 
+use crate::problems::NodeProblems;
+
 /// What the end of a task means for the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TaskKind {
@@ -34,6 +36,7 @@ struct TaskSet {
     failed: CancellationToken,
     /// Names of the running services.
     services: Mutex<Vec<&'static str>>,
+    problems: NodeProblems,
 }
 
 impl Tasks {
@@ -75,6 +78,11 @@ impl Tasks {
         F::Output: Send,
     {
         CarriedWork { work: Some(Box::pin(future)), name, tasks: self.clone(), stops: false }
+    }
+
+    /// Where the tasks report their problems. A node has one set of tasks, and so one list.
+    pub fn problems(&self) -> &NodeProblems {
+        &self.0.problems
     }
 
     /// Number of running tasks.

@@ -175,6 +175,7 @@ impl ClusterMember {
             owners: joined.owners().clone(),
             peers: joined.local.peers.clone(),
             process: joined.local.process.nodes.clone(),
+            problems: joined.tasks().problems().clone(),
             gossip: Arc::default(),
         };
         let handlers = participant.serve(handlers.serve(&reporter, handlers::answer_report));

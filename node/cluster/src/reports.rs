@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use callboard_actors::PartitionOwners;
 use callboard_actors::protocol::report::{self, GroupReport, StatusReport};
+use callboard_base::problems::NodeProblems;
 use callboard_engine::cluster::view::ClusterView;
 use callboard_network::gossip::GossipHandle;
 use callboard_network::node_client::NodeClient;
@@ -76,6 +77,7 @@ pub struct OwnReporter {
     pub owners: PartitionOwners,
     pub peers: NodeLinks,
     pub process: SameProcess,
+    pub problems: NodeProblems,
     /// Empty for a moment: the node answers others before its gossip starts.
     pub gossip: Arc<OnceLock<GossipHandle>>,
 }
@@ -99,6 +101,7 @@ impl OwnReporter {
             routes: self.peers.routes().into_iter().filter(|(_, route)| *route != LinkRoute::Direct).collect(),
             unheard_by_udp: self.gossip.get().map(GossipHandle::unheard_by_udp).unwrap_or_default(),
             neighbour: self.process.neighbour_of(self.peers.identity().node).map(|other| other.node),
+            problems: self.problems.list(),
             ..own_report(&self.groups, &self.owners)
         }
     }

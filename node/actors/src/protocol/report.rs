@@ -5,10 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use callboard_base::problems::{Problem, ProblemKind};
 use callboard_network::peer::LinkRoute;
 use callboard_proto::calls as wire;
 use callboard_raft::{DataAlarms, GroupStatus, ReplicaRole};
-use callboard_types::{Epoch, GroupId, NodeId, PartitionId, ReplicaId};
+use callboard_types::{Epoch, GroupId, NodeId, PartitionId, ReplicaId, Timestamp};
 
 use super::convert::InvalidMessage;
 
@@ -33,6 +34,8 @@ pub struct StatusReport {
     pub alarms: DataAlarms,
     /// The other node in its process: that of the shared store, or the one beside the app.
     pub neighbour: Option<NodeId>,
+    /// What its parts have reported.
+    pub problems: Vec<Problem>,
 }
 
 /// A replica of the node.
@@ -153,7 +156,20 @@ pub fn encode(report: &StatusReport) -> wire::Report {
         lacks_writes: report.alarms.lacks_writes,
         has_dropped_writes: report.alarms.has_dropped_writes,
         kept_stores: report.alarms.kept_stores.clone(),
+        problems: report.problems.iter().cloned().map(encode_problem).collect(),
     }
+}
+
+fn encode_problem(problem: Problem) -> wire::ReportedProblem {
+    let Problem { kind, subject, what, advice, since, count } = problem;
+    let since_us = since.map(Timestamp::as_micros);
+    wire::ReportedProblem { kind: kind.name().to_owned(), subject, what, advice, since_us, count }
+}
+
+fn decode_problem(message: wire::ReportedProblem) -> Problem {
+    let wire::ReportedProblem { kind, subject, what, advice, since_us, count } = message;
+    let since = since_us.map(Timestamp::from_micros);
+    Problem { kind: ProblemKind::named(&kind), subject, what, advice, since, count }
 }
 
 fn micros(span: Duration) -> u64 {
@@ -227,6 +243,7 @@ pub fn decode(message: wire::Report) -> Result<StatusReport, InvalidMessage> {
         groups,
         keys: message.keys,
         neighbour: message.neighbour.map(NodeId),
+        problems: message.problems.into_iter().map(decode_problem).collect(),
         waiting_reminders,
         slowest_sync: Duration::from_micros(message.slowest_sync_us),
         routes: message.routes.into_iter().map(decode_route).collect(),
@@ -312,6 +329,7 @@ mod tests {
             groups,
             keys: 3,
             neighbour: Some(NodeId(9)),
+            problems: vec![Problem::new(ProblemKind::DiskFull, "what", "advice").about("a").since(Timestamp(4))],
             waiting_reminders: BTreeMap::from([("Cat".to_owned(), 5)]),
             slowest_sync: Duration::from_secs(70),
             routes: BTreeMap::from([

@@ -85,9 +85,24 @@ pub async fn status(node: &Arc<NodeContext>) -> Response<Body> {
             "mayStop": summary.may_stop && summary.unowned.is_empty(),
             "backups": backups,
             "notes": notes,
+            "problems": problems(&survey),
         })
         .to_string(),
     )
+}
+
+fn problems(survey: &ClusterSurvey) -> Vec<Value> {
+    let mut listed = Vec::new();
+    for (node, report) in &survey.reports {
+        for problem in &report.problems {
+            listed.push(json!({
+                "kind": problem.kind.name(), "subject": problem.subject, "node": named(survey, *node),
+                "what": problem.what, "advice": problem.advice,
+                "since": problem.since.map(rfc3339), "count": problem.count,
+            }));
+        }
+    }
+    listed
 }
 
 fn backup_age(report: BackupReport) -> BackupAge {

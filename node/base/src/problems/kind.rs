@@ -1,0 +1,104 @@
+//! The kinds of problems. Each has one line here, and one in `deploy/docs/problems.md`.
+
+macro_rules! kinds {
+    ($($(#[$doc:meta])* $kind:ident = $name:literal, critical: $is_critical:literal;)*) => {
+        /// What sort of thing is wrong. The order is that of the status: the worst comes first.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum ProblemKind {
+            $($(#[$doc])* $kind,)*
+        }
+
+        impl ProblemKind {
+            /// All kinds, in their order.
+            pub const ALL: &'static [Self] = &[$(Self::$kind,)*];
+
+            /// Its name in the cluster API, in metrics and between nodes. A name never changes.
+            pub const fn name(self) -> &'static str {
+                match self {
+                    $(Self::$kind => $name,)*
+                }
+            }
+
+            /// Whether calls fail or data is in danger, so that an operator must act at once.
+            pub const fn is_critical(self) -> bool {
+                match self {
+                    $(Self::$kind => $is_critical,)*
+                }
+            }
+        }
+    };
+}
+
+kinds! {
+    /// A group has lost the majority of its voters.
+    NoMajority = "no-majority", critical: true;
+    /// A partition has no owner.
+    NoOwner = "no-owner", critical: true;
+    /// A node lacks acknowledged writes, or is the only one that still has some.
+    WritesLost = "writes-lost", critical: true;
+    /// A node has found damage in its data.
+    DamagedCopy = "damaged-copy", critical: true;
+    /// Writes are refused for lack of room.
+    DiskFull = "disk-full", critical: true;
+    /// A sync of a node's log takes a second or longer.
+    DiskSlow = "disk-slow", critical: true;
+    /// A restore has begun, and has neither ended nor been abandoned.
+    RestoreUnfinished = "restore-unfinished", critical: true;
+    /// A continuous backup fails, or its last good state is old.
+    BackupFailing = "backup-failing", critical: true;
+    /// Calls of actors wait for each other.
+    Deadlock = "deadlock", critical: true;
+    /// There is no recent sign of a registered node.
+    NodeDown = "node-down", critical: false;
+    /// A node is up, but has not sent its report.
+    NodeSilent = "node-silent", critical: false;
+    /// An app does not answer its node.
+    AppDown = "app-down", critical: false;
+    /// A group has its majority, but no leader has reported.
+    NoLeader = "no-leader", critical: false;
+    /// The cluster has several storage nodes, but fewer than three copies.
+    FewCopies = "few-copies", critical: false;
+    /// Copies on a running node are late, or may not vote.
+    CopiesBehind = "copies-behind", critical: false;
+    /// The disk of a storage node is nearly full.
+    DiskShort = "disk-short", critical: false;
+    /// Topics have used up their room, so publishes are refused.
+    TopicBudgetFull = "topic-budget-full", critical: false;
+    /// The clock of a node differs from the others.
+    ClockOff = "clock-off", critical: false;
+    /// A node cannot reach a port of another node.
+    LinkBlocked = "link-blocked", critical: false;
+    /// An object that a backup needs is gone.
+    BackupChainBroken = "backup-chain-broken", critical: false;
+    /// Only some of the nodes that back up to one URL have a key.
+    BackupKeysDiffer = "backup-keys-differ", critical: false;
+    /// Events were removed before every consumer group had handled them.
+    EventsDropped = "events-dropped", critical: false;
+    /// A consumer group has given up events, which wait for an operator.
+    EventsParked = "events-parked", critical: false;
+    /// Reminders, jobs or their firings were given up.
+    RemindersDropped = "reminders-dropped", critical: false;
+    /// Due reminders wait for the turns of earlier ones.
+    RemindersWaiting = "reminders-waiting", critical: false;
+    /// Acknowledged writes were discarded with a turn that failed.
+    WritesDiscarded = "writes-discarded", critical: false;
+    /// Actors stay away from an app process that may still run their handlers.
+    ActorsQuarantined = "actors-quarantined", critical: false;
+    /// The hosts of an actor type disagree on `--commit-at-turn-end`.
+    CommitModesDiffer = "commit-modes-differ", critical: false;
+    /// Calls of actors seem to wait for each other.
+    DeadlockSuspected = "deadlock-suspected", critical: false;
+    /// A setting gives up a guarantee.
+    UnsafeSetting = "unsafe-setting", critical: false;
+    /// Nodes have a later version than the cluster uses.
+    UpgradeUnfinished = "upgrade-unfinished", critical: false;
+    /// A node of a later version has reported a kind that this one does not know.
+    Other = "other", critical: false;
+}
+
+impl ProblemKind {
+    /// The kind with this [name](Self::name), or [`Self::Other`].
+    pub fn named(name: &str) -> Self {
+        Self::ALL.iter().copied().find(|kind| kind.name() == name).unwrap_or(Self::Other)
+    }
+}

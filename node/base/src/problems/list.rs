@@ -1,0 +1,157 @@
+//! The problems of one node. Each kind has its own limit, so that many problems of one kind hide no other kind.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use callboard_engine::Instant;
+use callboard_types::Timestamp;
+use parking_lot::Mutex;
+
+use super::{Problem, ProblemKind};
+use crate::clock;
+
+/// How long a past event stays in the list after it has last happened.
+const EVENT_LISTED_FOR: Duration = Duration::from_secs(3_600);
+/// The most subjects of one kind. Further ones are left out while the kind has that many.
+const MAX_SUBJECTS: usize = 32;
+/// Longer subjects and texts are cut.
+const MAX_TEXT_BYTES: usize = 1_024;
+
+/// Where the parts of a node report their problems. Clones share the list. Each call takes one short lock.
+///
+/// Kind and subject identify a problem. If it is reported again, it gets the latest texts and keeps its beginning.
+#[derive(Debug, Clone, Default)]
+pub struct NodeProblems(Arc<Mutex<ProblemTable>>);
+
+impl NodeProblems {
+    /// Lists a condition until [`Self::clear`] is called. If a kind can have many subjects, use [`Self::set`].
+    pub fn raise(&self, problem: Problem) {
+        self.0.lock().insert(problem, Instant::MAX, clock::wall());
+    }
+
+    /// Removes a problem, if it is listed.
+    pub fn clear(&self, kind: ProblemKind, subject: &str) {
+        if let Some(listed) = self.0.lock().kinds.get_mut(&kind) {
+            listed.remove(cut(subject));
+        }
+    }
+
+    /// Replaces all problems of `kind` by these conditions of that kind. For a part that checks from time to time.
+    pub fn set(&self, kind: ProblemKind, problems: impl IntoIterator<Item = Problem>) {
+        let problems: Vec<Problem> = problems.into_iter().take(MAX_SUBJECTS).collect();
+        self.0.lock().replace(kind, problems, clock::wall());
+    }
+
+    /// Lists a past event that has affected `count` items, for an hour. A repetition adds to the count, and the hour
+    /// begins again.
+    pub fn record(&self, problem: Problem, count: u64) {
+        let now = clock::monotonic();
+        let mut table = self.0.lock();
+        table.expire(now);
+        table.insert(Problem { count, ..problem }, now.saturating_add(EVENT_LISTED_FOR), clock::wall());
+    }
+
+    /// The problems at this moment, by kind and subject. Each has its beginning.
+    pub fn list(&self) -> Vec<Problem> {
+        let mut table = self.0.lock();
+        table.expire(clock::monotonic());
+        table.list()
+    }
+}
+
+#[derive(Debug, Default)]
+struct ProblemTable {
+    /// By kind and subject: the problem, and when it expires.
+    kinds: BTreeMap<ProblemKind, BTreeMap<String, (Problem, Instant)>>,
+}
+
+impl ProblemTable {
+    fn insert(&mut self, problem: Problem, expires: Instant, wall: Timestamp) {
+        let listed = self.kinds.entry(problem.kind).or_default();
+        let subject = cut(&problem.subject);
+        let earlier = listed.remove(subject).map(|(earlier, _)| earlier);
+        if listed.len() >= MAX_SUBJECTS {
+            return;
+        }
+        let began = earlier.as_ref().and_then(|earlier| earlier.since).unwrap_or(wall);
+        let merged = Problem {
+            kind: problem.kind,
+            subject: subject.to_owned(),
+            what: cut(&problem.what).to_owned(),
+            advice: cut(&problem.advice).to_owned(),
+            since: Some(problem.since.unwrap_or(began)),
+            count: earlier.map_or(0, |earlier| earlier.count).saturating_add(problem.count),
+        };
+        listed.insert(subject.to_owned(), (merged, expires));
+    }
+
+    fn replace(&mut self, kind: ProblemKind, problems: Vec<Problem>, wall: Timestamp) {
+        if let Some(listed) = self.kinds.get_mut(&kind) {
+            listed.retain(|subject, _| problems.iter().any(|problem| cut(&problem.subject) == subject.as_str()));
+        }
+        for problem in problems {
+            debug_assert_eq!(problem.kind, kind, "the next call would not clear a problem of another kind");
+            self.insert(problem, Instant::MAX, wall);
+        }
+    }
+
+    fn expire(&mut self, now: Instant) {
+        for listed in self.kinds.values_mut() {
+            listed.retain(|_, (_, expires)| now < *expires);
+        }
+    }
+
+    fn list(&self) -> Vec<Problem> {
+        self.kinds.values().flat_map(BTreeMap::values).map(|(problem, _)| problem.clone()).collect()
+    }
+}
+
+fn cut(text: &str) -> &str {
+    &text[..text.floor_char_boundary(MAX_TEXT_BYTES)]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const KIND: ProblemKind = ProblemKind::EventsDropped;
+
+    fn about(subject: &str) -> Problem {
+        Problem::new(KIND, "what", "advice").about(subject)
+    }
+
+    #[test]
+    fn a_condition_keeps_its_beginning_until_it_ends() {
+        let mut table = ProblemTable::default();
+        table.replace(KIND, vec![about("a"), about("b")], Timestamp(1));
+        table.replace(KIND, vec![about("b")], Timestamp(2));
+        table.replace(KIND, vec![about("a"), about("b")], Timestamp(3));
+        assert_eq!(table.list(), [about("a").since(Timestamp(3)), about("b").since(Timestamp(1))]);
+    }
+
+    #[test]
+    fn events_add_up_and_expire_after_the_last_one() {
+        let mut table = ProblemTable::default();
+        table.insert(Problem { count: 2, ..about("a") }, Instant(10), Timestamp(1));
+        table.insert(Problem { count: 3, ..about("a") }, Instant(20), Timestamp(2));
+        table.expire(Instant(19));
+        assert_eq!(table.list(), [Problem { count: 5, ..about("a").since(Timestamp(1)) }]);
+        table.expire(Instant(20));
+        assert!(table.list().is_empty());
+    }
+
+    #[test]
+    fn a_flood_of_one_kind_is_bounded_and_hides_no_other_kind() {
+        let problems = NodeProblems::default();
+        for number in 0..1_000 {
+            problems.record(about(&number.to_string()), 1);
+        }
+        let long = "€".repeat(MAX_TEXT_BYTES);
+        problems.raise(Problem::new(ProblemKind::DiskFull, long.as_str(), "").about(long.as_str()));
+        assert_eq!(problems.list().len(), MAX_SUBJECTS + 1);
+        assert!(problems.list().iter().all(|problem| problem.what.len() <= MAX_TEXT_BYTES));
+        problems.clear(ProblemKind::DiskFull, &long);
+        assert_eq!(problems.list().len(), MAX_SUBJECTS);
+    }
+}
