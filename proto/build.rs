@@ -27,8 +27,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     fs::write(out.join("dapr.bin"), protox::compile(&OTHERS[..1], ["wire"])?.encode_to_vec())?;
     let mut config = prost_build::Config::new();
     config.bytes(["."]);
-    // Few turns bring an event, and it would make every forwarded request larger in memory.
+    // Few turns bring an event or a key, and it would make every forwarded request larger in memory.
     config.boxed(".callboard.calls.v1.Turn.event");
+    config.boxed(".callboard.calls.v1.Turn.key");
     tonic_prost_build::configure().compile_fds_with_config(descriptors, config)?;
     Ok(())
 }

@@ -649,6 +649,8 @@ pub struct NodeLimits {
     pub turn: Duration,
     /// A turn or a wait that lasts this long is logged. Zero: never.
     pub slow_call: Duration,
+    /// How long an idempotency key lasts that has come in at this node.
+    pub idempotency_window: Duration,
     /// When a cycle of calls has lasted this long, one of them fails. Zero: never.
     pub deadlock: Duration,
 }
@@ -669,6 +671,7 @@ impl Default for NodeLimits {
             host_wait: Duration::from_secs(5),
             turn: Duration::from_secs(30 * 60),
             slow_call: Duration::from_secs(5),
+            idempotency_window: Duration::from_secs(24 * 3_600),
             deadlock: Duration::from_secs(5),
         }
     }

@@ -119,6 +119,14 @@ impl<'a> FlagReader<'a> {
         self.parsed(flag, default, "not a duration: write for example 10s or 1m30s", duration::parse_go_duration)
     }
 
+    pub fn positive_duration(&mut self, flag: &str, default: Duration) -> Duration {
+        let given = self.duration(flag, default);
+        if given.is_zero() {
+            self.bad(flag, "must be longer than 0s");
+        }
+        given
+    }
+
     pub fn number<T: std::str::FromStr>(&mut self, flag: &str, default: T) -> T {
         self.parsed(flag, default, "not a number this flag can take", str::parse)
     }

@@ -43,6 +43,7 @@ const TOPICS: &[Topic] = topics! {
     "bindings": "Ticks of a schedule for your app, and calls of web servers, mail and files",
     "registry": "Services that find each other by name, with ServiceComb's API",
     "ingress": "Publish apps, and run API proxies in Apigee's format",
+    "retries": "Repeat an actor call or a publish safely, with an idempotency key",
     "policies": "Retries, timeouts, circuit breakers and access lists",
     "api": "What you can ask a node beyond Dapr's API",
     "configuration": "Flags, variables and files",

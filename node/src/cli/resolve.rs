@@ -130,6 +130,7 @@ fn launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppCommand>) -
         reads: reads(reader),
         limits: config::NodeLimits {
             slow_call: reader.duration("slow-call-after", base.limits.slow_call),
+            idempotency_window: reader.positive_duration("idempotency-window", base.limits.idempotency_window),
             deadlock: reader.duration("deadlock-after", base.limits.deadlock),
             ..base.limits.clone()
         },

@@ -6,6 +6,7 @@
 
 mod epoch;
 mod error;
+mod idempotency;
 mod ids;
 mod policy;
 mod time;
@@ -13,6 +14,7 @@ mod topic;
 
 pub use epoch::{Activation, Epoch, FencingToken, WriteNumber};
 pub use error::ErrorClass;
+pub use idempotency::{is_of_actor_keys, keys_place, target_namespace};
 pub use ids::{ActorKey, ClusterId, GroupId, NodeId, PartitionId, ReplicaId};
 pub use policy::FailurePolicy;
 pub use time::Timestamp;

@@ -37,6 +37,13 @@ pub const MAX_EVENT_BYTES: usize = MAX_COMMAND_BYTES - (16 << 10);
 /// Consumer groups of all topics of one component, and of one shard. The machine enforces it.
 pub const MAX_GROUPS: usize = 4_096;
 
+/// Idempotency keys that one actor or shard keeps.
+pub const MAX_KEYS: u64 = 1_000_000;
+/// An answer that is kept with its idempotency key: status, headers and body.
+pub const MAX_ANSWER_BYTES: usize = 1 << 20;
+/// All such answers of one actor.
+pub const MAX_KEPT_ANSWER_BYTES: u64 = 256 << 20;
+
 /// Dropped firings that are kept per partition; after that the oldest is removed.
 pub const MAX_DROPPED: u64 = 1_024;
 /// The reason kept with a dropped firing or a parked event; a longer one is cut.

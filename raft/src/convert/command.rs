@@ -1,5 +1,6 @@
 //! A partition's commands, and the parts of them that are stored as rows too.
 
+use callboard_machine::partition::idempotency::{IdempotencyKey, KeyOp, KeyRefusal};
 use callboard_machine::partition::topic::TopicRejection;
 use callboard_machine::partition::{
     ActorCommand, ActorOp, BatchCommand, ClaimCommand, CommandRejection, PartitionCommand, PartitionResponse,
@@ -139,6 +140,14 @@ impl ToDisk<disk::ActorOp> for ActorOp {
             }
             ActorOp::DeleteActor => Op::DeleteActor(disk::DeleteActor {}),
             ActorOp::Expect { key, revision } => Op::Expect(disk::Expect { key: key.clone(), revision: *revision }),
+            ActorOp::Key(KeyOp::Use { key, answer, max_keys }) => Op::UseKey(disk::UseKey {
+                id: key.id.clone(),
+                fingerprint: key.fingerprint.clone(),
+                window_micros: key.window_micros,
+                answer: answer.clone(),
+                max_keys: *max_keys,
+            }),
+            ActorOp::Key(KeyOp::ForgetAll) => Op::ForgetKeys(disk::ForgetKeys {}),
             ActorOp::Topic { shard, op } => Op::Topic(topic::change_to_disk(shard, op)),
         };
         disk::ActorOp { op: Some(op) }
@@ -177,6 +186,11 @@ impl FromDisk<disk::ActorOp> for ActorOp {
             },
             Op::DeleteActor(disk::DeleteActor {}) => ActorOp::DeleteActor,
             Op::Expect(expect) => ActorOp::Expect { key: expect.key, revision: expect.revision },
+            Op::UseKey(disk::UseKey { id, fingerprint, window_micros, answer, max_keys }) => {
+                let key = Box::new(IdempotencyKey { id, fingerprint, window_micros });
+                ActorOp::Key(KeyOp::Use { key, answer, max_keys })
+            }
+            Op::ForgetKeys(disk::ForgetKeys {}) => ActorOp::Key(KeyOp::ForgetAll),
             Op::Topic(change) => topic::change_from_disk(change)?,
         })
     }
@@ -240,6 +254,7 @@ impl ToDisk<disk::Response> for PartitionResponse {
             PartitionResponse::Rejected(CommandRejection::Unexpected { key, revision }) => {
                 Stored::Unexpected(disk::Unexpected { key: key.clone(), revision: *revision })
             }
+            PartitionResponse::Rejected(CommandRejection::Key(refusal)) => Stored::KeyRefused(*refusal as u64),
             PartitionResponse::Rejected(CommandRejection::Topic(rejection)) => match rejection {
                 TopicRejection::BacklogFull { topic } => Stored::BacklogFull(topic.clone()),
                 TopicRejection::AlreadySeen => Stored::AlreadySeen(disk::AlreadySeen {}),
@@ -266,6 +281,9 @@ impl FromDisk<disk::Response> for PartitionResponse {
             }
             Stored::Unexpected(found) => {
                 PartitionResponse::Rejected(CommandRejection::Unexpected { key: found.key, revision: found.revision })
+            }
+            Stored::KeyRefused(number) => {
+                PartitionResponse::Rejected(CommandRejection::Key(need("refusal", KeyRefusal::from_number(number))?))
             }
             Stored::BacklogFull(topic) => of_topic(TopicRejection::BacklogFull { topic }),
             Stored::AlreadySeen(disk::AlreadySeen {}) => of_topic(TopicRejection::AlreadySeen),

@@ -1,7 +1,7 @@
 //! The output gates of one epoch: one for each activation of a type that commits at the end of a turn.
 //!
 //! A gate exists from the first turn of its activation until the activation begins to end. An activation of another
-//! type has one from a turn that handles an event until its next ordinary turn. The rules are pure code in
+//! type has one from a turn that has an event or a key until its next ordinary turn. The rules are pure code in
 //! [`callboard_engine::actor::output_gate`]; this module gives them a lock, and lets tasks wait for a change.
 
 use std::collections::HashMap;
@@ -28,6 +28,8 @@ pub(super) enum HeldRow {
     Published(u64),
     /// The mark of a shard and a consumer group.
     Seen(Box<(ShardKey, String)>),
+    /// An idempotency key, by its id.
+    Key(String),
 }
 
 /// The turns whose writes a gate holds.
@@ -35,7 +37,7 @@ pub(super) enum HeldRow {
 pub(super) enum GateScope {
     /// The host has the actor's type in `--commit-at-turn-end`.
     AllTurns,
-    /// Only turns that handle an event.
+    /// Only turns that handle an event, or a call with an idempotency key.
     EventTurns,
 }
 

@@ -14,9 +14,10 @@ use callboard_base::clock;
 use callboard_engine::Instant;
 use callboard_engine::actor::mailbox::RequestKind;
 use callboard_engine::placement::bucket;
+use callboard_machine::partition::idempotency::{KeyOp, USAGE_KEY};
 use callboard_machine::partition::{self, ActorOp, CommandRejection};
 use callboard_raft::PartitionReader;
-use callboard_types::{ActorKey, Timestamp};
+use callboard_types::{ActorKey, Timestamp, keys_place};
 
 use super::reads::OwnerReads;
 use super::turn::TurnRunner;
@@ -175,6 +176,10 @@ fn compare(
     let replaces = replaces_actor(&ops);
     if replaces {
         plan.ops.push(ActorOp::DeleteActor);
+        // A stored answer must not report an effect that the restore takes back.
+        if reader.state(&keys_place(actor), USAGE_KEY, now)?.is_some() {
+            plan.ops.push(ActorOp::Key(KeyOp::ForgetAll));
+        }
     }
     for op in ops {
         match &op {
@@ -208,6 +213,7 @@ fn compare(
             | ActorOp::ReminderFired { .. }
             | ActorOp::ReminderDropped { .. }
             | ActorOp::DeleteActor
+            | ActorOp::Key(_)
             | ActorOp::Topic { .. } => {}
         }
     }

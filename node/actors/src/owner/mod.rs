@@ -15,6 +15,7 @@
 //!   turn              TurnRunner         runs one turn at its host
 //!   turn_commits      TurnCommits        holds the writes of a turn, commits them at its end, releases its answer
 //!   turn_events                          checks the event that a turn handles, and those that it publishes
+//!   turn_keys                            checks the idempotency key of a call, and gives a repetition its answer
 //!   held_reads        HeldReads          lets a turn read what is held
 //!   drain             OwnerDrain         waits for running turns before a hand-over, or cuts them off
 //!   host_moves        HostMoves          moves activations when the hosts of their type change
@@ -66,6 +67,7 @@ mod takeover;
 mod turn;
 mod turn_commits;
 mod turn_events;
+mod turn_keys;
 mod writes;
 
 pub(crate) use call_tracker::SlowCalls;
@@ -92,6 +94,8 @@ mod stage_test;
 mod turn_commits_test;
 #[cfg(test)]
 mod turn_events_test;
+#[cfg(test)]
+mod turn_keys_test;
 #[cfg(test)]
 mod turn_test;
 #[cfg(test)]

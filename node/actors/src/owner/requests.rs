@@ -202,6 +202,7 @@ fn stamped(actor: &ActorKey, write: StateWrite, wall: Timestamp, most: Duration)
         | ActorOp::ReminderFired { .. }
         | ActorOp::ReminderDropped { .. }
         | ActorOp::DeleteActor
+        | ActorOp::Key(_)
         | ActorOp::Topic { .. }) => op,
     });
     StateWrite { author: write.author, ops: ops.collect(), now: wall }

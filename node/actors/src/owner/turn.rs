@@ -17,6 +17,7 @@ use callboard_base::shares::FairShares;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_engine::Instant;
 use callboard_engine::actor::mailbox::{CallId, RequestKind, RestartReason, TurnEnd, TurnKind, TurnRefusal, TurnStart};
+use callboard_machine::partition::idempotency::KeyRefusal;
 use callboard_raft::OwnerLease;
 use callboard_sidecar::app::Error as AppError;
 use callboard_sidecar::app::call::AppCall;
@@ -32,6 +33,7 @@ use super::host_client::HostClient;
 use super::host_moves::HostMoves;
 use super::scheduler::{StartedTurn, TurnScheduler};
 use super::turn_commits::{GatedTurn, TurnCommits};
+use super::turn_keys;
 use super::writes::{OwnerWrites, StateWrite};
 use crate::host::{OngoingTurns, TurnDispatch};
 use crate::protocol::ActorTurn;
@@ -79,6 +81,9 @@ impl TurnRunner {
         let hosts = self.hosts.catalog();
         let last_config = || turn.last_host.and_then(|_| hosts.last_config(&turn.actor));
         let config = hosts.type_config(&turn.actor).or_else(last_config).ok_or(Error::NoHost)?;
+        if turn.key.is_some() && config.reentrancy.enabled {
+            return Err(turn_keys::refused(KeyRefusal::Reentrant));
+        }
         if turn.event.is_some() && config.reentrancy.enabled {
             return Err(Error::App(AppError::Invalid(REENTRANT_EVENT.to_owned())));
         }
@@ -97,8 +102,7 @@ impl TurnRunner {
         watch.waited(admitted.as_ref().err());
         let (call, start) = admitted?;
         let (runner, limit) = (self.clone(), turn.answer_within);
-        let has_gate =
-            config.commit_at_turn_end || turn.event.is_some() || self.scheduler.gates.of(&turn.actor).is_some();
+        let has_gate = config.commit_at_turn_end || turn.needs_gate() || self.scheduler.gates.of(&turn.actor).is_some();
         // With a gate: whether the turn's writes are on their way to the log.
         let commits = has_gate.then(Arc::<AtomicBool>::default);
         let gate = commits.clone();
@@ -147,8 +151,8 @@ impl TurnRunner {
                     let done = Ok(Response::default());
                     return Box::pin(repeat.finish(started, TurnEnd::NotDispatched, done, CONFIRM)).await;
                 }
-                // A host may have come since the gate was asked, but an event must not run without a gate.
-                if gated.is_none() && turn.event.is_some() {
+                // A host may have come since the gate was asked, but this turn must not run without a gate.
+                if gated.is_none() && turn.needs_gate() {
                     started.finish(TurnEnd::NotDispatched);
                     return Err(Error::NoHost);
                 }

@@ -7,7 +7,7 @@
 //! ends and may not write any more: its `DELETE` handler could save them after all.
 //!
 //! The mark of an event joins the writes of its turn, if the turn succeeds. So the event has its effect exactly once,
-//! however often it is delivered.
+//! however often it is delivered. The idempotency key of a call joins them in the same way, with the answer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,6 +37,7 @@ use super::host_catalog::HostCatalog;
 use super::reads::OwnerReads;
 use super::scheduler::{StartedTurn, TurnScheduler};
 use super::turn_events;
+use super::turn_keys::{self, KeyedCall};
 use super::writes::{COMMITTED_WITHIN, OwnerWrites, StateWrite};
 use crate::protocol::owner_error::Error;
 use crate::protocol::{ActorTurn, EventMark, WriteAuthor};
@@ -81,7 +82,7 @@ impl TurnCommits {
         let (actor, gates) = (&turn.actor, &self.scheduler.gates);
         let answers_by = turn.answer_within.map(|limit| (clock::monotonic().saturating_add(limit), limit));
         let gate = match gates.of(actor).filter(|gate| gate.token.activation == start.activation) {
-            Some(gate) if gate.scope == GateScope::AllTurns || turn.event.is_some() => gate,
+            Some(gate) if gate.scope == GateScope::AllTurns || turn.needs_gate() => gate,
             former => {
                 gates.retire(actor).await;
                 // The instance may have writes in its memory whose commit has failed.
@@ -99,6 +100,10 @@ impl TurnCommits {
             Some(mark) if turn_events::has_seen(&gate, &self.reads, mark).await? => HandledEvent::Repeat,
             Some(mark) => HandledEvent::First(mark.clone()),
         };
+        let keyed = match &turn.key {
+            Some(key) => Some(turn_keys::look_up(&gate, &self.reads, &self.writes, key).await?),
+            None => None,
+        };
         // An earlier turn may have deleted the reminder, and the due table learns that only from the log.
         let is_reminder = turn.kind == RequestKind::Reminder;
         let begin = move |held: &mut HeldOps| {
@@ -107,7 +112,7 @@ impl TurnCommits {
         };
         gate.until(begin).await.map_err(|_closed| Error::NotServing(self.scheduler.partition()))?;
         let (commits, opens) = (self.clone(), start.opens);
-        Ok(Some(Box::new(GatedTurn { commits, gate, opens, answers_by, event, is_running: true })))
+        Ok(Some(Box::new(GatedTurn { commits, gate, opens, answers_by, event, keyed, is_running: true })))
     }
 
     /// The gate that the turn needs at this host, if it needs one.
@@ -117,7 +122,7 @@ impl TurnCommits {
         if self.catalog.has_flag(host, &turn.actor) || (turn.last_host == Some(host) && had_flag()) {
             return Some(GateScope::AllTurns);
         }
-        turn.event.is_some().then_some(GateScope::EventTurns)
+        turn.needs_gate().then_some(GateScope::EventTurns)
     }
 
     /// The way of a read through the actor's gate, if it has one and the read comes from the app that hosts it.
@@ -183,6 +188,7 @@ impl TurnCommits {
                 ActorOp::ReminderFired { .. }
                 | ActorOp::ReminderDropped { .. }
                 | ActorOp::DeleteActor
+                | ActorOp::Key(_)
                 | ActorOp::Topic { .. } => {
                     return Err(Error::Storage("an app's write has an operation of the owner".into()));
                 }
@@ -278,13 +284,15 @@ pub(super) struct GatedTurn {
     /// When the caller's time-out ends, and how long it is.
     answers_by: Option<(Instant, Duration)>,
     event: HandledEvent,
+    keyed: Option<KeyedCall>,
     is_running: bool,
 }
 
 impl GatedTurn {
-    /// Whether an earlier turn has handled the event of this one. [`Self::finish`] then waits for that turn's commit.
+    /// Whether an earlier turn has handled the event of this one, or its key decides its answer. The app is not called
+    /// then, and [`Self::finish`] waits for the commit of the earlier turn.
     pub fn is_repeat(&self) -> bool {
-        matches!(self.event, HandledEvent::Repeat)
+        matches!(self.event, HandledEvent::Repeat) || matches!(self.keyed, Some(KeyedCall::Answered(_)))
     }
 
     /// Ends the turn, so that the next one starts. Returns the answer when all that the turn built on is durable.
@@ -300,14 +308,16 @@ impl GatedTurn {
         let _pending = RunningJob::continued(&commits.scheduler);
         let answer = answer.and_then(|response| self.if_awaited(response));
         let answer = answer.and_then(|response| self.mark_event(response));
+        let answer = answer.and_then(|response| self.use_key(response));
         let has_succeeded = answer.as_ref().is_ok_and(is_success);
-        // After a failed event, an SDK may keep changes in memory that it has not saved. The next attempt would save
-        // them together with its own.
-        let has_got_event = matches!(self.event, HandledEvent::First(_)) && end != TurnEnd::NotDispatched;
+        // After a failed event or call with a key, an SDK may keep changes in memory that it has not saved. The next
+        // attempt would save them together with its own.
+        let is_first = matches!(self.event, HandledEvent::First(_)) || matches!(self.keyed, Some(KeyedCall::First(_)));
+        let may_run_again = is_first && end != TurnEnd::NotDispatched;
         // The handler of a lost turn may still run, and write.
         let kept = {
             let mut held = gate.held();
-            let keeps = has_succeeded || (end != TurnEnd::Lost && !has_got_event && !held.turn_has_writes());
+            let keeps = has_succeeded || (end != TurnEnd::Lost && !may_run_again && !held.turn_has_writes());
             keeps.then(|| held.keep_turn())
         };
         let commit = kept.unwrap_or_else(|| self.discard());
@@ -353,13 +363,32 @@ impl GatedTurn {
         if !is_success(&response) {
             return Ok(response);
         }
-        let (op, mut batch) = (turn_events::seen_op(mark), GateBatch::default());
+        self.hold(turn_events::seen_row(mark), turn_events::seen_op(mark)).map(|()| response)
+    }
+
+    /// Adds the key and the answer to the writes of the turn, if the app has answered with success. A call that has not
+    /// reached the app gets the answer of its key.
+    fn use_key(&mut self, response: Response<Bytes>) -> Result<Response<Bytes>, Error> {
+        match &mut self.keyed {
+            Some(KeyedCall::Answered(answer)) => std::mem::replace(&mut **answer, Ok(response)),
+            Some(KeyedCall::First(key)) if is_success(&response) => {
+                let row = turn_keys::key_row(key);
+                let op = turn_keys::answer_op(key, &response);
+                self.hold(row, op).map(|()| response)
+            }
+            Some(KeyedCall::First(_)) | None => Ok(response),
+        }
+    }
+
+    /// Adds an operation of the owner to the writes of the turn.
+    fn hold(&self, row: HeldRow, op: ActorOp) -> Result<(), Error> {
+        let mut batch = GateBatch::default();
         let bytes = partition::check_op(&op)?;
         let memory = HeldMemory::without_limit((bytes + OP_OVERHEAD) as u64);
-        batch.put(turn_events::seen_row(mark), HeldOp { op, now: clock::wall(), number: None, _memory: memory }, bytes);
+        batch.put(row, HeldOp { op, now: clock::wall(), number: None, _memory: memory }, bytes);
         let taken = self.gate.held().hold(None, batch);
         match taken {
-            Ok(_in_turn) => Ok(response),
+            Ok(_in_turn) => Ok(()),
             Err(GateRefusal::TooLarge) => Err(too_large()),
             Err(GateRefusal::Closed | GateRefusal::Retired | GateRefusal::Full | GateRefusal::Stale(_)) => {
                 Err(Error::Unknown("the commit of the actor's last turns has failed".into()))

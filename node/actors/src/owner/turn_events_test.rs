@@ -23,7 +23,7 @@ fn seen(stage: &Stage) -> Option<u64> {
 }
 
 /// A write of the activation of felix whose turn runs.
-async fn write(stage: &Stage, op: ActorOp) -> Result<(), Error> {
+pub(super) async fn write(stage: &Stage, op: ActorOp) -> Result<(), Error> {
     let token = {
         let table = stage.owner.scheduler.table();
         let activation = table.mailboxes.running().next().expect("a turn runs").activation;

@@ -8,6 +8,7 @@ use callboard_base::clock;
 use callboard_base::tasks::Tasks;
 use callboard_engine::actor::mailbox::{TurnEnd, WriteOutcome};
 use callboard_engine::cluster::clocks::{DOUBT, LogClockLead};
+use callboard_machine::partition::idempotency::KeyOp;
 use callboard_machine::partition::topic::TopicOp;
 use callboard_machine::partition::{self, ActorCommand, ActorOp, BatchCommand, PartitionCommand, PartitionResponse};
 use callboard_raft::{OwnerLease, PartitionReplica, ProposeError};
@@ -65,7 +66,7 @@ impl OwnerWrites {
     /// Refuses to store more while the disk is nearly full.
     pub fn check_disk(&self, ops: &[ActorOp]) -> Result<(), Error> {
         let adds = |op: &ActorOp| {
-            matches!(op, ActorOp::Upsert { .. } | ActorOp::PutReminder { .. })
+            matches!(op, ActorOp::Upsert { .. } | ActorOp::PutReminder { .. } | ActorOp::Key(KeyOp::Use { .. }))
                 || matches!(op, ActorOp::Topic { op: TopicOp::Publish { .. }, .. })
         };
         let is_short = || self.disk.is_short_for(GroupId::Partition(self.partition.id()));

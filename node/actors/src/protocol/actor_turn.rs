@@ -9,6 +9,7 @@ use callboard_base::http::held::HeldMemory;
 use callboard_base::http::trace_context::SpanContext;
 use callboard_engine::Instant;
 use callboard_engine::actor::mailbox::{ReentrancyId, RequestKind};
+use callboard_machine::partition::idempotency::IdempotencyKey;
 use callboard_sidecar::app::call::AppCall;
 use callboard_types::{ActorKey, NodeId, ShardKey};
 
@@ -30,6 +31,9 @@ pub struct ActorTurn {
     /// The event that the call brings. The turn's writes then commit together with its mark, and the app is not called
     /// if the actor has that mark already. Owners of protocol 2 ignore it.
     pub event: Option<Box<EventMark>>,
+    /// The idempotency key of the call. The turn's writes then commit together with the key and the answer, and the
+    /// app is not called if the key is in use.
+    pub key: Option<Box<IdempotencyKey>>,
     pub(crate) kind: RequestKind,
     /// The request that the app gets.
     pub(crate) call: AppCall,
@@ -61,6 +65,7 @@ impl ActorTurn {
             chain: None,
             answer_within: None,
             event: None,
+            key: None,
             kind,
             cause: SpanContext::of(&call.headers),
             call,
@@ -71,6 +76,11 @@ impl ActorTurn {
             tick: None,
             left_behind: LeftBehind::default(),
         }
+    }
+
+    /// Whether the turn must run behind an output gate, whatever its type is.
+    pub(crate) fn needs_gate(&self) -> bool {
+        self.event.is_some() || self.key.is_some()
     }
 
     /// The same request for another turn. Its wait for the turn begins now.

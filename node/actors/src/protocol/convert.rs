@@ -12,6 +12,7 @@ use callboard_engine::Instant;
 use callboard_engine::actor::actor_config::{ActorTypeConfig, HostedTypes, ReentrancyConfig};
 use callboard_engine::actor::fence::{ExpiredHosts, SealReport, SealedActivation, SealedTurn};
 use callboard_engine::actor::mailbox::{ReentrancyId, RequestKind};
+use callboard_machine::partition::idempotency::IdempotencyKey;
 use callboard_machine::partition::{ActorCommand, ActorOp, StateValue, StoredReminder};
 use callboard_proto::calls as wire;
 use callboard_raft::Storable;
@@ -182,6 +183,14 @@ fn decode_mark(event: wire::TurnEvent) -> EventMark {
     EventMark { shard, group: event.group, position: event.position }
 }
 
+fn encode_key(key: &IdempotencyKey) -> wire::TurnKey {
+    wire::TurnKey { id: key.id.clone(), fingerprint: key.fingerprint.clone(), window_micros: key.window_micros }
+}
+
+fn decode_key(wire::TurnKey { id, fingerprint, window_micros }: wire::TurnKey) -> IdempotencyKey {
+    IdempotencyKey { id, fingerprint, window_micros }
+}
+
 /// The time left until `begins_by`. An instant of this machine's clock means nothing on another machine.
 fn timeout(begins_by: Instant) -> u64 {
     millis(begins_by.saturating_since(clock::monotonic()))
@@ -204,6 +213,7 @@ pub fn encode_actor_request(actor: &ActorKey, request: &ActorRequest) -> wire::A
             limit_ms: turn.answer_within.map(millis),
             last_host: turn.last_host.map(|host| host.0),
             event: turn.event.as_deref().map(encode_mark).map(Box::new),
+            key: turn.key.as_deref().map(encode_key).map(Box::new),
         }),
         ActorRequest::Commit { author, ops, now } => WireRequest::Commit(wire::Commit {
             token: author.map(|author| encode_token(&author.token)),
@@ -280,6 +290,7 @@ pub fn decode_actor_request(
                 last_host: turn.last_host.map(NodeId),
                 tick: turn.tick.map(decode_tick),
                 event: turn.event.map(|event| Box::new(decode_mark(*event))),
+                key: turn.key.map(|key| Box::new(decode_key(*key))),
                 ..ActorTurn::of(kind, actor.clone(), decode_request(turn.request)?, begins_by(turn.timeout_ms))
             }))
         }

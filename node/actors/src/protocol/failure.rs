@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use callboard_engine::actor::mailbox::TurnRefusal;
 use callboard_machine::partition::CommandRejection;
+use callboard_machine::partition::idempotency::KeyRefusal;
 use callboard_machine::partition::topic::TopicRejection;
 use callboard_proto::calls::{ActorError, actor_error::Code};
 use callboard_sidecar::app::Error as AppError;
@@ -43,6 +44,7 @@ pub fn encode(error: &Error, owner: Option<NodeId>) -> ActorError {
         Error::Rejected(CommandRejection::Unexpected { key, revision }) => {
             (Code::Unexpected, key.clone(), revision.unwrap_or_default(), u64::from(revision.is_some()))
         }
+        Error::Rejected(CommandRejection::Key(refusal)) => (Code::KeyRefused, String::new(), *refusal as u64, 0),
         Error::Rejected(CommandRejection::Topic(rejection)) => match rejection {
             TopicRejection::BacklogFull { topic } => (Code::BacklogFull, topic.clone(), 0, 0),
             TopicRejection::AlreadySeen => plain(Code::AlreadySeen),
@@ -89,6 +91,10 @@ pub fn decode(error: ActorError) -> (Error, Option<NodeId>) {
         Code::Unexpected => {
             Error::Rejected(CommandRejection::Unexpected { key: text, revision: (error.other != 0).then_some(number) })
         }
+        Code::KeyRefused => match KeyRefusal::from_number(number) {
+            Some(refusal) => Error::Rejected(CommandRejection::Key(refusal)),
+            None => Error::Unknown("the owner has refused the idempotency key".into()),
+        },
         Code::BacklogFull => Error::Rejected(CommandRejection::Topic(TopicRejection::BacklogFull { topic: text })),
         Code::AlreadySeen => Error::Rejected(CommandRejection::Topic(TopicRejection::AlreadySeen)),
         Code::TooManyGroups => Error::Rejected(CommandRejection::Topic(TopicRejection::TooManyGroups)),
@@ -147,6 +153,7 @@ pub fn decode_host_error(error: ActorError) -> HostError {
         | Code::ReminderExists
         | Code::StaleWrite
         | Code::Unexpected
+        | Code::KeyRefused
         | Code::TooManyReminders
         | Code::BacklogFull
         | Code::AlreadySeen

@@ -11,6 +11,7 @@ use callboard_base::clock;
 use callboard_base::http::error::{ApiCode, ApiError};
 use callboard_base::http::grpc::headers::timeout;
 use callboard_base::http::grpc::{Code as GrpcCode, packed};
+use callboard_base::http::internal_headers::IDEMPOTENCY_KEY;
 use callboard_base::http::trace_context::{BAGGAGE, ROOM, TRACEPARENT, TRACESTATE};
 use callboard_engine::reminder::ReminderRequest;
 use callboard_engine::reminder::timer::TimerRequest;
@@ -32,6 +33,7 @@ use http::{HeaderMap, Version};
 use crate::context::NodeContext;
 use crate::http::actors::transaction::{Error as Unfit, TTL, expiry_of};
 use crate::operations::actors as api;
+use crate::operations::idempotency;
 
 fn own_actor(node: &NodeContext, actor_type: &str, actor_id: &str) -> Result<ActorKey, ApiError> {
     api::own_actor(node, actor_type.into(), actor_id.into())
@@ -55,7 +57,14 @@ pub async fn invoke(
         }
     }
     let traced = headers.clone();
+    for key in metadata.get_all(IDEMPOTENCY_KEY) {
+        headers.try_append(IDEMPOTENCY_KEY, key.clone()).map_err(|_| idempotency::invalid_key())?;
+    }
     for (name, value) in asked.metadata {
+        // Other metadata is left out if it is no valid header. Without its key, the call could run twice.
+        if idempotency::names_key(&name) && HeaderValue::try_from(&value).is_err() {
+            return Err(idempotency::invalid_key());
+        }
         if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value))
             && !traced.contains_key(&name)
         {

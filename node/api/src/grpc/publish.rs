@@ -46,7 +46,7 @@ pub async fn bulk(
         })
         .collect();
     let metadata: EventMetadata = metadata.into_iter().collect();
-    let failed = call.publish_bulk(entries, &metadata).await?;
+    let failed = call.publish_bulk(entries, metadata).await?;
     let failed = failed.into_iter().map(|one| BulkPublishResponseFailedEntry { entry_id: one.id, error: one.error });
     Ok(BulkPublishResponse { failed_entries: failed.collect() })
 }

@@ -33,7 +33,7 @@ async fn answered(
         return Ok(no_content());
     }
     let entries = bulk::read_entries(&body).map_err(|error| call.unfit(&error))?;
-    let failed = call.publish_bulk(entries, &metadata).await?;
+    let failed = call.publish_bulk(entries, metadata).await?;
     Ok(if failed.is_empty() { no_content() } else { partly_failed(&failed) })
 }
 

@@ -6,6 +6,7 @@
 pub mod actors;
 pub mod bindings;
 pub mod configuration;
+pub mod idempotency;
 pub mod jobs;
 pub mod locks;
 pub mod metadata;

@@ -17,10 +17,12 @@ use callboard_base::http::grpc::detail::ErrorDetail;
 use callboard_base::http::trace_context::{SpanContext, TRACESTATE, TraceContext};
 use callboard_base::telemetry::export;
 use callboard_cluster::upgrade;
+use callboard_engine::policy::fingerprint::fingerprint;
 use callboard_engine::policy::resiliency::breaker::BreakerRefusal;
 use callboard_engine::policy::resiliency::retry::FailureKind;
 use callboard_machine::meta::PROTOCOL_3;
 use callboard_machine::partition::ActorOp;
+use callboard_machine::partition::idempotency::IdempotencyKey;
 use callboard_pubsub_core::bulk::{self, PublishEntry};
 use callboard_pubsub_core::component::{MAX_NAME, PubsubComponent, is_valid_name};
 use callboard_pubsub_core::envelope::{self, EventMetadata, EventOrigin, OutgoingEvent};
@@ -33,6 +35,7 @@ use http::request::Parts;
 use uuid::Uuid;
 
 use super::actors::errors::common;
+use super::idempotency::{GivenKey, names_key};
 use crate::context::NodeContext;
 
 /// The events of a bulk publish may be this many times as large as the largest body, or have [`MIN_EVENT_BYTES`]. Each
@@ -95,12 +98,15 @@ impl<'a> PublishCall<'a> {
     /// # Errors
     ///
     /// The request gives no event, or the broker has failed.
-    pub async fn publish(&self, data: &[u8], content_type: &str, metadata: EventMetadata) -> Result<(), ApiError> {
+    pub async fn publish(&self, data: &[u8], content_type: &str, mut metadata: EventMetadata) -> Result<(), ApiError> {
         let begun = clock::monotonic();
         let trace = self.trace();
+        let given = self.given_key(&mut metadata)?;
         let event = self.origin(&trace).events().event(new_id(), data, content_type, metadata);
         let event = event.map_err(|error| self.no_event(&error))?;
-        let result = self.store(vec![event]).await.pop().map_or(Ok(()), |failed| Err(failed.error));
+        let events = vec![event];
+        let key = given.map(|given| self.key_of(&given, &fingerprint([data]), &events));
+        let result = self.store(events, key.as_ref()).await.pop().map_or(Ok(()), |failed| Err(failed.error));
         self.node.publishes.event(self.labels(), &result, clock::monotonic().saturating_since(begun));
         result
     }
@@ -109,15 +115,24 @@ impl<'a> PublishCall<'a> {
     ///
     /// # Errors
     ///
-    /// An entry gives no event. Nothing is published.
+    /// An entry gives no event, or another request has used the idempotency key. Nothing is published.
     pub async fn publish_bulk(
         &self,
         entries: Vec<PublishEntry<'_>>,
-        shared: &EventMetadata,
+        mut shared: EventMetadata,
     ) -> Result<Vec<FailedEntry>, ApiError> {
         let begun = clock::monotonic();
-        let (ids, events) = self.events_of(entries, shared)?;
-        let unstored = if events.is_empty() { Vec::new() } else { self.store(events).await };
+        if entries.iter().any(|entry| entry.metadata.keys().any(|name| names_key(name))) {
+            return Err(ApiError::bad_request("an idempotency key is for the whole request, and not for one entry"));
+        }
+        let given = self.given_key(&mut shared)?;
+        let given = given.map(|given| (given, fingerprint(entries.iter().map(|entry| &*entry.data))));
+        let (ids, events) = self.events_of(entries, &shared)?;
+        let key = given.map(|(given, data)| self.key_of(&given, &data, &events));
+        let mut unstored = if events.is_empty() { Vec::new() } else { self.store(events, key.as_ref()).await };
+        if let Some(all) = unstored.pop_if(|some| some.error.code == ApiCode::IdempotencyKeyReused) {
+            return Err(all.error);
+        }
         let mut failed: Vec<_> =
             unstored.iter().flat_map(|some| some.indexes.iter().map(|index| (*index, &some.error))).collect();
         failed.sort_unstable_by_key(|(index, _)| *index);
@@ -177,18 +192,36 @@ impl<'a> PublishCall<'a> {
         Ok((ids, events))
     }
 
+    /// Takes the idempotency key out of the request, if it has one.
+    fn given_key(&self, metadata: &mut EventMetadata) -> Result<Option<GivenKey<'a>>, ApiError> {
+        let given = GivenKey::of_publish(&self.head.headers, metadata)?;
+        if given.is_some() && self.is_local() {
+            return Err(ApiError::bad_request("pubsub.in-memory stores nothing, so it takes no idempotency key"));
+        }
+        Ok(given)
+    }
+
+    /// `data` is the digest of the data of all events. Of the rest, only the partition keys count, because they choose
+    /// the shards. SDKs make other ids and traces for each attempt.
+    fn key_of(&self, given: &GivenKey<'_>, data: &str, events: &[OutgoingEvent]) -> IdempotencyKey {
+        let config = &self.node.config;
+        let parts = events.iter().map(|event| event.key.as_deref().unwrap_or_default()).chain([data]);
+        given.for_request(&config.app_id, parts.map(str::as_bytes), config.limits.idempotency_window)
+    }
+
     /// Stores the events under the component's outbound policies.
-    async fn store(&self, events: Vec<OutgoingEvent>) -> Vec<UnstoredEvents> {
+    async fn store(&self, events: Vec<OutgoingEvent>, key: Option<&IdempotencyKey>) -> Vec<UnstoredEvents> {
         let executors = self.resources.executors.as_ref();
         let Some(executor) = executors.and_then(|all| all.outbound.of_pubsub(&self.component.name)) else {
-            return self.send(events).await;
+            return self.send(events, key).await;
         };
-        let mut attempts = PublishAttempts { call: self, executor, open: events.into_iter().enumerate().collect() };
+        let mut attempts =
+            PublishAttempts { call: self, executor, key, open: events.into_iter().enumerate().collect() };
         Box::pin(executor.run(&self.component.name, &mut attempts)).await
     }
 
     /// One attempt.
-    async fn send(&self, events: Vec<OutgoingEvent>) -> Vec<UnstoredEvents> {
+    async fn send(&self, events: Vec<OutgoingEvent>, key: Option<&IdempotencyKey>) -> Vec<UnstoredEvents> {
         let (node, component, count) = (self.node, &*self.component, events.len());
         let all = |error: ApiError| vec![UnstoredEvents { indexes: (0..count).collect(), error }];
         if component.is_local {
@@ -197,11 +230,17 @@ impl<'a> PublishCall<'a> {
         if let Err(error) = self.check_protocol().await {
             return all(error);
         }
-        if let Some(actor) = SpanContext::of(&self.head.headers).and_then(|span| node.actors.gated_turn_of(span)) {
+        // A key is in the partition of its topic, so it cannot join the commit of a turn.
+        if key.is_none()
+            && let Some(actor) = SpanContext::of(&self.head.headers).and_then(|span| node.actors.gated_turn_of(span))
+        {
             return Box::pin(self.send_in_turn(&actor, events)).await.map_or_else(all, |()| Vec::new());
         }
         let topic = self.topic_key();
-        let failures = node.cluster.broker.publish(&topic, &component.settings, events).await;
+        let failures = match key {
+            Some(key) => Box::pin(node.cluster.broker.publish_once(&topic, &component.settings, events, key)).await,
+            None => node.cluster.broker.publish(&topic, &component.settings, events).await,
+        };
         let unstored = failures
             .into_iter()
             .map(|failure| UnstoredEvents { error: self.not_stored(&failure.error), indexes: failure.indexes });
@@ -302,6 +341,7 @@ impl<'a> PublishCall<'a> {
 struct PublishAttempts<'a> {
     call: &'a PublishCall<'a>,
     executor: &'a PolicyExecutor,
+    key: Option<&'a IdempotencyKey>,
     /// With their places in the request.
     open: Vec<(usize, OutgoingEvent)>,
 }
@@ -322,7 +362,7 @@ impl RepeatableCall for PublishAttempts<'_> {
 
     async fn attempt(&mut self) -> Self::Answer {
         let events: Vec<_> = self.open.iter().map(|(_, event)| event.clone()).collect();
-        let mut unstored = match self.executor.within(self.call.send(events)).await {
+        let mut unstored = match self.executor.within(self.call.send(events, self.key)).await {
             Ok(unstored) => unstored,
             Err(late) => return self.all_open(late),
         };
@@ -333,7 +373,10 @@ impl RepeatableCall for PublishAttempts<'_> {
     fn outcome(answer: &Self::Answer) -> AttemptOutcome {
         if answer.is_empty() {
             AttemptOutcome::Succeeded
-        } else if answer.iter().any(|some| some.error.status == StatusCode::BAD_REQUEST) {
+        } else if answer
+            .iter()
+            .any(|some| matches!(some.error.status, StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY))
+        {
             AttemptOutcome::Refused
         } else {
             AttemptOutcome::Failed(FailureKind::NoAnswer)

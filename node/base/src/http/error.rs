@@ -165,6 +165,10 @@ codes! {
     /// Not in Dapr: the request is not possible in the current state, for example deleting an actor inside its own
     /// turn.
     Conflict = "ERR_CONFLICT", CONFLICT, Aborted;
+    /// Not in Dapr: another request has used the idempotency key.
+    IdempotencyKeyReused = "ERR_IDEMPOTENCY_KEY_REUSED", UNPROCESSABLE_ENTITY, InvalidArgument;
+    /// Not in Dapr: the call with this idempotency key has taken effect, and its answer was too large to keep.
+    AnswerNotKept = "ERR_ANSWER_NOT_KEPT", GONE, AlreadyExists;
     /// Not in Dapr: the cluster API has no such resource.
     NotFound = "ERR_NOT_FOUND", NOT_FOUND, NotFound;
     /// Not in Dapr: the request was sent, and its outcome is not known.

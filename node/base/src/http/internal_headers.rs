@@ -20,6 +20,9 @@ pub const PROXIED: HeaderName = HeaderName::from_static("callboard-proxied");
 /// The call does not wait for an app that restarts: a policy of the user says how often to try.
 pub const AT_ONCE: HeaderName = HeaderName::from_static("callboard-at-once");
 
+/// The idempotency key of an actor call or a publish. A caller sends it to its node, and no app gets it.
+pub const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("callboard-idempotency-key");
+
 /// The type of a typed message, as callers over HTTP see it.
 pub const PROTOBUF: HeaderValue = HeaderValue::from_static("application/x-protobuf");
 
@@ -49,7 +52,7 @@ pub fn method(headers: &HeaderMap, uri: &Uri) -> Result<Vec<u8>, UnescapeError> 
 
 /// Removes all of these headers.
 pub fn strip(headers: &mut HeaderMap) {
-    for name in [METHOD, TYPE_URL, STATUS, PROXIED, AT_ONCE] {
+    for name in [METHOD, TYPE_URL, STATUS, PROXIED, AT_ONCE, IDEMPOTENCY_KEY] {
         headers.remove(name);
     }
 }

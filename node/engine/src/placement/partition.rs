@@ -7,7 +7,7 @@
 //! Each part is hashed after its length, so `("a", "bc")` and `("ab", "c")` are different keys. The input is bytes in a
 //! fixed order, never a Rust `Hash` impl, whose output may change with the compiler.
 
-use callboard_types::{ActorKey, PartitionId, marked_namespace, shard_number};
+use callboard_types::{ActorKey, PartitionId, marked_namespace, shard_number, target_namespace};
 use xxhash_rust::xxh3::Xxh3;
 
 /// The version of [`key_hash`], stored in the cluster's settings.
@@ -27,9 +27,10 @@ pub(crate) fn key_hash(namespace: &str, actor_type: &str, actor_id: &str) -> u64
 }
 
 /// The partition of an actor among `partitions` (at least 1). The place of a shard is in the partition of its number,
-/// and the marks of an actor are in the partition of that actor.
+/// and the marks of an actor are in the partition of that actor. Idempotency keys are with their actor or shard.
 pub fn partition_of(namespace: &str, actor_type: &str, actor_id: &str, partitions: u32) -> PartitionId {
     assert!(partitions > 0, "a cluster has at least one partition");
+    let namespace = target_namespace(namespace);
     if let Some(number) = shard_number(namespace, actor_id) {
         return PartitionId(number % partitions);
     }

@@ -1,6 +1,7 @@
 //! Policies of users: access lists and the paths that they judge, retries, timeouts, circuit breakers and outlier ejection.
 
 pub mod access;
+pub mod fingerprint;
 pub mod path_readings;
 pub mod registry_quotas;
 pub mod resiliency;

@@ -57,6 +57,7 @@ pub fn bundle_of(base_path: &str, route: &RouteSettings) -> Result<BundleFiles, 
     if let Some((_, quota)) = limit.as_ref().filter(|(scope, _)| *scope != RateLimitScope::Client) {
         bundle.add("Quota", "rateLimit", quota, "");
     }
+    bundle.idempotency_key()?;
     let RouteBundle { mut files, steps, .. } = bundle;
     let connection = element("HTTPProxyConnection", &text_element("BasePath", base_path));
     let flow = element("PreFlow", &element("Request", &steps));
@@ -191,6 +192,29 @@ impl RouteBundle<'_> {
         let differs = format!("not (ingress.actor.id =| {claim} and {claim} =| ingress.actor.id)");
         let answer = refusal(StatusCode::FORBIDDEN, "The token is not for this actor", "");
         self.add("RaiseFault", "actorId", &answer, &differs);
+        Ok(())
+    }
+
+    /// Passes the client's key on, and says whose it is: each route, API key and user has keys of its own. The values
+    /// are digests, because a claim may have any character.
+    fn idempotency_key(&mut self) -> Result<(), String> {
+        if !self.route.idempotency_key {
+            return Ok(());
+        }
+        if !self.route.to.starts_with("actor:") {
+            return Err("idempotencyKey needs a route to an actor".to_owned());
+        }
+        let header = |name: &str, value: &str| format!("<Header name='Callboard-Idempotency-{name}'>{value}</Header>");
+        let set = |headers: &str| element("Set", &element("Headers", headers));
+        let key = header("Key", "{request.header.idempotency-key.values.string}");
+        let client = header("Client", "{sha256Hex(apiproxy.name)}/{sha256Hex(client_id)}");
+        let has_key = "request.header.idempotency-key != null";
+        self.add("AssignMessage", "idempotencyKey", &set(&(key + &client)), has_key);
+        if self.route.jwt.is_some() {
+            let user = header("User", "{sha256Hex(jwt.jwt.decoded.claim.iss)}/{sha256Hex(jwt.jwt.decoded.claim.sub)}");
+            let has_user = format!("{has_key} and jwt.jwt.decoded.claim.sub != null");
+            self.add("AssignMessage", "idempotencyUser", &set(&user), &has_user);
+        }
         Ok(())
     }
 

@@ -32,6 +32,8 @@ pub struct RouteSettings {
     pub allow_from: Option<Vec<String>>,
     /// A request that has crossed a network without TLS is refused.
     pub https_only: bool,
+    /// The header `Idempotency-Key` of a request is the idempotency key of the actor's call.
+    pub idempotency_key: bool,
     /// Texts are sent in gzip to clients that accept it.
     pub compress: bool,
     /// How many calls of the target may run at the same time on one node.

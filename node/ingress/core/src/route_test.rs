@@ -131,3 +131,24 @@ fn a_setting_that_cannot_work_is_refused_by_name() {
         assert!(error.contains(part), "{settings}: {error}");
     }
 }
+
+#[test]
+fn a_route_passes_an_idempotency_key_on_with_the_user_of_its_token() {
+    let proxy = route(&format!("jwt: {{secret: {SECRET}}}, idempotencyKey: true"));
+    let ingress = TestIngress::default();
+    let sent = |claims: Value, given: (&str, &str), name: &str| {
+        assert_eq!(ingress.get(&proxy, "/cart/1/add", &[("authorization", &bearer(&claims)), given]).status, 200);
+        ingress.last().message.headers.get(format!("callboard-idempotency-{name}")).cloned()
+    };
+    for key in ["a", "\"a,b\"", "null", "{client_id}"] {
+        assert_eq!(sent(json!({}), ("idempotency-key", key), "key").expect(key), key);
+    }
+    assert_eq!(sent(json!({}), ("accept", "a"), "key"), None);
+    let user = |claims| sent(claims, ("idempotency-key", "a"), "user");
+    let ann = user(json!({"sub": "ann"}));
+    assert_eq!(user(json!({"sub": "ann", "jti": "renewed"})), ann);
+    assert_ne!(user(json!({"sub": "bob\n"})), ann);
+    assert_ne!(user(json!({"sub": "ann", "iss": "other"})), ann);
+    assert_eq!(user(json!({"name": "ann"})), None);
+    assert!(try_route("{to: 'app:shop', idempotencyKey: true}").is_err());
+}

@@ -20,7 +20,8 @@ const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 /// The beginnings of the headers that only a proxy may write.
 const OF_PROXIES: [&str; 4] = ["x-forwarded-", "forwarded", "x-real-ip", "x-original-"];
 /// The same for headers that no peer may write: those of nodes, and those by which frameworks replace the path.
-const CLOSED: [&str; 5] = ["dapr-caller-", "dapr-callee-", "dapr-api-call", "x-original-url", "x-rewrite-url"];
+const CLOSED: [&str; 6] =
+    ["dapr-caller-", "dapr-callee-", "dapr-api-call", "callboard-idempotency-", "x-original-url", "x-rewrite-url"];
 
 /// The other end of a connection to the ingress.
 #[derive(Debug)]

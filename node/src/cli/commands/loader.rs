@@ -24,7 +24,7 @@ use callboard_engine::reminder::job;
 use callboard_machine::partition::ActorOp;
 use callboard_machine::partition::topic::HEAD_KEY;
 use callboard_registry_core::restore::{append_row, is_stored_first};
-use callboard_types::{ActorKey, SHARDS_NAMESPACE};
+use callboard_types::{ActorKey, SHARDS_NAMESPACE, is_of_actor_keys};
 use http::StatusCode;
 
 pub use self::client::{ImportClient, parsed};
@@ -103,6 +103,8 @@ impl RowLoader {
                 ensure!(self.mode == LoadMode::Replace, "only `callboard restore` loads rows of the registry");
                 !is_stored_first(key)
             }
+            // The owner forgets the idempotency keys of an actor when it replaces the actor.
+            BackupRecord::State { actor, .. } if is_of_actor_keys(&actor.namespace) => true,
             BackupRecord::State { actor, key, .. } => {
                 self.begin_actor(actor).await?;
                 &*actor.namespace == SHARDS_NAMESPACE && key.as_str() == HEAD_KEY

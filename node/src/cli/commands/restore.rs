@@ -18,7 +18,7 @@ use callboard_backup::{
     BackupChoice, BackupRecord, BackupStore, ClusterChoice, FoldedRows, RecordName, RestorePoint, time_text,
 };
 use callboard_engine::placement::bucket;
-use callboard_types::{Timestamp, is_of_topics};
+use callboard_types::{Timestamp, is_of_topics, target_namespace};
 use chrono::DateTime;
 use clap::Args;
 use parking_lot::Mutex;
@@ -243,7 +243,7 @@ async fn read(store: &BackupStore, point: &RestorePoint, wanted: &RestoredRows) 
             && is_kept
             && !rows.is_whole()
         {
-            found.lock().insert(actor.namespace.to_string());
+            found.lock().insert(target_namespace(&actor.namespace).to_owned());
         }
         is_kept
     };
@@ -304,11 +304,16 @@ impl RestoredRows {
     fn has(&self, name: &RecordName) -> bool {
         match name {
             RecordName::Reminder { .. } if self.without_reminders => false,
-            RecordName::State { actor, .. } if self.without_topics && is_of_topics(&actor.namespace) => false,
+            RecordName::State { actor, .. }
+                if self.without_topics && is_of_topics(target_namespace(&actor.namespace)) =>
+            {
+                false
+            }
             RecordName::ActorType { .. } | RecordName::Registry { .. } => self.is_whole(),
             RecordName::State { actor, .. } | RecordName::Reminder { actor, .. } => {
-                let is_named = !bucket::is_of_buckets(&actor.namespace)
-                    && self.namespace.as_deref().is_none_or(|only| only == &*actor.namespace)
+                let namespace = target_namespace(&actor.namespace);
+                let is_named = !bucket::is_of_buckets(namespace)
+                    && self.namespace.as_deref().is_none_or(|only| only == namespace)
                     && self.types.iter().any(|one| one.as_str() == &*actor.actor_type)
                     && (self.ids.is_empty() || self.ids.iter().any(|one| one.as_str() == &*actor.actor_id));
                 self.is_whole() || is_named

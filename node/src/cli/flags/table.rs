@@ -424,6 +424,8 @@ pub static FLAGS: &[FlagSpec] = &[
     FlagSpec::new("read-buffer-size", Value, Limits, "SIZE", "Largest header block of a request [default: 4Ki]"),
     FlagSpec::new("slow-call-after", Value, Limits, "TIME", "Log a longer turn or wait; 0s = never [default: 5s]")
         .env("CALLBOARD_SLOW_CALL_AFTER"),
+    FlagSpec::new("idempotency-window", Value, Limits, "TIME", "How long an idempotency key lasts [default: 24h]")
+        .env("CALLBOARD_IDEMPOTENCY_WINDOW"),
     FlagSpec::new("deadlock-after", Value, Limits, "TIME", "Fail one call of an older cycle; 0s = never [default: 5s]")
         .env("CALLBOARD_DEADLOCK_AFTER"),
     FlagSpec::new(

@@ -1,7 +1,8 @@
 //! Whether a command is small enough to be proposed.
 
-use callboard_types::{ActorKey, ShardKey, marked_namespace};
+use callboard_types::{ActorKey, ShardKey, marked_namespace, target_namespace};
 
+use super::idempotency::KeyOp;
 use super::topic::TopicOp;
 use super::{ActorCommand, ActorOp, ReminderSpec};
 use crate::limits::{
@@ -27,7 +28,9 @@ pub fn check(command: &ActorCommand) -> Result<(), LimitExceeded> {
 /// The first bound that the operations exceed.
 pub fn check_ops(ops: &[ActorOp]) -> Result<(), LimitExceeded> {
     let conditions = ops.iter().filter(|op| matches!(op, ActorOp::Expect { .. })).count();
-    within("number of operations", ops.len() - conditions, MAX_OPS)?;
+    // The owner adds this operation to a command of a restore, which may be full.
+    let uncounted = usize::from(ops.contains(&ActorOp::Key(KeyOp::ForgetAll)));
+    within("number of operations", ops.len() - conditions - uncounted, MAX_OPS)?;
     within("number of conditions", conditions, MAX_OPS)?;
     let mut total: usize = 0;
     for op in ops {
@@ -43,7 +46,7 @@ pub fn check_ops(ops: &[ActorOp]) -> Result<(), LimitExceeded> {
 ///
 /// The first part that is too long.
 pub fn check_actor(actor: &ActorKey) -> Result<(), LimitExceeded> {
-    let namespace = marked_namespace(&actor.namespace).unwrap_or(&actor.namespace);
+    let namespace = marked_namespace(&actor.namespace).unwrap_or(target_namespace(&actor.namespace));
     within("namespace", namespace.len(), MAX_NAMESPACE_BYTES)?;
     within("actor type", actor.actor_type.len(), MAX_ACTOR_TYPE_BYTES)?;
     within("actor id", actor.actor_id.len(), MAX_ACTOR_ID_BYTES)
@@ -78,7 +81,11 @@ pub fn check_op(op: &ActorOp) -> Result<usize, LimitExceeded> {
             within("reminder name", name.len(), MAX_REMINDER_NAME_BYTES)?;
             Ok(name.len() + reason.len())
         }
-        ActorOp::DeleteActor => Ok(0),
+        ActorOp::DeleteActor | ActorOp::Key(KeyOp::ForgetAll) => Ok(0),
+        ActorOp::Key(KeyOp::Use { key, answer, max_keys: _ }) => {
+            within("idempotency key", key.id.len(), MAX_STATE_KEY_BYTES)?;
+            Ok(key.id.len() + key.fingerprint.len() + answer.as_ref().map_or(0, |answer| answer.len()))
+        }
         ActorOp::Topic { shard, op } => Ok(check_shard(shard)? + check_topic_op(op)?),
     }
 }

@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use callboard_types::{Activation, ActorKey, Epoch, NodeId, ReplicaId, ShardKey, Timestamp, WriteNumber};
 
+use super::idempotency::{KeyOp, KeyRefusal};
 use super::table::{ReminderSpec, StoredReminder};
 use super::topic::{ShardHead, TopicOp, TopicRejection};
 
@@ -148,6 +149,8 @@ pub enum ActorOp {
         /// What happens to it.
         op: TopicOp,
     },
+    /// Changes the idempotency keys of the actor.
+    Key(KeyOp),
 }
 
 /// The answer to a proposal after its entry has been applied.
@@ -197,6 +200,9 @@ pub enum CommandRejection {
     /// An operation on a shard is refused.
     #[error(transparent)]
     Topic(TopicRejection),
+    /// An idempotency key is refused.
+    #[error(transparent)]
+    Key(KeyRefusal),
 }
 
 fn found(key: &str, revision: Option<u64>) -> String {

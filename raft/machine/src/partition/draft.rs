@@ -22,6 +22,7 @@ use std::collections::btree_map::Entry;
 use callboard_types::{ActorKey, Timestamp};
 
 use super::command::{ActorCommand, ActorOp, CommandRejection, PartitionEffect};
+use super::idempotency::KeyDraft;
 use super::table::{DroppedFiring, PartitionRows, ReminderSpec, StateValue, StoredReminder, visible};
 use super::topic::{TopicDraft, restored_shard};
 use crate::limits;
@@ -45,6 +46,7 @@ pub(super) struct CommandWrites {
     /// Each with the position of the operation that gave the occurrence up.
     dropped: Vec<(u32, DroppedFiring)>,
     topics: TopicDraft,
+    keys: KeyDraft,
 }
 
 struct ReminderChange {
@@ -110,6 +112,10 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
                 let (reminder_version, number) = (*reminder_version, *occurrence);
                 let of = ReportedOccurrence { name, reminder_version, number, next: *next, skipped: *skipped };
                 self.occurrence_dropped(position, &of, reason)?;
+            }
+            ActorOp::Key(op) => {
+                let verdict = self.changes.keys.take(self.tables, &self.command.actor, self.command.now, op)?;
+                return Ok(verdict.map_err(CommandRejection::Key));
             }
             ActorOp::DeleteActor => self.delete_actor(position)?,
             ActorOp::Topic { shard, op } => {
@@ -246,6 +252,7 @@ impl CommandWrites {
                 None => tables.delete_state(actor, &key)?,
             }
         }
+        self.keys.write(tables, index, actor)?;
         if !self.dropped.is_empty() {
             push_dropped(tables, index, self.dropped)?;
         }

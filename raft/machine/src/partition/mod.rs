@@ -7,6 +7,7 @@ mod apply;
 mod check;
 mod command;
 mod draft;
+pub mod idempotency;
 mod memory;
 mod table;
 pub mod topic;
@@ -15,6 +16,8 @@ pub mod topic;
 mod apply_test;
 #[cfg(test)]
 mod batch_test;
+#[cfg(test)]
+mod idempotency_test;
 #[cfg(test)]
 mod model_test;
 #[cfg(test)]

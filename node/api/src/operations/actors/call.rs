@@ -26,6 +26,7 @@ use http::{HeaderMap, Response, StatusCode};
 
 use super::errors;
 use crate::context::NodeContext;
+use crate::operations::idempotency::GivenKey;
 
 const CALLER_APP_ID: HeaderName = HeaderName::from_static("dapr-caller-app-id");
 const CALLER_NAMESPACE: HeaderName = HeaderName::from_static("dapr-caller-namespace");
@@ -54,6 +55,10 @@ pub async fn invoke(node: &NodeContext, actor: &ActorKey, call: ActorCall<'_>) -
         let message = format!("only an app that hosts the actor type {} may call {method}", actor.actor_type);
         return Err(ApiError::new(ApiCode::PermissionDenied, message));
     }
+    let key = GivenKey::of_call(&headers)?.map(|given| {
+        let request = [method.as_bytes(), query.unwrap_or_default().as_bytes(), &body];
+        Box::new(given.for_call(caller, request, node.config.limits.idempotency_window))
+    });
     let chain = headers.remove(REENTRANCY_ID);
     headers::towards_app(&mut headers);
     headers.remove(CONTENT_LENGTH);
@@ -73,6 +78,7 @@ pub async fn invoke(node: &NodeContext, actor: &ActorKey, call: ActorCall<'_>) -
         Ok(uri) => {
             let mut turn = ActorTurn::call(actor.clone(), AppCall { uri, headers, body }, deadline);
             turn.chain = chain.map(ReentrancyId::from);
+            turn.key = key;
             match node.resources.with(ResourcePart::Resiliency) {
                 None => outcome(actor, method, node.actors.router().turn(&Arc::new(turn)).await),
                 Some(resources) => Box::pin(guarded(node, &resources, method, turn)).await,

@@ -9,7 +9,10 @@ use callboard_actors::Error;
 use callboard_actors::owner::Error as OwnerError;
 use callboard_base::http::error::{ApiCode, ApiError, SOON};
 use callboard_engine::actor::mailbox::TurnRefusal;
+use callboard_machine::partition::CommandRejection;
 use http::StatusCode;
+
+use crate::operations::idempotency;
 
 /// The code and the text for an endpoint's own errors.
 #[derive(Debug, Clone, Copy)]
@@ -69,6 +72,7 @@ pub fn common(error: &Error) -> Option<ApiError> {
         | OwnerError::NoTurn(..)
         | OwnerError::Refused(TurnRefusal::EpochOver) => ApiCode::Unavailable,
         OwnerError::Unknown(_) | OwnerError::Refused(TurnRefusal::Superseded) => ApiCode::OutcomeUnknown,
+        OwnerError::Rejected(CommandRejection::Key(refusal)) => idempotency::code_of(*refusal),
         OwnerError::TooLarge(_) => ApiCode::BadRequest,
         OwnerError::NoHost
         | OwnerError::Unwanted

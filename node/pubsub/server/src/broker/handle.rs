@@ -8,6 +8,7 @@ use callboard_actors::{Actors, Error};
 use callboard_admin::topics::{EventContent, EventPage, TopicChange, TopicList};
 use callboard_base::clock;
 use callboard_base::tasks::Tasks;
+use callboard_machine::partition::idempotency::IdempotencyKey;
 use callboard_machine::partition::topic::{EventRecord, TopicOp};
 use callboard_network::node_client::NodeClient;
 use callboard_network::peer::PeerHandlers;
@@ -24,6 +25,7 @@ use super::batcher::PublishBatcher;
 use super::context::{BrokerContext, BrokerCounts};
 use super::delivery::{DeliveryLinks, EventReceiver};
 use super::figures;
+use super::keyed;
 use super::operators::{self, EventAddress, TopicEdit, TopicFilter};
 use super::partition::PartitionBroker;
 
@@ -107,6 +109,18 @@ impl Broker {
             outcome.err().map(|error| FailedPublish { indexes, error })
         });
         join_all(commits).await.into_iter().flatten().collect()
+    }
+
+    /// As [`Self::publish`], but a repetition with the same key stores only the events that are missing.
+    pub async fn publish_once(
+        &self,
+        topic: &TopicKey,
+        settings: &BrokerSettings,
+        events: Vec<OutgoingEvent>,
+        key: &IdempotencyKey,
+    ) -> Vec<FailedPublish> {
+        let failures = keyed::publish(&self.0.actors, topic, settings, events, key).await;
+        failures.into_iter().map(|(indexes, error)| FailedPublish { indexes, error }).collect()
     }
 
     /// Records that a consumer group runs. From then on, the topic keeps its events for the group. With `starts_now`, a

@@ -3,6 +3,7 @@
 //! ```text
 //!   handle       Broker: publishes, registers groups, and starts the rest in each owner's epoch
 //!   batcher      publishes that come at the same time share a command
+//!   keyed        a publish with an idempotency key is stored once
 //!   partition    one epoch of a partition: starts a task for each shard that has events
 //!   runner       the task of one shard: moves events through the window of each group
 //!   upkeep       trims a shard, and refreshes its figures
@@ -20,6 +21,7 @@ mod context;
 mod delivery;
 mod figures;
 mod handle;
+mod keyed;
 mod operators;
 mod partition;
 mod runner;

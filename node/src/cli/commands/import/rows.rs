@@ -8,7 +8,7 @@ use callboard_actors::protocol::scan::ReminderRow;
 use callboard_machine::partition::ActorOp;
 use callboard_raft::{PartitionReader, StateRow};
 use callboard_storage::Error;
-use callboard_types::{ActorKey, Timestamp, is_of_topics};
+use callboard_types::{ActorKey, Timestamp, is_of_topics, target_namespace};
 
 use crate::cli::commands::loader::{BatchRoom, REMINDER_TEXTS, remaining_reminder};
 
@@ -32,7 +32,7 @@ pub fn batches(reader: PartitionReader, now: Timestamp) -> impl Iterator<Item = 
         of_state.scan_state(None, last.as_ref(), PAGE, now)
     });
     // The positions of two clusters cannot be mixed in one shard.
-    let state = state.filter(|row| !row.as_ref().is_ok_and(|row| is_of_topics(&row.actor.namespace)));
+    let state = state.filter(|row| !row.as_ref().is_ok_and(|row| is_of_topics(target_namespace(&row.actor.namespace))));
     let reminders = paged(move |last: Option<&ReminderRow>| {
         let last = last.map(|(actor, name, _)| (actor.clone(), name.clone()));
         reader.scan_reminders(None, last.as_ref(), PAGE)

@@ -1,0 +1,129 @@
+//! Reads the idempotency key of a request, and decides who its caller is and what counts as the same request.
+//!
+//! Each caller has keys of its own. The caller is the app, and the client and the user that the app or the ingress
+//! names. An actor may also check credentials by itself, and a stored answer would bypass that check. So credentials
+//! belong to the request: with other ones, a repetition is refused. If they belonged to the caller, it would run again.
+
+use std::time::Duration;
+
+use callboard_base::http::error::{ApiCode, ApiError};
+use callboard_base::http::internal_headers::IDEMPOTENCY_KEY;
+use callboard_engine::policy::fingerprint::fingerprint;
+use callboard_machine::partition::idempotency::{IdempotencyKey, KeyRefusal};
+use callboard_pubsub_core::envelope::EventMetadata;
+use http::header::{AUTHORIZATION, COOKIE};
+use http::{HeaderMap, HeaderName, HeaderValue};
+
+/// The client for which the caller sends the request.
+const CLIENT: HeaderName = HeaderName::from_static("callboard-idempotency-client");
+/// The user whom the caller has authenticated. The credentials may then change between two attempts.
+const USER: HeaderName = HeaderName::from_static("callboard-idempotency-user");
+const MAX_KEY_BYTES: usize = 255;
+
+/// A valid key, as the caller has sent it.
+pub struct GivenKey<'a> {
+    text: Vec<u8>,
+    headers: &'a HeaderMap,
+}
+
+impl<'a> GivenKey<'a> {
+    /// The key of an actor call, if it has one.
+    ///
+    /// # Errors
+    ///
+    /// The key is empty or too long, or the request has different keys.
+    pub fn of_call(headers: &'a HeaderMap) -> Result<Option<Self>, ApiError> {
+        Self::of(headers, &[])
+    }
+
+    /// As [`Self::of_call`], for a publish. Most SDKs can only send metadata, so the key may be there. It is removed,
+    /// because subscribers get the metadata.
+    pub fn of_publish(headers: &'a HeaderMap, metadata: &mut EventMetadata) -> Result<Option<Self>, ApiError> {
+        let names: Vec<String> = metadata.keys().filter(|name| names_key(name)).cloned().collect();
+        let given: Vec<String> = names.iter().filter_map(|name| metadata.remove(name)).collect();
+        Self::of(headers, &given)
+    }
+
+    fn of(headers: &'a HeaderMap, others: &[String]) -> Result<Option<Self>, ApiError> {
+        let mut given = values(headers, IDEMPOTENCY_KEY).chain(others.iter().map(String::as_bytes));
+        let Some(text) = given.next() else { return Ok(None) };
+        if text.is_empty() || text.len() > MAX_KEY_BYTES || given.any(|other| other != text) {
+            return Err(invalid_key());
+        }
+        Ok(Some(Self { text: text.to_vec(), headers }))
+    }
+
+    /// The key of a call that the app `caller` makes. `request`: its method, query and body.
+    pub fn for_call(&self, caller: &str, request: [&[u8]; 3], window: Duration) -> IdempotencyKey {
+        let credentials = values(self.headers, AUTHORIZATION).chain(values(self.headers, COOKIE));
+        let has_user = values(self.headers, USER).any(|user| !user.is_empty());
+        self.for_request(caller, request.into_iter().chain(credentials.filter(|_| !has_user)), window)
+    }
+
+    /// The key of a request of the app `caller`. A repetition has the same `parts`.
+    pub fn for_request<'p>(
+        &'p self,
+        caller: &str,
+        parts: impl Iterator<Item = &'p [u8]>,
+        window: Duration,
+    ) -> IdempotencyKey {
+        let client = values(self.headers, CLIENT).next().unwrap_or_default();
+        let user = values(self.headers, USER).next().unwrap_or_default();
+        IdempotencyKey {
+            id: fingerprint([caller.as_bytes(), client, user, &self.text]),
+            // The key salts the digest of the credentials.
+            fingerprint: fingerprint(parts.chain([&self.text[..]])),
+            window_micros: u64::try_from(window.as_micros()).unwrap_or(u64::MAX),
+        }
+    }
+}
+
+/// Whether an entry of metadata with this name is an idempotency key.
+pub fn names_key(name: &str) -> bool {
+    name.eq_ignore_ascii_case(IDEMPOTENCY_KEY.as_str())
+}
+
+pub fn invalid_key() -> ApiError {
+    ApiError::bad_request(format!("a request may have one idempotency key, of 1 to {MAX_KEY_BYTES} visible characters"))
+}
+
+pub fn code_of(refusal: KeyRefusal) -> ApiCode {
+    match refusal {
+        KeyRefusal::Repeated => ApiCode::AnswerNotKept,
+        KeyRefusal::Reused => ApiCode::IdempotencyKeyReused,
+        KeyRefusal::Full => ApiCode::TooManyRequests,
+        KeyRefusal::Reentrant => ApiCode::BadRequest,
+    }
+}
+
+fn values(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &[u8]> {
+    headers.get_all(name).into_iter().map(HeaderValue::as_bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn key(caller: &str, body: &str, more: &[(HeaderName, &'static str)]) -> IdempotencyKey {
+        let all = more.iter().cloned().chain([(IDEMPOTENCY_KEY, "k")]);
+        let headers: HeaderMap = all.map(|(name, value)| (name, HeaderValue::from_static(value))).collect();
+        let given = GivenKey::of_call(&headers).expect("it is valid").expect("a key");
+        given.for_call(caller, ["add", "", body].map(str::as_bytes), Duration::from_secs(1))
+    }
+
+    #[test]
+    fn another_caller_has_another_key_and_other_credentials_make_another_request() {
+        let first = key("shop", "1", &[]);
+        for (other, is_same_key, is_same_request) in [
+            (key("shop", "1", &[(http::header::ACCEPT, "a")]), true, true),
+            (key("shop", "2", &[]), true, false),
+            (key("shop", "1", &[(AUTHORIZATION, "a")]), true, false),
+            (key("shop", "1", &[(COOKIE, "a"), (USER, "")]), true, false),
+            (key("audit", "1", &[]), false, true),
+            (key("shop", "1", &[(CLIENT, "a")]), false, true),
+            (key("shop", "1", &[(USER, "a"), (AUTHORIZATION, "a")]), false, true),
+        ] {
+            assert_eq!((other.id == first.id, other.fingerprint == first.fingerprint), (is_same_key, is_same_request));
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! A publish with an idempotency key: each of its events is stored once, however often the request comes.
+//!
+//! The events of one request may go to shards in several partitions, and no commit covers them all. So each shard
+//! commits its events together with a key of its own, and a repetition adds only the parts that are missing.
+//!
+//! Another request with the same key may have other shards. So the topic's home shard commits first, even if it gets no
+//! event: it binds the key to one request before any other shard stores something.
+//!
+//! These commands pass no batcher, because one used key would reject the whole batch.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use callboard_actors::owner::Error as OwnerError;
+use callboard_actors::{Actors, Error};
+use callboard_base::clock;
+use callboard_machine::limits::MAX_KEYS;
+use callboard_machine::partition::idempotency::{IdempotencyKey, KeyOp, KeyRefusal};
+use callboard_machine::partition::{ActorOp, CommandRejection};
+use callboard_pubsub_core::component::BrokerSettings;
+use callboard_pubsub_core::envelope::OutgoingEvent;
+use callboard_pubsub_core::shard::publish::{publish_op, shard_of};
+use callboard_types::{ShardKey, TopicKey};
+use futures_util::future::join_all;
+
+/// Returns the places in the request of the events that may not be stored, with the reason.
+pub(super) async fn publish(
+    actors: &Actors,
+    topic: &TopicKey,
+    settings: &BrokerSettings,
+    events: Vec<OutgoingEvent>,
+    key: &IdempotencyKey,
+) -> Vec<(Vec<usize>, Arc<Error>)> {
+    // A repetition must choose the same shards, so neither chance nor the component's settings count.
+    let unspread = BrokerSettings::default();
+    let count = events.len();
+    let mut shards = BTreeMap::<u32, (Vec<usize>, Vec<OutgoingEvent>)>::new();
+    for (index, event) in events.into_iter().enumerate() {
+        let (indexes, events) = shards.entry(shard_of(topic, event.key.as_deref(), &unspread, 0)).or_default();
+        indexes.push(index);
+        events.push(event);
+    }
+    let home = shard_of(topic, None, &unspread, 0);
+    let (_, at_home) = shards.remove(&home).unwrap_or_default();
+    if let Err(error) = commit_once(actors, topic.shard(home), settings, at_home, key).await {
+        return vec![((0..count).collect(), Arc::new(error))];
+    }
+    // These keys outlast that of the home shard. They must not refuse the next request that it accepts.
+    let key = &IdempotencyKey { id: format!("{}{}", key.id, key.fingerprint), fingerprint: String::new(), ..*key };
+    let commits = shards.into_iter().map(|(number, (indexes, events))| async move {
+        let outcome = commit_once(actors, topic.shard(number), settings, events, key).await;
+        outcome.err().map(|error| (indexes, Arc::new(error)))
+    });
+    join_all(commits).await.into_iter().flatten().collect()
+}
+
+async fn commit_once(
+    actors: &Actors,
+    shard: ShardKey,
+    settings: &BrokerSettings,
+    events: Vec<OutgoingEvent>,
+    key: &IdempotencyKey,
+) -> Result<(), Error> {
+    let now = clock::wall();
+    let place = shard.place();
+    // The key comes first, so that a repetition succeeds even if the backlog is full by now.
+    let mut ops = vec![ActorOp::Key(KeyOp::Use { key: Box::new(key.clone()), answer: None, max_keys: MAX_KEYS })];
+    if !events.is_empty() {
+        ops.push(publish_op(shard, settings, events, now));
+    }
+    match Box::pin(actors.write(&place, ops, now)).await {
+        Err(Error::Owner(OwnerError::Rejected(CommandRejection::Key(KeyRefusal::Repeated)))) => Ok(()),
+        outcome => outcome,
+    }
+}

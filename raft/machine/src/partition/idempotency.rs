@@ -1,0 +1,199 @@
+//! Idempotency keys: a command that uses a key takes effect at most once while the key lasts.
+//!
+//! Each used key is a row under the `keys_place` of the command's actor or shard, and expires at the end of its window.
+//! One more row counts the keys.
+//!
+//! # Invariants
+//!
+//! - A key is written together with the other operations of its command, or not at all.
+//! - No limit removes a key before its window ends. A limit refuses further keys.
+//! - `DeleteActor` leaves the keys, because the events and calls of their turns stay, too.
+//!
+//! Sources: Lee, Park, Kejriwal, Matsushita and Ousterhout, "Implementing Linearizability at Large Scale and Low
+//! Latency", 2015 (completion records); the IETF draft "The Idempotency-Key HTTP Header Field" (fingerprints).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use callboard_types::{ActorKey, Timestamp, keys_place};
+
+use super::table::{PartitionRows, StateValue, visible};
+use super::topic::TopicRow;
+
+/// The key of the row that has the [`KeyUsage`]. No [`IdempotencyKey::id`] has this character.
+pub const USAGE_KEY: &str = "#";
+/// [`KeyUsage`] divides a window into at most this many periods.
+const PERIODS: u64 = 16;
+
+/// The key of one request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct IdempotencyKey {
+    /// A digest of the caller and the key that it has sent. It names the row.
+    pub id: String,
+    /// A digest of the request. A repetition has the same one.
+    pub fingerprint: String,
+    /// How long the key lasts after its commit, in microseconds.
+    pub window_micros: u64,
+}
+
+/// A change of the keys of a command's actor or shard.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum KeyOp {
+    /// Stores the key. Rejects the command if the key is in use, or if `max_keys` others are.
+    Use {
+        /// The key of the request.
+        key: Box<IdempotencyKey>,
+        /// See [`UsedKey::answer`].
+        answer: Option<Bytes>,
+        /// The proposer names the limit, so that all replicas apply the same one.
+        max_keys: u64,
+    },
+    /// Deletes all keys. A restore does that when it takes the effects of their requests back.
+    ForgetAll,
+}
+
+/// Why a request with a key has no effect. The numbers are part of the disk and wire formats.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum KeyRefusal {
+    /// The same request has taken effect before.
+    #[error("the request with this idempotency key has already taken effect, and its answer was too large to keep")]
+    Repeated = 1,
+    /// Another request has used the key.
+    #[error("this idempotency key was used for another request, or with other credentials")]
+    Reused = 2,
+    /// The actor or shard is at its limit.
+    #[error(
+        "the actor or topic keeps as many idempotency keys and answers as it may, until older ones expire; \
+         a shorter --idempotency-window allows more requests"
+    )]
+    Full = 3,
+    /// Only the owner finds this reason: it cannot hold the writes of turns that overlap.
+    #[error("a reentrant actor type takes no idempotency key")]
+    Reentrant = 4,
+}
+
+impl KeyRefusal {
+    /// The inverse of `refusal as u64`.
+    pub fn from_number(number: u64) -> Option<Self> {
+        [Self::Repeated, Self::Reused, Self::Full, Self::Reentrant].into_iter().find(|one| *one as u64 == number)
+    }
+}
+
+/// The row of a key.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct UsedKey {
+    /// That of the request that has used it.
+    pub fingerprint: String,
+    /// What a repetition gets. The machine does not interpret it. `None`: there was none, or it was too large.
+    pub answer: Option<Bytes>,
+}
+
+impl UsedKey {
+    /// Decodes the row. A damaged one matches no request, so its key stays in use.
+    pub fn of(row: &StateValue) -> Self {
+        TopicRow::from_row(&row.value).map(|(fingerprint, answer)| Self { fingerprint, answer }).unwrap_or_default()
+    }
+
+    /// Whether the request of `key` repeats the one that has used this row.
+    pub fn is_repeated_by(&self, key: &IdempotencyKey) -> bool {
+        self.fingerprint == key.fingerprint
+    }
+}
+
+/// How many keys and bytes of answers are kept, by the end of the period in which they expire. So a key counts for up
+/// to an eighth of its window longer than it lasts, and no command has to scan for expired keys.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct KeyUsage(BTreeMap<Timestamp, (u64, u64)>);
+
+impl KeyUsage {
+    /// Decodes the row [`USAGE_KEY`], without the periods that have ended by `now`.
+    pub fn of(row: Option<&StateValue>, now: Timestamp) -> Self {
+        let periods = row.and_then(|row| Vec::<(Timestamp, (u64, u64))>::from_row(&row.value));
+        Self(periods.into_iter().flatten().filter(|(end, _)| *end > now).collect())
+    }
+
+    /// The number of keys.
+    pub fn keys(&self) -> u64 {
+        self.0.values().fold(0, |sum, (keys, _)| sum.saturating_add(*keys))
+    }
+
+    /// The bytes of their answers.
+    pub fn bytes(&self) -> u64 {
+        self.0.values().fold(0, |sum, (_, bytes)| sum.saturating_add(*bytes))
+    }
+
+    fn add(&mut self, expires_at: Timestamp, window_micros: u64, answer_bytes: u64) {
+        // With powers of two, nodes that have different windows share most ends of periods.
+        let period = (window_micros / PERIODS).next_power_of_two();
+        let end = Timestamp::from_micros(expires_at.as_micros() | (period - 1).cast_signed());
+        let (keys, bytes) = self.0.entry(end).or_default();
+        *keys = keys.saturating_add(1);
+        *bytes = bytes.saturating_add(answer_bytes);
+    }
+
+    /// The row expires with its last period.
+    fn into_row(self) -> StateValue {
+        let expires_at = self.0.keys().next_back().copied();
+        StateValue { value: Vec::from_iter(self.0).to_row(), expires_at, revision: 0 }
+    }
+}
+
+/// What the key operations of one command write.
+#[derive(Default)]
+pub(super) struct KeyDraft {
+    /// All stored rows are deleted before `rows` are written.
+    forgets_all: bool,
+    rows: BTreeMap<String, StateValue>,
+}
+
+impl KeyDraft {
+    /// The rule "a key is used once". `target` and `now` are the actor and the time of the command.
+    pub(super) fn take<T: PartitionRows>(
+        &mut self,
+        tables: &T,
+        target: &ActorKey,
+        now: Timestamp,
+        op: &KeyOp,
+    ) -> Result<Result<(), KeyRefusal>, T::Error> {
+        let KeyOp::Use { key, answer, max_keys } = op else {
+            *self = Self { forgets_all: true, rows: BTreeMap::new() };
+            return Ok(Ok(()));
+        };
+        let place = keys_place(target);
+        let clock = now.max(tables.clock()?);
+        if let Some(row) = self.row(tables, &place, &key.id)?.filter(|row| visible(row, clock)) {
+            let is_repeated = UsedKey::of(&row).is_repeated_by(key);
+            return Ok(Err(if is_repeated { KeyRefusal::Repeated } else { KeyRefusal::Reused }));
+        }
+        let mut usage = KeyUsage::of(self.row(tables, &place, USAGE_KEY)?.as_ref(), clock);
+        if usage.keys() >= *max_keys {
+            return Ok(Err(KeyRefusal::Full));
+        }
+        let expires_at = clock.saturating_add(Duration::from_micros(key.window_micros));
+        usage.add(expires_at, key.window_micros, answer.as_ref().map_or(0, Bytes::len) as u64);
+        let value = (key.fingerprint.clone(), answer.clone()).to_row();
+        self.rows.insert(key.id.clone(), StateValue { value, expires_at: Some(expires_at), revision: 0 });
+        self.rows.insert(USAGE_KEY.to_owned(), usage.into_row());
+        Ok(Ok(()))
+    }
+
+    fn row<T: PartitionRows>(&self, tables: &T, place: &ActorKey, key: &str) -> Result<Option<StateValue>, T::Error> {
+        match self.rows.get(key) {
+            Some(changed) => Ok(Some(changed.clone())),
+            None if self.forgets_all => Ok(None),
+            None => tables.state(place, key),
+        }
+    }
+
+    pub(super) fn write<T: PartitionRows>(self, tables: &mut T, index: u64, target: &ActorKey) -> Result<(), T::Error> {
+        if self.forgets_all {
+            tables.delete_all_state(&keys_place(target))?;
+        }
+        for (key, row) in self.rows {
+            let revision = index.saturating_add(tables.revision_offset());
+            tables.put_state(&keys_place(target), &key, StateValue { revision, ..row })?;
+        }
+        Ok(())
+    }
+}
