@@ -33,14 +33,14 @@ fn backing_up(setup: Setup, url: &str) -> Setup {
 }
 
 /// Starts a command for this node.
-fn start(node: &Node, args: &[&str]) -> Process {
+pub fn start(node: &Node, args: &[&str]) -> Process {
     let mut command = node.client_command(args);
     let log = node.setup().home().join(format!("command-{}", rand::random::<u64>()));
     Process::start(command.envs(VARIABLES), &log)
 }
 
 /// Waits for a command that must succeed. Returns what it has printed, and the most memory that it was seen to have.
-async fn finish(mut command: Process) -> (String, u64) {
+pub async fn finish(mut command: Process) -> (String, u64) {
     let mut peak = 0;
     let status = eventually(COMMAND, "the command ends", async || {
         let status = std::fs::read_to_string(format!("/proc/{}/status", command.id())).unwrap_or_default();

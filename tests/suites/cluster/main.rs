@@ -16,6 +16,7 @@ mod moves;
 mod mtls;
 mod operate;
 mod reads;
+mod retries;
 mod rolling;
 mod routing;
 mod state;

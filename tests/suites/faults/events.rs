@@ -21,7 +21,7 @@ const SMALL_DOSE: usize = 8_000;
 const PUBLISHERS: u64 = 4;
 /// Small requests keep the publishers busy for as long as the subscribers.
 const BATCH: u64 = 5;
-const COUNTER: &str = "/v1.0/actors/counter/one";
+pub const COUNTER: &str = "/v1.0/actors/counter/one";
 /// An event that comes again after a fault does so within this time.
 const LAST_RETRY: Duration = Duration::from_secs(3);
 
@@ -66,7 +66,7 @@ impl EventFault {
     }
 }
 
-fn expect_no_panic(cluster: &Cluster) {
+pub fn expect_no_panic(cluster: &Cluster) {
     assert!((0..cluster.len()).all(|at| !cluster.node(at).log().contains("panicked")));
 }
 
@@ -127,7 +127,7 @@ struct CounterTurns {
 }
 
 /// Reads the count and writes the next one, as the handler of an SDK does.
-async fn add_one(session: &Session, node: SocketAddr) -> Option<u64> {
+pub async fn add_one(session: &Session, node: SocketAddr) -> Option<u64> {
     let read = session.send(request(node, "GET", &format!("{COUNTER}/state/count"))).await.ok()?;
     let count = 1 + if read.status == 204 { 0 } else { read.text().parse::<u64>().ok()? };
     let operations = json!([{"operation": "upsert", "request": {"key": "count", "value": count}}]);

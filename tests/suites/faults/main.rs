@@ -7,6 +7,7 @@
 //!   one node     kill  turn_commits  power  many  lost_end (in a cluster, too)
 //!   a cluster    founder  owner  pause  network  parted  firewall  apps  moves  locks  clock  disk  health  registry  ingress
 //!   pub/sub      events
+//!   with keys    retries
 //!   for an hour  hour
 //!   checks       register (the actor)  history (its callers)  alarms (reminders)  ledger (one node)
 //! ```
@@ -37,6 +38,7 @@ mod pause;
 mod power;
 mod register;
 mod registry;
+mod retries;
 mod scene;
 mod turn_commits;
 mod wal;
