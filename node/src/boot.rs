@@ -35,6 +35,7 @@ use callboard_cluster::{ClusterMember, STORE, founding};
 use callboard_ingress_server::quotas::QuotaCounts;
 use callboard_network::discovery::RunningNode;
 use callboard_sidecar::config::{Config, NodeRole};
+use callboard_sidecar::os::app_dir::HeldAppDir;
 use callboard_sidecar::os::listeners::BoundListeners;
 use callboard_sidecar::os::{app_process, data_dir};
 use callboard_sidecar::policy::resources::LiveResources;
@@ -53,6 +54,8 @@ pub struct NodeStart {
     pub config: Config,
     pub listeners: BoundListeners,
     pub data: data_dir::HeldDataDir,
+    /// `None` if the data directory serves as that.
+    pub app_dir: Option<HeldAppDir>,
     /// The entry by which commands such as `callboard stop` find the node.
     pub entry: RunningNode,
     /// The app to start once the outbound APIs work.
@@ -65,13 +68,19 @@ pub struct NodeStart {
 
 /// Runs a node until it is told to stop, and returns its exit code.
 pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u8> {
-    let NodeStart { mut config, mut listeners, data, entry, child, announce, reload } = start;
+    let NodeStart { mut config, mut listeners, data, app_dir, entry, child, announce, reload } = start;
     let began = clock::monotonic();
     egress::set_own_apis(listeners.api_addresses());
     let tasks = Tasks::new();
     let resources = follow_resources(&config, reload, &tasks)?;
     config.asks_for_bearer = resources.now().api_pipeline.asks_for_token();
-    let process = ProcessContext { nodes: SameProcess::default(), shutdown, tasks, resources: resources.clone() };
+    let process = ProcessContext {
+        nodes: SameProcess::default(),
+        shutdown,
+        tasks,
+        resources: resources.clone(),
+        app_dir: app_dir.as_ref().map(|held| held.path.clone()),
+    };
     let peer_listeners = listeners.take_peer();
     if let Some(folder) = data.shared() {
         tokio::select! {
@@ -122,6 +131,8 @@ pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u
     if let Some(shared) = &node.shared {
         shared.close(node.config.shutdown.grace).await;
     }
+    // The next process waits for the data directory, and must find both free.
+    drop(app_dir);
     drop(data);
     announce.stopped();
     Ok(code)

@@ -109,9 +109,9 @@ impl Setup {
         self
     }
 
-    /// The sidecar of this app.
+    /// The sidecar of this app. Its handlers end with their connection, so the node need not wait long for orphans.
     pub fn app(self, app: &App) -> Self {
-        self.app_at(app.address)
+        self.app_at(app.address).env("CALLBOARD_ORPHAN_TIMEOUT", "200ms")
     }
 
     pub fn app_at(mut self, address: SocketAddr) -> Self {

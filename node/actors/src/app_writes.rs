@@ -3,21 +3,46 @@
 //! Each such write carries the fencing token of the actor's activation. The owner refuses the token of an activation
 //! that has been replaced. A write whose answer may get lost also has a number: the log answers a repeated number as it
 //! did the first time.
+//!
+//! A write gets that token only if it cannot come from a handler whose turn was cut off
+//! ([`callboard_engine::actor::handlers`]).
 
 use std::sync::Arc;
 
+use callboard_base::clock;
+use callboard_base::http::trace_context::SpanContext;
 use callboard_base::tasks::Tasks;
 use callboard_engine::actor::fence::WriteToken;
+use callboard_engine::actor::handlers::{TurnContext, WriteOrigin, WriteTarget};
 use callboard_machine::partition::ActorOp;
 use callboard_types::{ActorKey, Timestamp};
+use http::HeaderMap;
 
 use crate::error::Error;
 use crate::host::ActorHost;
+use crate::host::handlers::context_of;
 use crate::host::write_lock::{WriteLock, WriteLockGuard};
+use crate::owner::DiscardedWrites;
 use crate::protocol::owner_error::Error as OwnerError;
 use crate::protocol::{ActorRequest, WriteAuthor};
 use crate::router::ActorRouter;
 use crate::stop_flags::StopFlags;
+
+/// Who asks for a write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WriteSource {
+    /// A caller of the Dapr API: a handler of the app, or another client.
+    App(TurnContext),
+    /// An operator, or the node itself. It is no part of any turn.
+    Node,
+}
+
+impl WriteSource {
+    /// A request of the Dapr API. `span` is `None` if it came without a `traceparent`.
+    pub fn of_request(span: Option<SpanContext>, headers: &HeaderMap) -> Self {
+        Self::App(context_of(span, headers))
+    }
+}
 
 /// Commits writes in the name of the activation that makes them.
 pub(crate) struct AppWrites {
@@ -43,23 +68,44 @@ impl AppWrites {
     }
 
     /// Commits a transaction of the app for an actor that is active in it. The data is on disk when this returns.
-    pub async fn transact(&self, actor: &ActorKey, ops: Vec<ActorOp>, now: Timestamp) -> Result<(), Error> {
+    pub async fn transact(
+        &self,
+        actor: &ActorKey,
+        source: WriteSource,
+        ops: Vec<ActorOp>,
+        now: Timestamp,
+    ) -> Result<(), Error> {
         let watch = self.host.stats().write(actor);
-        let saved = self.save(actor, ops, now).await;
+        let saved = self.save(actor, source, ops, now).await;
         if let Some(watch) = watch {
             watch.end(saved.as_ref().err());
         }
         saved
     }
 
-    async fn save(&self, actor: &ActorKey, ops: Vec<ActorOp>, now: Timestamp) -> Result<(), Error> {
-        if self.stop.is_closed() {
-            return Box::pin(self.save_at_end(actor, ops, now)).await;
+    /// Where the write comes from. The error means that it may come from a handler whose turn was cut off.
+    pub fn origin(&self, actor: &ActorKey, source: WriteSource, target: WriteTarget) -> Result<WriteOrigin, Error> {
+        match source {
+            WriteSource::App(context) => Ok(self.host.handlers().origin(actor, context, target)?),
+            WriteSource::Node => Ok(WriteOrigin::OtherTrace),
         }
+    }
+
+    async fn save(
+        &self,
+        actor: &ActorKey,
+        source: WriteSource,
+        ops: Vec<ActorOp>,
+        now: Timestamp,
+    ) -> Result<(), Error> {
         // Use the instance that sent the request. The app may have restarted while the write was queued, and may have a
         // new instance of the actor.
         let instance = self.host.instance(actor);
-        let ticket = self.ticket(actor).await?.filter(|ticket| ticket.instance == instance);
+        let origin = self.origin(actor, source, WriteTarget::State)?;
+        if self.stop.is_closed() {
+            return Box::pin(self.save_at_end(actor, origin, ops, now)).await;
+        }
+        let ticket = self.ticket(actor, origin).await?.filter(|ticket| ticket.instance == instance);
         let mut ticket = ticket.ok_or(Error::NotActive)?;
         // An epoch has one owner. So if it is here, this write can succeed only without a message.
         let token = ticket.author.token;
@@ -71,9 +117,15 @@ impl AppWrites {
 
     /// Writes while the node stops. If the actor's activation has already ended, the app may still save its state, as
     /// long as no other app can host the actor. A turn that was cut off may not, because it runs again.
-    async fn save_at_end(&self, actor: &ActorKey, ops: Vec<ActorOp>, now: Timestamp) -> Result<(), Error> {
+    async fn save_at_end(
+        &self,
+        actor: &ActorKey,
+        origin: WriteOrigin,
+        ops: Vec<ActorOp>,
+        now: Timestamp,
+    ) -> Result<(), Error> {
         let mut unknown = None;
-        if let Ok(Some(ticket)) = self.ticket(actor).await {
+        if let Ok(Some(ticket)) = self.ticket(actor, origin).await {
             match self.write_as(ticket, actor, ops.clone(), now).await {
                 Err(Error::Owner(OwnerError::Fenced)) => {}
                 // The owner may have crashed, and the next one refuses the activation. Saving twice changes nothing.
@@ -93,12 +145,21 @@ impl AppWrites {
     }
 
     /// Commits the operation with the fencing token of the actor's activation, if the actor is active in this node's
-    /// app. An activation that was replaced then cannot change reminders.
-    pub async fn change_reminder(&self, actor: &ActorKey, op: ActorOp, now: Timestamp) -> Result<(), Error> {
+    /// app. An activation that was replaced then cannot change reminders. A request of another trace commits by itself,
+    /// so that it does not fail with a running turn.
+    pub async fn change_reminder(
+        &self,
+        actor: &ActorKey,
+        source: WriteSource,
+        op: ActorOp,
+        now: Timestamp,
+    ) -> Result<(), Error> {
         // If it is not known whether such an operation was committed, it may be repeated.
         let may_repeat = !matches!(op, ActorOp::PutReminder { overwrite: false, .. });
         let (mut ended, mut unknown) = (None, None);
-        while let Some(ticket) = self.ticket_of_reminder(actor).await? {
+        while let Some(ticket) =
+            self.ticket_of_reminder(actor, source).await.map_err(|error| unknown.take().unwrap_or(error))?
+        {
             let token = ticket.author.token;
             let written = self.write_as(ticket, actor, vec![op.clone()], now).await;
             // The activation may simply have ended in the meantime, maybe because its owner has crashed. That must not
@@ -141,22 +202,46 @@ impl AppWrites {
     }
 
     /// Waits for the actor's earlier writes, then returns its activation in this node's app, if it has one.
-    async fn ticket(&self, actor: &ActorKey) -> Result<Option<WriteTicket>, Error> {
+    async fn ticket(&self, actor: &ActorKey, origin: WriteOrigin) -> Result<Option<WriteTicket>, Error> {
         let write_guard = self.write_lock.acquire(actor).await;
         match self.host.write_token(actor) {
             (WriteToken::Token(token, number), instance) => {
-                Ok(Some(WriteTicket { author: WriteAuthor { token, number: Some(number) }, instance, write_guard }))
+                let author = WriteAuthor { token, number: Some(number), origin };
+                Ok(Some(WriteTicket { author, instance, write_guard }))
             }
             (WriteToken::Missing, _) => Ok(None),
             (WriteToken::Sealed, _) => Err(Error::NotActive),
         }
     }
 
-    /// Like [`Self::ticket`]. `None` also for a doubtful instance without a turn: the request comes from outside it.
-    async fn ticket_of_reminder(&self, actor: &ActorKey) -> Result<Option<WriteTicket>, Error> {
-        match self.ticket(actor).await {
+    /// Like [`Self::ticket`]. `None` also if the request comes from outside the instance: it has another trace, or the
+    /// instance is in doubt and has no turn.
+    async fn ticket_of_reminder(&self, actor: &ActorKey, source: WriteSource) -> Result<Option<WriteTicket>, Error> {
+        let origin = self.origin(actor, source, WriteTarget::Reminder)?;
+        if origin == WriteOrigin::OtherTrace {
+            return Ok(None);
+        }
+        match self.ticket(actor, origin).await {
             Err(Error::NotActive) if !self.host.has_turn(actor) => Ok(None),
             ticket => ticket,
         }
+    }
+}
+
+/// Adds the reminders that failed turns have discarded to the list of dropped ones, until the node stops.
+pub(crate) async fn list_discarded(discards: DiscardedWrites, router: Arc<ActorRouter>) {
+    let listing = async {
+        loop {
+            let (actor, op) = discards.next().await;
+            let request = ActorRequest::Commit { author: None, ops: vec![op], now: clock::wall() };
+            if let Err(error) = router.call_owner::<()>(&actor, request).await {
+                tracing::error!(%actor, %error, "cannot add a discarded reminder to the list of dropped ones");
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        () = router.tasks.stopping() => {}
+        () = listing => {}
     }
 }

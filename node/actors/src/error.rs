@@ -2,6 +2,7 @@
 
 use std::fmt::Debug;
 
+use callboard_engine::actor::handlers::OrphanWrite;
 use callboard_types::{ActorKey, ErrorClass};
 
 use crate::protocol::owner_error::Error as OwnerError;
@@ -18,6 +19,9 @@ pub enum Error {
     /// The app wrote state for an actor that is not active in it.
     #[error("actor instance is missing")]
     NotActive,
+    /// The write may come from a handler whose turn was cut off. Nothing was written.
+    #[error("actor instance is missing: {0}")]
+    Orphan(#[from] OrphanWrite),
     /// The actor has no reminder of this name.
     #[error("actor reminder not found: {0}")]
     ReminderNotFound(String),
@@ -34,7 +38,9 @@ impl Error {
     pub fn class(&self) -> ErrorClass {
         match self {
             Error::Closed | Error::NoHost(..) => ErrorClass::Busy,
-            Error::NotActive | Error::ReminderNotFound(_) | Error::Invalid(_) => ErrorClass::Rejected,
+            Error::NotActive | Error::Orphan(_) | Error::ReminderNotFound(_) | Error::Invalid(_) => {
+                ErrorClass::Rejected
+            }
             Error::Owner(error) => error.class(),
         }
     }

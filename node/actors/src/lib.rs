@@ -44,6 +44,7 @@ mod error;
 mod extra_firings;
 mod gather;
 pub mod host;
+mod host_problems;
 pub mod live_calls;
 mod loading;
 pub mod owner;
@@ -57,6 +58,7 @@ mod stop_flags;
 mod timers;
 mod type_registrar;
 
+pub use app_writes::WriteSource;
 pub use drain::turns_by;
 pub use error::Error;
 pub use extra_firings::ExtraFiring;

@@ -42,6 +42,8 @@ use crate::stop_flags::StopFlags;
 
 /// The pause before a retry, unless the ownership changes earlier.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// A quarantine lasts for many seconds, so its calls pause for this much longer.
+const QUARANTINE_PAUSE: Duration = Duration::from_millis(200);
 /// How many hosted types the error names if no app hosts the requested one.
 const NAMED_TYPES: usize = 8;
 /// How long the router waits for the answer of another node, in addition to the time that the request may wait for its
@@ -231,6 +233,9 @@ impl ActorRouter {
                 RetryDecision::TimeUp => return Err(self.final_error(actor, error)),
                 RetryDecision::Retry if self.tasks.is_stopping() => return Err(self.final_error(actor, error)),
                 RetryDecision::Retry => {}
+            }
+            if matches!(error, OwnerError::Quarantined) {
+                Box::pin(tokio::time::sleep(QUARANTINE_PAUSE)).await;
             }
             self.pause(&target).await;
             began = clock::monotonic();
@@ -466,9 +471,11 @@ fn failure_of(error: &OwnerError, request: &ActorRequest) -> RouteFailure {
         OwnerError::NotServing(_) => RouteFailure::NotOwner,
         OwnerError::Cut(_) => RouteFailure::Cut,
         OwnerError::NoHost => RouteFailure::NoHost,
+        OwnerError::Quarantined if request.timeout().is_some_and(|left| !left.is_zero()) => RouteFailure::Quarantined,
         OwnerError::App(AppError::NotSent(_) | AppError::Unhealthy) => RouteFailure::AppAway,
         OwnerError::Unknown(_) if request.is_idempotent() => RouteFailure::Unreachable,
         OwnerError::Refused(_)
+        | OwnerError::Quarantined
         | OwnerError::NoTurn(..)
         | OwnerError::Deadlock(_)
         | OwnerError::App(_)
@@ -509,6 +516,7 @@ fn has_foreign_shard(request: &ActorRequest, partition: PartitionId, partitions:
 
 #[cfg(test)]
 mod tests {
+    use callboard_engine::actor::handlers::WriteOrigin;
     use callboard_machine::partition::CommandRejection;
     use callboard_types::{Activation, FencingToken, WriteNumber};
 
@@ -534,7 +542,7 @@ mod tests {
         let (partition, epoch, activation) = (PartitionId(0), Epoch(1), Activation(1));
         let token = FencingToken { cluster: ClusterId(1), recovery_generation: 0, partition, epoch, activation };
         for (number, failure) in [(Some(WriteNumber(1)), RouteFailure::Unreachable), (None, RouteFailure::Final)] {
-            let author = Some(WriteAuthor { token, number });
+            let author = Some(WriteAuthor { token, number, origin: WriteOrigin::Unknown });
             let write = ActorRequest::Commit { author, ops: Vec::new(), now: clock::wall() };
             assert_eq!(failure_of(&OwnerError::Unknown("lost".into()), &write), failure);
         }

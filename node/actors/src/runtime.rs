@@ -11,6 +11,7 @@ use callboard_base::metrics::Metrics;
 use callboard_base::tasks::TaskKind;
 use callboard_engine::Instant;
 use callboard_engine::actor::actor_config::ActorTypeConfig;
+use callboard_engine::actor::handlers::{WriteOrigin, WriteTarget};
 use callboard_engine::reminder::missed::MissedFirings;
 use callboard_engine::reminder::timer::{Error as TimerError, TimerRequest};
 use callboard_engine::reminder::{ReminderPlan, ReminderRequest};
@@ -28,7 +29,7 @@ use http::Response;
 use tokio::sync::watch;
 
 use crate::app_watcher::AppWatcher;
-use crate::app_writes::AppWrites;
+use crate::app_writes::{AppWrites, WriteSource, list_discarded};
 use crate::call_watch::DeadlockWatch;
 use crate::counters::ActorCounters;
 use crate::drain::ActorDrain;
@@ -36,6 +37,7 @@ use crate::error::Error;
 use crate::extra_firings::ExtraFiring;
 use crate::gather::{DROPPED_KEPT, GatheredRows, RowGatherer, latest_first};
 use crate::host::ActorHost;
+use crate::host_problems::HostProblems;
 use crate::live_calls::LiveCallReporter;
 use crate::loading::BatchLoader;
 use crate::owner::host_client::HostClient;
@@ -124,6 +126,14 @@ impl Actors {
         let timers =
             TimerRunner { node, router: router.clone(), host: host.clone(), stop: stop.clone(), tasks: tasks.clone() };
         tasks.spawn(TaskKind::Service, "timers", Arc::new(timers).run());
+        let problems = HostProblems {
+            catalog: router.catalog.clone(),
+            namespace: router.namespace.clone(),
+            committing: config.commit_at_turn_end.clone(),
+            tasks: tasks.clone(),
+        };
+        tasks.spawn(TaskKind::Service, "host-problems", problems.run());
+        tasks.spawn(TaskKind::Service, "discarded-reminders", list_discarded(context.discards, router.clone()));
 
         let writes = AppWrites::new(router.clone(), host.clone(), stop, tasks);
         let (gatherer, prover) = (RowGatherer { router: router.clone() }, OwnershipProver { router: router.clone() });
@@ -271,20 +281,35 @@ impl Actors {
     /// # Errors
     ///
     /// [`Error::NotActive`] if the actor is not active in this node's app. [`Error::Owner`] if another activation has
-    /// replaced it, the owner refuses the write, or its outcome is not known.
+    /// replaced it, the owner refuses the write, or its outcome is not known. [`Error::Orphan`] if the write may come
+    /// from a turn that was cut off.
     pub fn transact(
         &self,
         actor: &ActorKey,
+        source: WriteSource,
         ops: Vec<ActorOp>,
         now: Timestamp,
     ) -> impl Future<Output = Result<(), Error>> {
-        self.inner.writes.transact(actor, ops, now)
+        self.inner.writes.transact(actor, source, ops, now)
     }
 
     /// The actor whose turn has caused a request with this span, if that turn runs in this node's app and commits at
     /// its end. Events that [`transact`](Self::transact) then gets for the actor join that commit.
-    pub fn gated_turn_of(&self, span: SpanContext) -> Option<ActorKey> {
-        self.inner.host.gated_turn_of(span)
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Orphan`] if that turn was cut off. Its events must not be stored.
+    pub fn gated_turn_of(&self, span: SpanContext) -> Result<Option<ActorKey>, Error> {
+        Ok(self.inner.host.handlers().gated_turn(span)?)
+    }
+
+    /// Checks a request that changes the actor and that any client may send, such as its deletion or a timer.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Orphan`] if it may come from a turn that was cut off.
+    pub fn check_source(&self, actor: &ActorKey, source: WriteSource) -> Result<(), Error> {
+        self.inner.writes.origin(actor, source, WriteTarget::Reminder).map(drop)
     }
 
     /// Commits a write that belongs to no activation. The data is on disk when this returns.
@@ -404,12 +429,13 @@ impl Actors {
     ///
     /// # Errors
     ///
-    /// [`Error::NotActive`] if a turn of an activation that was replaced still runs in the app. [`Error::Owner`] if the
+    /// [`Error::NotActive`] or [`Error::Orphan`] if it may come from a turn that was cut off. [`Error::Owner`] if the
     /// owner refuses the reminder (it exists and may not be replaced, the actor has too many, the disk is nearly full),
     /// or the outcome is not known.
     pub async fn put_reminder(
         &self,
         actor: &ActorKey,
+        source: WriteSource,
         name: &str,
         request: ReminderRequest,
         plan: ReminderPlan,
@@ -425,24 +451,19 @@ impl Actors {
             policy: request.policy,
         };
         let name = name.to_owned();
-        self.inner
-            .writes
-            .change_reminder(
-                actor,
-                ActorOp::PutReminder { name, spec, due: plan.due, overwrite: request.overwrite },
-                now,
-            )
-            .await
+        let op = ActorOp::PutReminder { name, spec, due: plan.due, overwrite: request.overwrite };
+        self.inner.writes.change_reminder(actor, source, op, now).await
     }
 
     /// Deletes a reminder, if the actor has it. The deletion is on disk when this returns.
     ///
     /// # Errors
     ///
-    /// [`Error::NotActive`] if a turn of an activation that was replaced still runs in the app. [`Error::Owner`] if the
+    /// [`Error::NotActive`] or [`Error::Orphan`] if it may come from a turn that was cut off. [`Error::Owner`] if the
     /// owner refuses the write, or the outcome is not known.
-    pub async fn delete_reminder(&self, actor: &ActorKey, name: &str) -> Result<(), Error> {
-        self.inner.writes.change_reminder(actor, ActorOp::DeleteReminder { name: name.to_owned() }, clock::wall()).await
+    pub async fn delete_reminder(&self, actor: &ActorKey, source: WriteSource, name: &str) -> Result<(), Error> {
+        let op = ActorOp::DeleteReminder { name: name.to_owned() };
+        self.inner.writes.change_reminder(actor, source, op, clock::wall()).await
     }
 
     /// One reminder of the actor, with the time of its next firing.
@@ -487,6 +508,23 @@ impl Actors {
     pub async fn app_reminders(&self, actor: &ActorKey, most: usize) -> Result<Vec<(String, StoredReminder)>, Error> {
         let router = &self.inner.router;
         router.call_owner(actor, ActorRequest::Reminders { limit: most, app: Some(router.node) }).await
+    }
+
+    /// The first `most` reminders that `source` can delete. Another trace cannot delete what a turn holds.
+    ///
+    /// # Errors
+    ///
+    /// As for [`reminders`](Self::reminders) and [`check_source`](Self::check_source).
+    pub async fn deletable_reminders(
+        &self,
+        actor: &ActorKey,
+        source: WriteSource,
+        most: usize,
+    ) -> Result<Vec<(String, StoredReminder)>, Error> {
+        let router = &self.inner.router;
+        let origin = self.inner.writes.origin(actor, source, WriteTarget::Reminder)?;
+        let app = (origin != WriteOrigin::OtherTrace).then_some(router.node);
+        router.call_owner(actor, ActorRequest::Reminders { limit: most, app }).await
     }
 
     /// Fires a reminder or job once, without a change of its schedule. Returns the app's answer, with any status.

@@ -76,7 +76,7 @@ impl TimerRunner {
             let answer = loop {
                 let answer = self.router.turn(&turn).await;
                 // While the actor is busy, its timer waits.
-                let is_busy = matches!(answer, Err(Error::Owner(OwnerError::NoTurn(..))));
+                let is_busy = matches!(answer, Err(Error::Owner(OwnerError::NoTurn(..) | OwnerError::Quarantined)));
                 if !is_busy || !exists() || self.tasks.is_stopping() {
                     break answer;
                 }

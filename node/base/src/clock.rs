@@ -83,7 +83,8 @@ pub fn beats(every: Duration) -> tokio::time::Interval {
     beats
 }
 
-fn since_boot() -> Duration {
+/// The time since the start of the machine. Unlike [`monotonic`], it is the same in all its processes.
+pub fn since_boot() -> Duration {
     match simulated::machine() {
         None => Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or_default(),
         Some(machine) => machine.since_boot(),

@@ -19,7 +19,8 @@ pub fn install(machine: &'static dyn SimulatedMachine) {
     MACHINE.get_or_init(|| machine);
 }
 
-pub(crate) fn machine() -> Option<&'static dyn SimulatedMachine> {
+/// The simulated machine. `None` in a real process.
+pub fn machine() -> Option<&'static dyn SimulatedMachine> {
     MACHINE.get().copied()
 }
 

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_actors::owner::Error as OwnerError;
-use callboard_actors::{Actors, Error as ActorsError};
+use callboard_actors::{Actors, Error as ActorsError, WriteSource};
 use callboard_base::clock;
 use callboard_base::tasks::TaskKind;
 use callboard_base::telemetry::span::Span;
@@ -156,7 +156,7 @@ impl CronTicks {
             overwrite: false,
             policy: TRY_OTHER_INSTANCES,
         };
-        match self.actors.put_reminder(&key, &cron.job, request, plan, now).await {
+        match self.actors.put_reminder(&key, WriteSource::Node, &cron.job, request, plan, now).await {
             // Another instance was faster.
             Err(ActorsError::Owner(OwnerError::Rejected(CommandRejection::ReminderExists { .. }))) => Ok(()),
             made => made.map_err(|why| why.to_string()),
@@ -236,7 +236,7 @@ impl CronTicks {
     async fn refuse(&self, job: &str, headers: &HeaderMap) -> Response<Bytes> {
         let tick = headers.get(TICK_NUMBER).and_then(|number| number.to_str().ok()?.parse::<u64>().ok());
         let is_stray = tick.is_some_and(|tick| self.refused.lock().refuse(job, tick));
-        if is_stray && self.actors.delete_reminder(&self.key(job), job).await.is_ok() {
+        if is_stray && self.actors.delete_reminder(&self.key(job), WriteSource::Node, job).await.is_ok() {
             tracing::info!(job, "the job of a cron binding is deleted: no instance of the app has this schedule");
             return Response::default();
         }

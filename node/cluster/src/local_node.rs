@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context;
-use callboard_actors::host::activation_journal::{ActivationJournal, LeftActors};
+use callboard_actors::host::{FolderAge, LeftActors};
 use callboard_base::clock;
 use callboard_base::tasks::{ShutdownSignal, Tasks};
 use callboard_engine::actor::fence::FenceLimits;
@@ -38,6 +38,8 @@ pub struct ProcessContext {
     pub tasks: Tasks,
     /// The resources of the node's app. A node without an app needs none.
     pub resources: Arc<LiveResources>,
+    /// Where the node notes what it has given to its app. `None`: in its data directory.
+    pub app_dir: Option<PathBuf>,
 }
 
 /// A node with everything that it has on this machine, and without its cluster.
@@ -79,6 +81,8 @@ impl LocalNode {
         listeners: PeerListeners,
         process: ProcessContext,
     ) -> anyhow::Result<Self> {
+        let app_dir = process.app_dir.clone().unwrap_or_else(|| dir.to_owned());
+        let age = if app_dir.join(crate::STORE).exists() { FolderAge::Used } else { FolderAge::New };
         let former_place = damaged_data::set_aside(dir)?;
         let node = node_id(dir)?;
         let entry = LocalEntry {
@@ -111,8 +115,9 @@ impl LocalNode {
             "its data was damaged when it ended"
         );
         // There may be a million, so they are read while the store opens.
-        let (list, limits) = (dir.join("opened"), FenceLimits { activations: config.limits.activations });
-        let reading = tokio::task::spawn_blocking(move || ActivationJournal::open(list, limits));
+        let limits = FenceLimits { activations: config.limits.activations };
+        let app = config.app.clone();
+        let reading = tokio::task::spawn_blocking(move || LeftActors::read(&app_dir, age, app.as_ref(), limits));
         let (store, left) = tokio::join!(open_store(&config, dir, marks.alone(node), &peers, &process.tasks), reading);
         let store = match store {
             Err(error) if damaged_data::is_damage(&error) => {

@@ -8,12 +8,11 @@ use std::time::Duration;
 
 use anyhow::Context;
 use callboard_actors::Actors;
-use callboard_actors::host::activation_journal::LeftActors;
 use callboard_actors::host::service::HostService;
 use callboard_actors::host::sessions::HostSessions;
-use callboard_actors::host::{ActorHost, HostLimits};
+use callboard_actors::host::{ActorHost, HostLimits, LeftActors};
 use callboard_actors::owner::host_client::HostClient;
-use callboard_actors::owner::{OwnerContext, OwnerServices, StoreHandover};
+use callboard_actors::owner::{DiscardedWrites, OwnerContext, OwnerServices, StoreHandover};
 use callboard_base::clock::{self, OwnClock};
 use callboard_base::metrics::calls::AppCalls;
 use callboard_base::shares::PermitShares;
@@ -478,8 +477,8 @@ fn start_app(joined: &JoinedNode) -> AppChannel {
 }
 
 fn start_host(joined: &JoinedNode, app: AppChannel, left: LeftActors) -> ActorHost {
-    let NodeLimits { timers, turn, .. } = joined.local.config.limits;
-    ActorHost::start(app, left, joined.node(), HostLimits { timers, turn }, joined.tasks().clone())
+    let NodeLimits { timers, turn, orphan_timeout, .. } = joined.local.config.limits;
+    ActorHost::start(app, left, joined.node(), HostLimits { timers, turn, orphan_timeout }, joined.tasks().clone())
 }
 
 /// What the owners of this node's partitions share.
@@ -506,6 +505,7 @@ fn owner_context(
         deactivations: Arc::new(PermitShares::new(limits.deactivations)),
         reminder_turns: Arc::new(PermitShares::new(limits.reminder_turns)),
         reminder_shares: Arc::default(),
+        discards: DiscardedWrites::new(joined.tasks().problems().clone()),
         services: OwnerServices::default(),
         late_reminder_turns: Arc::new(Semaphore::new(limits.late_reminder_turns)),
         limits,

@@ -653,6 +653,8 @@ pub struct NodeLimits {
     pub idempotency_window: Duration,
     /// When a cycle of calls has lasted this long, one of them fails. Zero: never.
     pub deadlock: Duration,
+    /// How long a handler may still run after the node has lost its request. Its actor stays away from the app so long.
+    pub orphan_timeout: Duration,
 }
 
 impl Default for NodeLimits {
@@ -673,6 +675,7 @@ impl Default for NodeLimits {
             slow_call: Duration::from_secs(5),
             idempotency_window: Duration::from_secs(24 * 3_600),
             deadlock: Duration::from_secs(5),
+            orphan_timeout: Duration::from_secs(30),
         }
     }
 }

@@ -29,6 +29,7 @@ const TOPICS: &[Topic] = topics! {
     "apps": "Connect an app: with an SDK or without, in containers, with `dapr` command lines",
     "web-console": "See what the cluster does in a browser, and who gets in",
     "guarantees": "What is promised, what a crash does to a call, and all limits",
+    "turns": "Handlers that outlive their node, and which writes belong to a turn",
     "clusters": "Several machines, what a crash costs, and why a node holds no data",
     "data": "Where data lies on a machine, import and backup",
     "backup-restore": "Back up a cluster while it serves, and restore it or a few actors",

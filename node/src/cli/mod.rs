@@ -50,7 +50,7 @@ mod wait;
 
 use app_process::AppOutput;
 use callboard_network::discovery::{RunningNode, UNIX_SOCKET};
-use callboard_sidecar::os::{app_process, data_dir, env, listeners, port_holder, shell, supervisor};
+use callboard_sidecar::os::{app_dir, app_process, data_dir, env, listeners, port_holder, shell, supervisor};
 use command::{CliAction, ParseStop};
 use data_dir::DataDirChoice;
 use env::ProcessEnv;
@@ -199,6 +199,7 @@ fn prepare(launch: resolve::NodeLaunch, program: ProgramName) -> anyhow::Result<
         registry: !config.registry.ports.is_empty(),
     });
     let data = data_dir::hold(&launch.data, &config.cluster)?;
+    let app_dir = app_dir::hold(&launch.data, &config).context("make the folder for the notes about the app")?;
     config.data = if data.is_ephemeral() { DataDir::Ephemeral } else { DataDir::Path(data.path().to_owned()) };
     if let Some(name) = data.node_name() {
         if name != config.node_name {
@@ -236,7 +237,7 @@ fn prepare(launch: resolve::NodeLaunch, program: ProgramName) -> anyhow::Result<
     let announce = announcer::StartupAnnouncer::new(program, launch.child.is_some(), launch.logs.is_some());
     announce.starts(&config, &listeners.ports);
     let reload = Arc::default();
-    Ok(NodeStart { config, listeners, data, entry, child: launch.child, announce, reload })
+    Ok(NodeStart { config, listeners, data, app_dir, entry, child: launch.child, announce, reload })
 }
 
 /// Chooses a temporary folder if the usual one does not exist and cannot be made. Users of containers often have no

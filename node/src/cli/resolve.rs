@@ -132,6 +132,7 @@ fn launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppCommand>) -
             slow_call: reader.duration("slow-call-after", base.limits.slow_call),
             idempotency_window: reader.positive_duration("idempotency-window", base.limits.idempotency_window),
             deadlock: reader.duration("deadlock-after", base.limits.deadlock),
+            orphan_timeout: reader.duration("orphan-timeout", base.limits.orphan_timeout),
             ..base.limits.clone()
         },
         missed_firings: missed_firings(reader),

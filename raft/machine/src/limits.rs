@@ -49,7 +49,7 @@ pub const MAX_DROPPED: u64 = 1_024;
 /// The reason kept with a dropped firing or a parked event; a longer one is cut.
 pub(crate) const MAX_DROP_REASON_BYTES: usize = 1_024;
 /// The data kept with a dropped firing; larger data is not kept.
-pub(crate) const MAX_DROP_DATA_BYTES: usize = 4_096;
+pub const MAX_DROP_DATA_BYTES: usize = 4_096;
 
 /// Entries of the registry's log after which the outcome of a command may be forgotten.
 pub const MAX_OUTCOMES: u64 = 32_768;

@@ -138,6 +138,11 @@ impl ToDisk<disk::ActorOp> for ActorOp {
                     reason: reason.clone(),
                 })
             }
+            ActorOp::ReminderDiscarded { name, due, data } => Op::ReminderDiscarded(disk::ReminderDiscarded {
+                name: name.clone(),
+                due: due.as_micros(),
+                data: data.clone(),
+            }),
             ActorOp::DeleteActor => Op::DeleteActor(disk::DeleteActor {}),
             ActorOp::Expect { key, revision } => Op::Expect(disk::Expect { key: key.clone(), revision: *revision }),
             ActorOp::Key(KeyOp::Use { key, answer, max_keys }) => Op::UseKey(disk::UseKey {
@@ -184,6 +189,9 @@ impl FromDisk<disk::ActorOp> for ActorOp {
                 skipped: dropped.skipped,
                 reason: dropped.reason,
             },
+            Op::ReminderDiscarded(disk::ReminderDiscarded { name, due, data }) => {
+                ActorOp::ReminderDiscarded { name, due: Timestamp::from_micros(due), data }
+            }
             Op::DeleteActor(disk::DeleteActor {}) => ActorOp::DeleteActor,
             Op::Expect(expect) => ActorOp::Expect { key: expect.key, revision: expect.revision },
             Op::UseKey(disk::UseKey { id, fingerprint, window_micros, answer, max_keys }) => {

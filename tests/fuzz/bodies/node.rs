@@ -99,6 +99,7 @@ pub fn api_transaction(data: &[u8]) {
                 | ActorOp::DeleteReminder { .. }
                 | ActorOp::ReminderFired { .. }
                 | ActorOp::ReminderDropped { .. }
+                | ActorOp::ReminderDiscarded { .. }
                 | ActorOp::Topic { .. }
                 | ActorOp::Key(_)
                 | ActorOp::DeleteActor => panic!("a transaction has no {op:?}"),

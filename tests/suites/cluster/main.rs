@@ -15,6 +15,7 @@ mod import;
 mod moves;
 mod mtls;
 mod operate;
+mod orphans;
 mod reads;
 mod retries;
 mod rolling;

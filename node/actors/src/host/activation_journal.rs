@@ -32,9 +32,6 @@ const SLOTS_AT_A_TIME: usize = 64;
 /// Most lines have fewer bytes.
 const LINE_BYTES: usize = 128;
 
-/// The journal, and the fence with the actors that it lists.
-pub type LeftActors = (ActivationJournal, ActivationFence);
-
 /// The open file. Only the host's fence keeps the actors in memory: a second list of a million names would be too
 /// large.
 pub struct ActivationJournal {
@@ -87,7 +84,7 @@ impl ActivationJournal {
     /// # Errors
     ///
     /// The file exists and cannot be read, or it cannot be opened for writing. Damaged lines are only logged.
-    pub fn open(path: PathBuf, limits: FenceLimits) -> std::io::Result<LeftActors> {
+    pub fn open(path: PathBuf, limits: FenceLimits) -> std::io::Result<(Self, ActivationFence)> {
         let text = match std::fs::read(&path) {
             Ok(text) => text,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_base::clock;
-use callboard_base::http::trace_context::SpanContext;
 use callboard_base::stats::CallStats;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_base::telemetry::repeated::RepeatedLine;
@@ -21,8 +20,9 @@ use callboard_types::{ActorKey, Epoch, FencingToken, NodeId, PartitionId};
 use http::{HeaderMap, Response};
 use tokio::sync::watch;
 
-use super::activation_journal::LeftActors;
+use super::handlers::AppHandlers;
 use super::instances::{HostedInstances, LockedHostTable};
+use super::left_actors::LeftActors;
 use super::removal::InstanceRemover;
 use super::timers::HostTimers;
 use crate::counters::HostCounters;
@@ -39,6 +39,8 @@ pub struct HostLimits {
     pub timers: usize,
     /// How long the host waits for the app's answer to a request of a turn.
     pub turn: Duration,
+    /// How long a handler may still run after the host has lost its request.
+    pub orphan_timeout: Duration,
 }
 
 /// Handle of this node's host; clones share it.
@@ -61,7 +63,8 @@ impl ActorHost {
     /// Starts the host. `left` lists actors whose instances the app may still hold from before a restart. These
     /// instances are removed before they are used.
     pub fn start(app: AppChannel, left: LeftActors, node: NodeId, limits: HostLimits, tasks: Tasks) -> Self {
-        let (instances, counters) = (Arc::new(HostedInstances::new(app, left, limits.turn)), HostCounters::default());
+        let instances = Arc::new(HostedInstances::new(app, left, limits.turn, limits.orphan_timeout));
+        let counters = HostCounters::default();
         let remover = Arc::new(InstanceRemover::new(instances.clone(), counters.clone(), tasks.clone()));
         let (memory, timers) = (MemoryRoom::watch(&tasks), HostTimers::new(limits.timers));
         tasks.spawn(TaskKind::Service, "host-removals", remover.clone().remove_doubtful());
@@ -180,9 +183,9 @@ impl ActorHost {
         self.table().fence.is_in_turn(actor)
     }
 
-    /// The actor whose turn has caused a request with this span, if the turn runs here and its writes are held.
-    pub(crate) fn gated_turn_of(&self, span: SpanContext) -> Option<ActorKey> {
-        self.inner.instances.gated.actor_of(span)
+    /// The handlers that run in the app, or may still run there.
+    pub(crate) fn handlers(&self) -> &AppHandlers {
+        &self.inner.instances.handlers
     }
 
     /// The number of the actor's instance in the app. Each new instance of the actor gets another one.

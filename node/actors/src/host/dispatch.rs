@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use callboard_base::clock;
-use callboard_base::http::trace_context::SpanContext;
 use callboard_base::stats::{method_of, status_of};
 use callboard_base::telemetry::span::{self, Span};
 use callboard_engine::Instant;
@@ -23,6 +22,7 @@ use callboard_types::{ActorKey, FencingToken};
 use http::Response;
 
 use super::actor_host::{ActorHost, report_failure, silent_or_gone};
+use super::handlers::HandlerCommits;
 use super::instances::HostedInstances;
 use crate::counters::Callback;
 use crate::protocol::host_error::Error;
@@ -60,8 +60,14 @@ impl ActorHost {
         turn: TurnDispatch,
         permitted: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Result<Response<Bytes>, Error> {
+        if !turn.is_gated && self.type_config(&actor.actor_type).is_some_and(|config| config.commit_at_turn_end) {
+            return Err(AppError::NotSent("the actor's owner has not heard of --commit-at-turn-end yet".into()).into());
+        }
         let mut waits_until = None;
         let pass = loop {
+            if self.handlers().is_quarantined(actor) {
+                return Err(Error::Quarantined);
+            }
             // Created before the fence is asked, so that no removal is missed. It costs nothing unless it is awaited.
             let removed = self.inner.instances.removed.notified();
             let dispatch = DispatchHeader {
@@ -181,13 +187,17 @@ impl InFlightTurn {
             lapsed.store(!permits, Ordering::Relaxed);
             permits && may_send()
         };
-        let marked = self.is_gated.then(|| SpanContext::of(&call.headers)).flatten();
-        let listed = marked.and_then(|marked| instances.gated.add(marked, &self.actor));
+        let commits = if self.is_gated { HandlerCommits::AtTurnEnd } else { HandlerCommits::EachWrite };
+        let handler = instances.handlers.begin(&self.actor, &call.headers, commits);
         let asked = tokio::time::timeout(instances.turn_limit, instances.app.call_if(call.into_request(), &gate)).await;
-        drop(listed);
         let answer = asked.unwrap_or_else(|_elapsed| {
             Err(AppError::TimedOut(format!("no answer within {} s", instances.turn_limit.as_secs())))
         });
+        if answer.is_ok() && instances.table().fence.is_cut_off(&self.actor) {
+            handler.end_too_late();
+        } else {
+            handler.end(answer.as_ref().err());
+        }
         span.set_outcome(&answer);
         watch.end(status_of(&answer));
         self.finished(match &answer {

@@ -16,8 +16,9 @@ use callboard_types::{ActorKey, PartitionId};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
-use super::activation_journal::{ActivationJournal, JournalWrite, LeftActors};
-use super::gated_turns::GatedTurnMarks;
+use super::activation_journal::{ActivationJournal, JournalWrite};
+use super::handlers::AppHandlers;
+use super::left_actors::LeftActors;
 
 /// The instances in this node's app, and the channel to them.
 pub(super) struct HostedInstances {
@@ -30,7 +31,7 @@ pub(super) struct HostedInstances {
     pub quiet: Notify,
     /// How long the host waits for the app's answer to a request of a turn.
     pub turn_limit: Duration,
-    pub gated: GatedTurnMarks,
+    pub handlers: AppHandlers,
 }
 
 pub(super) struct HostTable {
@@ -77,7 +78,8 @@ impl DerefMut for LockedHostTable<'_> {
 }
 
 impl HostedInstances {
-    pub fn new(app: AppChannel, (journal, fence): LeftActors, turn_limit: Duration) -> Self {
+    pub fn new(app: AppChannel, left: LeftActors, turn_limit: Duration, orphan_timeout: Duration) -> Self {
+        let LeftActors { journal, fence, handlers } = left;
         let table = Mutex::new(HostTable {
             fence,
             journal,
@@ -87,8 +89,8 @@ impl HostedInstances {
             watched_for_quiet: HashSet::new(),
             adopted_by: BTreeMap::new(),
         });
-        let gated = GatedTurnMarks::default();
-        Self { view: app.watch(), app, table, removed: Notify::new(), quiet: Notify::new(), turn_limit, gated }
+        let handlers = AppHandlers::new(handlers, app.clone(), orphan_timeout);
+        Self { view: app.watch(), app, table, removed: Notify::new(), quiet: Notify::new(), turn_limit, handlers }
     }
 
     /// Asks the fence. A new actor is in the journal's file when this returns, so before its first request goes to the

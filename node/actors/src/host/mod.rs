@@ -14,8 +14,10 @@
 //!   actor_host           the handle: runs jobs, and knows which actors are active
 //!   removal              how an instance is removed from the app
 //!   instances            the fence and the journal, behind one lock
+//!   handlers             the handlers that run in the app, or may still run: which turn a write comes from
+//!   left_actors          what an earlier process of this node has left in the app, by the next two files
 //!   activation_journal   the instances that the app may still hold after a crash of this node
-//!   gated_turns          which turn a request to publish comes from
+//!   handler_file         the handlers that the app may still run then
 //!   write_lock           one write of an actor at a time
 //!   timers               the timers that were created on this node
 //! ```
@@ -23,8 +25,10 @@
 pub mod activation_journal;
 mod actor_host;
 mod dispatch;
-mod gated_turns;
+mod handler_file;
+pub(crate) mod handlers;
 mod instances;
+mod left_actors;
 mod removal;
 pub mod service;
 pub mod sessions;
@@ -33,4 +37,5 @@ pub(crate) mod write_lock;
 
 pub use actor_host::{ActorHost, HostLimits};
 pub(crate) use dispatch::TurnDispatch;
+pub use left_actors::{FolderAge, LeftActors};
 pub(crate) use removal::OngoingTurns;

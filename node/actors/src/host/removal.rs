@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_base::clock;
+use callboard_base::http::trace_context::mark_turn;
 use callboard_base::shares::PermitShares;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_base::telemetry::repeated::RepeatedLine;
@@ -28,6 +29,7 @@ use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Method, Request, Response};
 use tokio::sync::oneshot;
 
+use super::handlers::HandlerCommits;
 use super::instances::{HostTable, HostedInstances};
 use crate::counters::HostCounters;
 
@@ -143,7 +145,10 @@ impl InstanceRemover {
         }
         let unfinished =
             UnfinishedRemoval { instances: &self.instances, actor, removal, answer: DeleteAnswer::NoAnswer };
-        let answer = if self.instances.table().fence.still_removing(actor, removal.id) {
+        let answer = if self.instances.handlers.is_quarantined(actor) {
+            // The orphan could create the instance again after the `DELETE`.
+            DeleteAnswer::NoAnswer
+        } else if self.instances.table().fence.still_removing(actor, removal.id) {
             let answer = self.delete(actor).await;
             let is_done = answer.as_ref().is_ok_and(|answer| answer.status().is_success());
             self.counters.deactivated(&actor.actor_type, is_done);
@@ -176,10 +181,13 @@ impl InstanceRemover {
 
     /// Sends the `DELETE`, even to an app whose health checks fail: the instance must not outlive its activation.
     async fn delete(&self, actor: &ActorKey) -> Result<Response<Bytes>, AppError> {
-        match tokio::time::timeout(DELETE_LIMIT, self.instances.app.call_regardless(delete_request(actor))).await {
-            Ok(answer) => answer,
-            Err(_elapsed) => Err(AppError::Lost(format!("no answer within {} s", DELETE_LIMIT.as_secs()))),
-        }
+        let request = delete_request(actor);
+        let handler = self.instances.handlers.begin(actor, request.headers(), HandlerCommits::EachWrite);
+        let asked = tokio::time::timeout(DELETE_LIMIT, self.instances.app.call_regardless(request)).await;
+        let late = |_elapsed| Err(AppError::TimedOut(format!("no answer within {} s", DELETE_LIMIT.as_secs())));
+        let answer = asked.unwrap_or_else(late);
+        handler.end(answer.as_ref().err());
+        answer
     }
 
     /// Waits until no turn of the actor's instance runs, for `limit` at most. With [`OngoingTurns::Cut`], then cuts off
@@ -296,7 +304,7 @@ impl InstanceRemover {
         let is_wanted = |actor: &ActorKey| !except.contains(&actor.actor_type) && app.can_end(&actor.actor_type);
         let sealed = self.instances.table().fence.must_delete(usize::MAX, is_wanted);
         let mut by_type: BTreeMap<Arc<str>, Vec<ActorKey>> = BTreeMap::new();
-        for actor in sealed {
+        for actor in sealed.into_iter().filter(|actor| !self.instances.handlers.is_quarantined(actor)) {
             by_type.entry(actor.actor_type.clone()).or_default().push(actor);
         }
         by_type
@@ -348,5 +356,7 @@ fn delete_request(actor: &ActorKey) -> Request<Bytes> {
     *request.method_mut() = Method::DELETE;
     *request.uri_mut() = path::actor(actor);
     request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/x-protobuf"));
+    // The handler may save the state, like that of a turn.
+    mark_turn(request.headers_mut(), None, rand::random);
     request
 }

@@ -9,12 +9,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use callboard_base::http::held::HeldMemory;
-use callboard_engine::actor::output_gate::{GateLimits, OutputGate};
+use callboard_engine::actor::handlers::WriteOrigin;
+use callboard_engine::actor::output_gate::{CommitNumber, GateLimits, OutputGate};
 use callboard_machine::limits::{MAX_COMMAND_BYTES, MAX_OPS};
 use callboard_machine::partition::ActorOp;
 use callboard_types::{ActorKey, FencingToken, NodeId, ShardKey, Timestamp, WriteNumber};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
+
+use super::discards::DiscardedWrites;
 
 /// So many types with gates are known by name. If there are more, actors of all types look for a gate.
 const NAMED_TYPES: usize = 16;
@@ -47,6 +50,7 @@ pub(super) struct HeldOp {
     /// The time and the number of the write that it came with.
     pub now: Timestamp,
     pub number: Option<WriteNumber>,
+    pub origin: WriteOrigin,
     /// Limits the held writes of all actors of the node.
     pub _memory: HeldMemory,
 }
@@ -64,6 +68,7 @@ pub(super) struct ActivationGate {
     held: Mutex<HeldOps>,
     /// Notified when a commit has ended.
     resolved: Notify,
+    discards: DiscardedWrites,
 }
 
 impl ActivationGate {
@@ -94,21 +99,35 @@ impl ActivationGate {
         self.resolved.notify_waiters();
     }
 
+    /// See [`OutputGate::discard_turn`].
+    pub fn discard_turn(&self) -> CommitNumber {
+        let mut held = self.held();
+        held.turn_values().for_each(|one| self.discards.report(&self.actor, &one.op, one.origin));
+        held.discard_turn()
+    }
+
     pub fn fail(&self) {
-        self.held().fail();
+        let mut held = self.held();
+        held.values().for_each(|one| self.discards.report(&self.actor, &one.op, one.origin));
+        held.fail();
+        drop(held);
         self.resolved.notify_waiters();
     }
 }
 
 /// The gates of one epoch, by actor.
-#[derive(Default)]
 pub(super) struct ActivationGates {
     /// The types that have had a gate. Actors of other types need no lock to know that they have none.
     types: [OnceLock<Arc<str>>; NAMED_TYPES],
     gates: Mutex<HashMap<ActorKey, Arc<ActivationGate>>>,
+    discards: DiscardedWrites,
 }
 
 impl ActivationGates {
+    pub fn new(discards: DiscardedWrites) -> Self {
+        Self { types: Default::default(), gates: Mutex::default(), discards }
+    }
+
     /// The gate of the actor's activation, if it has one.
     pub fn of(&self, actor: &ActorKey) -> Option<Arc<ActivationGate>> {
         self.types[0].get()?;
@@ -127,8 +146,16 @@ impl ActivationGates {
             }
         }
         let held = Mutex::new(HeldOps::new(GateLimits { keys: MAX_OPS, bytes: MAX_COMMAND_BYTES }));
-        let (published, resolved) = (AtomicU64::new(0), Notify::new());
-        let gate = Arc::new(ActivationGate { actor: actor.clone(), token, host, scope, published, held, resolved });
+        let gate = Arc::new(ActivationGate {
+            actor: actor.clone(),
+            token,
+            host,
+            scope,
+            published: AtomicU64::new(0),
+            held,
+            resolved: Notify::new(),
+            discards: self.discards.clone(),
+        });
         self.gates.lock().insert(actor.clone(), gate.clone());
         gate
     }

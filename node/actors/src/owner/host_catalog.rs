@@ -207,13 +207,18 @@ impl HostCatalog {
         self.directory.borrow().type_hosts(actor).is_some_and(|hosted| hosted.hosts.contains(&host))
     }
 
-    /// Whether the host names the actor's type in `--commit-at-turn-end`. Only then does its app expect held writes,
-    /// and only then is its node certainly of a version whose reads see them.
+    /// Whether the host names the actor's type in `--commit-at-turn-end`. Only then does its app expect held writes.
+    /// If this is out of date, the host refuses the turn.
     pub fn has_flag(&self, host: NodeId, actor: &ActorKey) -> bool {
         if self.is_local(host) {
             return self.local_config(actor).is_some_and(|config| config.commit_at_turn_end);
         }
         self.directory.borrow().type_hosts(actor).is_some_and(|hosted| hosted.committing.contains(&host))
+    }
+
+    /// Whether a host on another node names the actor's type in `--commit-at-turn-end`.
+    pub fn has_flag_elsewhere(&self, actor: &ActorKey) -> bool {
+        self.directory.borrow().type_hosts(actor).is_some_and(|hosted| !hosted.committing.is_empty())
     }
 
     /// How a move treats running turns of the actor's type. Known even while no app hosts the type.
@@ -266,6 +271,17 @@ impl HostCatalog {
         // The directory may be a moment old: the chosen host may be gone, and this node's own app may have appeared.
         let chosen = hosted.selector.choose(me, actor).filter(is_there);
         chosen.or(here.then_some(me)).or_else(|| hosted.hosts.first().copied())
+    }
+
+    /// Like [`choose`](Self::choose), but none of `except`. It takes another host at random in place of those.
+    pub fn choose_except(&self, actor: &ActorKey, except: &[NodeId]) -> Option<NodeId> {
+        let is_allowed = |host: &NodeId| !except.contains(host);
+        self.choose(actor).filter(is_allowed).or_else(|| {
+            let here = self.local_config(actor).map(|_| self.node);
+            let directory = self.directory.borrow();
+            let others = directory.type_hosts(actor).into_iter().flat_map(|hosted| hosted.hosts.iter().copied());
+            others.chain(here).filter(is_allowed).choose(&mut rand::rng())
+        })
     }
 
     /// Chooses one of the healthy instances of an app at random.

@@ -212,6 +212,7 @@ fn compare(
             | ActorOp::DeleteReminder { .. }
             | ActorOp::ReminderFired { .. }
             | ActorOp::ReminderDropped { .. }
+            | ActorOp::ReminderDiscarded { .. }
             | ActorOp::DeleteActor
             | ActorOp::Key(_)
             | ActorOp::Topic { .. } => {}

@@ -23,6 +23,7 @@
 //!   reads             OwnerReads         reads rows between two checks of the lease
 //!   scheduler         TurnScheduler      says whose turn it is, and ends activations; has the epoch's table
 //!   gates             ActivationGates    has the held writes of each activation, under a lock of their own
+//!   discards          DiscardedWrites    reports the writes of other clients that a failed turn takes with it
 //!   call_tracker      CallTracker        knows which calls run and wait, and since when
 //!   host_client       HostClient         sends requests to hosts
 //!   host_catalog      HostCatalog        knows which app hosts which type, and chooses hosts
@@ -46,6 +47,7 @@
 
 mod call_tracker;
 mod context;
+mod discards;
 mod drain;
 mod gates;
 mod held_reads;
@@ -72,6 +74,7 @@ mod writes;
 
 pub(crate) use call_tracker::SlowCalls;
 pub use context::OwnerContext;
+pub use discards::DiscardedWrites;
 pub use drain::RunningJob;
 pub use partition_owner::PartitionOwner;
 pub use reminder_shares::ReminderShares;

@@ -2,8 +2,8 @@
 //!
 //! The owner fires the occurrence until the log says that the app has answered it or that it was dropped. So it fires
 //! at least once, never early, and is never skipped silently. An attempt of the failure policy is used up only if the
-//! app was asked and answered with an error or not at all. A missing host, a full mailbox or a change of owner uses up
-//! no attempt.
+//! app was asked and answered with an error or not at all. A missing host, a quarantine, a full mailbox or a change of
+//! owner uses up no attempt.
 //!
 //! A reminder may choose to leave out missed firings. One step then covers several firings, and one commit ends them.
 //!
@@ -34,6 +34,7 @@ use http::{HeaderMap, HeaderName, Response};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::context::OwnerContext;
+use super::discards::reminders_dropped;
 use super::drain::{OwnerDrain, RunningJob};
 use super::scheduler::TurnScheduler;
 use super::turn::TurnRunner;
@@ -274,6 +275,10 @@ impl ReminderRunner {
     async fn conclude(&self, firing: &ReminderFiring, row: &StoredReminder, step: FiringStep, dropped: Option<String>) {
         let next = schedule_of(&firing.id.actor, row).and_then(|schedule| schedule.next(step.due, step.number));
         let skipped = step.number.saturating_sub(firing.occurrence);
+        // A firing that was not delivered is left out by the user's own choice.
+        if dropped.is_some() && step.is_delivered {
+            self.context.tasks.problems().record(reminders_dropped(&firing.id.actor), 1);
+        }
         let name = firing.id.name.to_string();
         let (reminder_version, occurrence) = (firing.reminder_version, firing.occurrence);
         let op = match dropped {
@@ -337,9 +342,12 @@ pub(crate) fn job_headers(step: FiringStep) -> HeaderMap {
 pub(crate) fn job_error(error: HostError) -> Error {
     match error {
         HostError::App(error) => Error::App(error),
-        HostError::NotActive | HostError::Fenced | HostError::Full | HostError::Lapsed | HostError::Unwanted => {
-            Error::App(AppError::NotSent(error.to_string()))
-        }
+        HostError::NotActive
+        | HostError::Fenced
+        | HostError::Full
+        | HostError::Quarantined
+        | HostError::Lapsed
+        | HostError::Unwanted => Error::App(AppError::NotSent(error.to_string())),
     }
 }
 

@@ -201,6 +201,7 @@ fn stamped(actor: &ActorKey, write: StateWrite, wall: Timestamp, most: Duration)
         | ActorOp::DeleteReminder { .. }
         | ActorOp::ReminderFired { .. }
         | ActorOp::ReminderDropped { .. }
+        | ActorOp::ReminderDiscarded { .. }
         | ActorOp::DeleteActor
         | ActorOp::Key(_)
         | ActorOp::Topic { .. }) => op,

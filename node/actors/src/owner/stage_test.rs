@@ -36,9 +36,8 @@ use http::{HeaderMap, Response};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::host_client::{HeardNodes, HostClient, HostDirectory, TypeHosts};
-use super::{Error, OwnerContext, OwnerServices, OwnerState, PartitionOwner};
-use crate::host::activation_journal::ActivationJournal;
-use crate::host::{ActorHost, HostLimits};
+use super::{DiscardedWrites, Error, OwnerContext, OwnerServices, OwnerState, PartitionOwner};
+use crate::host::{ActorHost, FolderAge, HostLimits, LeftActors};
 use crate::protocol::{ActorTurn, EventMark};
 
 pub const NODE: NodeId = NodeId(7);
@@ -148,8 +147,8 @@ impl Stage {
     async fn build(journal: &str, committing: Vec<String>, change: impl FnOnce(AppConfig) -> AppConfig) -> Self {
         let (tasks, memory) = (Tasks::new(), MemoryDisk::new());
         let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("opened");
-        std::fs::write(&path, journal).expect("writes the journal");
+        drop(left_in(folder.path()));
+        std::fs::write(folder.path().join("opened"), journal).expect("writes the journal");
         let (record, asked) = mpsc::unbounded_channel();
         let app = App::hosting(&["Cat"]).await;
         app.on("/actors/", move |call| {
@@ -163,7 +162,7 @@ impl Stage {
             }
         });
         let groups = groups(&memory).await;
-        let context = context(change(AppConfig::new(app.port())), committing, &path, &groups, &tasks).await;
+        let context = context(change(AppConfig::new(app.port())), committing, folder.path(), &groups, &tasks).await;
         let replica = groups.partition(P).expect("the partition is here");
         let partition = PartitionOwner::new(replica.clone(), context.clone());
         // The loop of the owner is dropped when it serves, so only the test can end the epoch.
@@ -314,15 +313,17 @@ async fn groups(memory: &MemoryDisk) -> Groups {
     groups
 }
 
+fn left_in(folder: &Path) -> LeftActors {
+    LeftActors::read(folder, FolderAge::New, None, FenceLimits { activations: 100 }).expect("the files are read")
+}
+
 /// The owner's context. Waits until the app is reached.
-async fn context(app: AppConfig, held: Vec<String>, journal: &Path, groups: &Groups, tasks: &Tasks) -> OwnerContext {
+async fn context(app: AppConfig, held: Vec<String>, folder: &Path, groups: &Groups, tasks: &Tasks) -> OwnerContext {
     let limits = ChannelLimits { head: 4_096, metadata: 1 << 20, body: 1 << 20, message: 1 << 20, answer: TIMEOUT };
     let channel = AppChannel::start(Some(app), "own", None, tasks, limits, AppCalls::default());
     let channel = channel.with_commit_at_turn_end(held);
-    let journal =
-        ActivationJournal::open(journal.to_owned(), FenceLimits { activations: 100 }).expect("the journal is read");
-    let limits = HostLimits { timers: 100, turn: 6 * TIMEOUT };
-    let host = ActorHost::start(channel.clone(), journal, NODE, limits, tasks.clone());
+    let limits = HostLimits { timers: 100, turn: 6 * TIMEOUT, orphan_timeout: 6 * TIMEOUT };
+    let host = ActorHost::start(channel.clone(), left_in(folder), NODE, limits, tasks.clone());
     channel.watch().wait_for(|view| view.hosted.is_some()).await.expect("the app is reached");
     OwnerContext {
         cluster: CLUSTER,
@@ -341,6 +342,7 @@ async fn context(app: AppConfig, held: Vec<String>, journal: &Path, groups: &Gro
         reminder_turns: Arc::new(PermitShares::new(16)),
         reminder_shares: Arc::default(),
         late_reminder_turns: Arc::new(Semaphore::new(16)),
+        discards: DiscardedWrites::new(tasks.problems().clone()),
         services: OwnerServices::default(),
         tasks: tasks.clone(),
     }

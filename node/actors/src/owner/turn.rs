@@ -102,7 +102,10 @@ impl TurnRunner {
         watch.waited(admitted.as_ref().err());
         let (call, start) = admitted?;
         let (runner, limit) = (self.clone(), turn.answer_within);
-        let has_gate = config.commit_at_turn_end || turn.needs_gate() || self.scheduler.gates.of(&turn.actor).is_some();
+        let has_gate = config.commit_at_turn_end
+            || hosts.has_flag_elsewhere(&turn.actor)
+            || turn.needs_gate()
+            || self.scheduler.gates.of(&turn.actor).is_some();
         // With a gate: whether the turn's writes are on their way to the log.
         let commits = has_gate.then(Arc::<AtomicBool>::default);
         let gate = commits.clone();
@@ -141,20 +144,21 @@ impl TurnRunner {
         mut start: TurnStart,
         commits: Option<&AtomicBool>,
     ) -> Result<Response<Bytes>, Error> {
+        // The hosts that have quarantined the actor.
+        let mut avoided = Vec::new();
         loop {
             let started = self.scheduler.started(start.turn);
+            start.host = self.choose_host(turn, &start, &avoided);
+            if start.host.is_none() && !avoided.is_empty() {
+                started.finish(TurnEnd::NotDispatched);
+                return Err(Error::Quarantined);
+            }
             let mut gated = None;
             if commits.is_some() {
-                start.host = self.choose_host(turn, &start);
                 gated = Box::pin(self.commits.enter(turn, &start)).await?;
                 if let Some(repeat) = gated.take_if(|gated| gated.is_repeat()) {
                     let done = Ok(Response::default());
                     return Box::pin(repeat.finish(started, TurnEnd::NotDispatched, done, CONFIRM)).await;
-                }
-                // A host may have come since the gate was asked, but this turn must not run without a gate.
-                if gated.is_none() && turn.needs_gate() {
-                    started.finish(TurnEnd::NotDispatched);
-                    return Err(Error::NoHost);
                 }
             }
             let dispatched = tokio::select! {
@@ -176,6 +180,7 @@ impl TurnRunner {
             };
             match end {
                 DispatchEnd::HostRefused => {
+                    avoided.extend(start.host.filter(|_| matches!(answer, Err(Error::Quarantined))));
                     tracked.restarts();
                     start = self.scheduler.reopen(turn, call, started, RestartReason::HostRefused).await?
                 }
@@ -208,7 +213,7 @@ impl TurnRunner {
         if let Err(over) = self.lease.check() {
             return (Err(over.into()), not_dispatched);
         }
-        let Some(host) = self.choose_host(turn, start) else { return (Err(Error::NoHost), not_dispatched) };
+        let Some(host) = start.host else { return (Err(Error::NoHost), not_dispatched) };
         let mut dispatch = TurnDispatch {
             token: self.scheduler.table().mailboxes.token(start.activation),
             opens: start.opens,
@@ -236,6 +241,7 @@ impl TurnRunner {
         match answer {
             Ok(response) => (Ok(response), DispatchEnd::Ended(TurnEnd::Done)),
             Err(HostError::NotActive | HostError::Fenced) => (Err(Error::Fenced), DispatchEnd::HostRefused),
+            Err(HostError::Quarantined) => (Err(Error::Quarantined), DispatchEnd::HostRefused),
             Err(HostError::Unwanted) => (Err(Error::Unwanted), not_dispatched),
             Err(HostError::Lapsed) => {
                 let not_sent = |()| Error::App(AppError::NotSent(HostError::Lapsed.to_string()));
@@ -263,11 +269,12 @@ impl TurnRunner {
     }
 
     /// The host of the turn's activation. Chooses one for a new activation.
-    fn choose_host(&self, turn: &ActorTurn, start: &TurnStart) -> Option<NodeId> {
+    fn choose_host(&self, turn: &ActorTurn, start: &TurnStart, avoided: &[NodeId]) -> Option<NodeId> {
         if let Some(host) = start.host {
             return Some(host);
         }
-        let host = self.hosts.catalog().choose(&turn.actor).or(turn.last_host)?;
+        let last_host = turn.last_host.filter(|host| !avoided.contains(host));
+        let host = self.hosts.catalog().choose_except(&turn.actor, avoided).or(last_host)?;
         self.scheduler.table().mailboxes.assign_host(start.turn, host);
         Some(host)
     }

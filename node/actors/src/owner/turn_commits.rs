@@ -18,6 +18,7 @@ use callboard_base::http::held::HeldMemory;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_engine::Instant;
 use callboard_engine::actor::activation::EndReason;
+use callboard_engine::actor::handlers::WriteOrigin;
 use callboard_engine::actor::mailbox::{RequestKind, TurnEnd, TurnRefusal, TurnStart};
 use callboard_engine::actor::output_gate::{CommitFate, CommitNumber, GateBatch, GateRefusal, HeldWrite};
 use callboard_machine::limits::{MAX_COMMAND_BYTES, MAX_OPS};
@@ -167,6 +168,7 @@ impl TurnCommits {
     /// Checks the write as the log would, because a later refusal would fail all turns of its commit.
     async fn batch_of(&self, gate: &ActivationGate, write: &StateWrite) -> Result<GateBatch<HeldRow, HeldOp>, Error> {
         let (now, number) = (write.now, write.author.and_then(|author| author.number));
+        let origin = write.author.map_or(WriteOrigin::Unknown, |author| author.origin);
         let mut batch = GateBatch::default();
         for op in &write.ops {
             let (bytes, mut op) = (partition::check_op(op)?, op.clone());
@@ -187,6 +189,7 @@ impl TurnCommits {
                 }
                 ActorOp::ReminderFired { .. }
                 | ActorOp::ReminderDropped { .. }
+                | ActorOp::ReminderDiscarded { .. }
                 | ActorOp::DeleteActor
                 | ActorOp::Key(_)
                 | ActorOp::Topic { .. } => {
@@ -195,7 +198,7 @@ impl TurnCommits {
             };
             let memory = HeldMemory::of_body((bytes + OP_OVERHEAD) as u64)
                 .map_err(|full| Error::TooLarge(format!("cannot hold the write until its commit: {full}")))?;
-            batch.put(row, HeldOp { op, now, number, _memory: memory }, bytes);
+            batch.put(row, HeldOp { op, now, number, origin, _memory: memory }, bytes);
         }
         Ok(batch)
     }
@@ -385,7 +388,8 @@ impl GatedTurn {
         let mut batch = GateBatch::default();
         let bytes = partition::check_op(&op)?;
         let memory = HeldMemory::without_limit((bytes + OP_OVERHEAD) as u64);
-        batch.put(row, HeldOp { op, now: clock::wall(), number: None, _memory: memory }, bytes);
+        let held = HeldOp { op, now: clock::wall(), number: None, origin: WriteOrigin::Turn, _memory: memory };
+        batch.put(row, held, bytes);
         let taken = self.gate.held().hold(None, batch);
         match taken {
             Ok(_in_turn) => Ok(()),
@@ -399,7 +403,7 @@ impl GatedTurn {
     fn discard(&mut self) -> CommitNumber {
         self.is_running = false;
         self.commits.end_activation(&self.gate);
-        self.gate.held().discard_turn()
+        self.gate.discard_turn()
     }
 }
 
@@ -431,7 +435,7 @@ fn next_commit(gate: &ActivationGate) -> Option<StateWrite> {
     let reminders = batch.values().filter(|one| matches!(one.op, ActorOp::PutReminder { .. }));
     let now = reminders.map(|one| one.now).max().unwrap_or_else(clock::wall);
     let ops = batch.values().map(|one| one.op.clone()).collect();
-    Some(StateWrite { author: Some(WriteAuthor { token: gate.token, number }), ops, now })
+    Some(StateWrite { author: Some(WriteAuthor { token: gate.token, number, origin: WriteOrigin::Turn }), ops, now })
 }
 
 async fn durable(gate: &ActivationGate, commit: CommitNumber) -> Result<(), Error> {

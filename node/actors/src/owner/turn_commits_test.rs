@@ -3,17 +3,22 @@
 use bytes::Bytes;
 use callboard_base::clock;
 use callboard_engine::actor::drain::DrainCause;
+use callboard_engine::actor::handlers::WriteOrigin;
 use callboard_machine::partition::{ActorOp, CommandRejection, ReminderSpec, StateValue};
+use callboard_sidecar::app::call::AppCall;
+use callboard_sidecar::app::{Error as AppError, path};
 use callboard_types::{Activation, FailurePolicy, NodeId, Timestamp};
 
 use super::stage_test::{Asked, Call, Stage, TIMEOUT, answered, cat, upsert};
 use super::{DrainOutcome, Error};
+use crate::host::TurnDispatch;
+use crate::protocol::host_error::Error as HostError;
 use crate::protocol::{ActorRequest, WriteAuthor};
 
 /// A write of the first activation of felix.
 fn write(stage: &Stage, op: ActorOp) -> impl Future<Output = Result<(), Error>> + use<> {
     let (owner, token) = (stage.owner.clone(), stage.owner.scheduler.table().mailboxes.token(Activation(1)));
-    let author = Some(WriteAuthor { token, number: None });
+    let author = Some(WriteAuthor { token, number: None, origin: WriteOrigin::Unknown });
     let request = ActorRequest::Commit { author, ops: vec![op], now: clock::wall() };
     async move { answered(owner.requests.answer(&cat("felix"), &request)).await.map(drop) }
 }
@@ -187,5 +192,36 @@ async fn an_answer_is_not_released_if_the_lease_has_ended_during_its_commit() {
     stage.memory.release_commits();
     let answer = answered(call).await;
     assert!(matches!(answer, Err(Error::Unknown(_))), "{answer:?}");
+    stage.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_host_with_the_flag_refuses_a_turn_without_a_gate() {
+    let mut stage = Stage::open_committing().await;
+    let turn = TurnDispatch {
+        token: stage.owner.scheduler.table().mailboxes.token(Activation(1)),
+        opens: true,
+        chain: None,
+        idle_deadline: clock::monotonic(),
+        session: None,
+        tick: None,
+        is_gated: false,
+        call: AppCall::callback(path::timer(&cat("felix"), "nap"), Vec::new()),
+    };
+    let host = stage.context.hosts.local().clone();
+    let answer = stage.answered_unasked(host.dispatch(&cat("felix"), turn, || true)).await;
+    assert!(matches!(answer, Err(HostError::App(AppError::NotSent(_)))), "{answer:?}");
+    stage.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_held_reminder_without_a_context_is_reported_when_the_epoch_ends() {
+    let (stage, call, asked) = in_turn().await;
+    write(&stage, reminder(false)).await.expect("it is held");
+    stage.owner.end();
+    let (actor, op) = answered(stage.context.discards.next()).await;
+    assert!(actor == cat("felix") && matches!(&op, ActorOp::ReminderDiscarded { name, .. } if name == "nap"), "{op:?}");
+    asked.answer();
+    answered(call).await.expect_err("the turn has failed");
     stage.end().await;
 }

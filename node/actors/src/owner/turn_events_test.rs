@@ -1,6 +1,7 @@
 //! Turns that handle an event, and events that a turn publishes.
 
 use callboard_base::clock;
+use callboard_engine::actor::handlers::WriteOrigin;
 use callboard_machine::partition::topic::{BacklogLimit, BacklogOverflow, EventRecord, TopicOp, TopicRejection};
 use callboard_machine::partition::{ActorOp, CommandRejection};
 use callboard_types::{ShardKey, TopicKey};
@@ -29,7 +30,7 @@ pub(super) async fn write(stage: &Stage, op: ActorOp) -> Result<(), Error> {
         let activation = table.mailboxes.running().next().expect("a turn runs").activation;
         table.mailboxes.token(activation)
     };
-    let author = Some(WriteAuthor { token, number: None });
+    let author = Some(WriteAuthor { token, number: None, origin: WriteOrigin::Unknown });
     let request = ActorRequest::Commit { author, ops: vec![op], now: clock::wall() };
     answered(stage.owner.requests.answer(&cat("felix"), &request)).await.map(drop)
 }

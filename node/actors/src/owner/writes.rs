@@ -233,6 +233,7 @@ fn outcome(result: &Result<(), Error>) -> WriteOutcome {
             Error::Unknown(_)
             | Error::Cut(_)
             | Error::NoHost
+            | Error::Quarantined
             | Error::Refused(_)
             | Error::NoTurn(..)
             | Error::Deadlock(_)

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use callboard_base::clock;
+use callboard_engine::actor::handlers::WriteOrigin;
 use callboard_machine::partition::ActorOp;
 use callboard_types::{Activation, Epoch, FencingToken, WriteNumber};
 
@@ -13,7 +14,7 @@ use crate::protocol::{ActorRequest, WriteAuthor};
 
 /// A write of the cat felix, with or without an activation as its author.
 fn write(author: Option<FencingToken>) -> StateWrite {
-    let author = author.map(|token| WriteAuthor { token, number: Some(WriteNumber(1)) });
+    let author = author.map(|token| WriteAuthor { token, number: Some(WriteNumber(1)), origin: WriteOrigin::Unknown });
     StateWrite { author, ops: vec![upsert("food", "fish")], now: clock::wall() }
 }
 

@@ -11,6 +11,7 @@ use callboard_base::clock;
 use callboard_engine::Instant;
 use callboard_engine::actor::actor_config::{ActorTypeConfig, HostedTypes, ReentrancyConfig};
 use callboard_engine::actor::fence::{ExpiredHosts, SealReport, SealedActivation, SealedTurn};
+use callboard_engine::actor::handlers::WriteOrigin;
 use callboard_engine::actor::mailbox::{ReentrancyId, RequestKind};
 use callboard_machine::partition::idempotency::IdempotencyKey;
 use callboard_machine::partition::{ActorCommand, ActorOp, StateValue, StoredReminder};
@@ -219,9 +220,10 @@ pub fn encode_actor_request(actor: &ActorKey, request: &ActorRequest) -> wire::A
             token: author.map(|author| encode_token(&author.token)),
             number: author.and_then(|author| author.number).map_or(0, |number| number.0),
             command: encode_ops(actor, *now, ops),
+            origin: author.map_or(0, |author| encode_origin(author.origin).into()),
         }),
         ActorRequest::LastSave { ops, now } => {
-            WireRequest::LastSave(wire::Commit { token: None, number: 0, command: encode_ops(actor, *now, ops) })
+            WireRequest::LastSave(wire::Commit { command: encode_ops(actor, *now, ops), ..wire::Commit::default() })
         }
         ActorRequest::State { key, .. } => WireRequest::State(key.clone()),
         ActorRequest::Reminder { name, .. } => WireRequest::Reminder(name.clone()),
@@ -295,9 +297,10 @@ pub fn decode_actor_request(
             }))
         }
         WireRequest::Commit(commit) => {
+            let origin = decode_origin(commit.origin());
             let number = (commit.number > 0).then_some(WriteNumber(commit.number));
             let token = commit.token.map(|token| decode_token(cluster, Some(token))).transpose()?;
-            let author = token.map(|token| WriteAuthor { token, number });
+            let author = token.map(|token| WriteAuthor { token, number, origin });
             let command = decode_ops(&actor, &commit.command)?;
             ActorRequest::Commit { author, ops: command.ops, now: command.now }
         }
@@ -516,4 +519,20 @@ fn decode_type(one: wire::HostedType) -> (Arc<str>, ActorTypeConfig) {
         commit_at_turn_end: one.commit_at_turn_end,
     };
     (one.name.into(), config)
+}
+
+fn encode_origin(origin: WriteOrigin) -> wire::commit::Origin {
+    match origin {
+        WriteOrigin::Turn => wire::commit::Origin::Turn,
+        WriteOrigin::Unknown => wire::commit::Origin::Unknown,
+        WriteOrigin::OtherTrace => wire::commit::Origin::OtherTrace,
+    }
+}
+
+fn decode_origin(origin: wire::commit::Origin) -> WriteOrigin {
+    match origin {
+        wire::commit::Origin::Turn => WriteOrigin::Turn,
+        wire::commit::Origin::Unknown => WriteOrigin::Unknown,
+        wire::commit::Origin::OtherTrace => WriteOrigin::OtherTrace,
+    }
 }

@@ -25,6 +25,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use callboard_base::clock;
 use callboard_engine::Instant;
+use callboard_engine::actor::handlers::WriteOrigin;
 use callboard_machine::partition::{ActorOp, StateValue, StoredReminder};
 use callboard_types::{FencingToken, NodeId, PartitionId, Timestamp, WriteNumber};
 use http::Response;
@@ -178,6 +179,8 @@ pub struct WriteAuthor {
     /// By this number the log recognises a write that is sent again. `None`: the owner is on the node of the app. No
     /// answer can get lost then, so the write is never sent again, and the log need not remember it.
     pub number: Option<WriteNumber>,
+    /// If the write is discarded with a turn, the owner reports that, unless the write is that turn's own.
+    pub origin: WriteOrigin,
 }
 
 /// Marks the first answer of an activation: its host is crowded, so the owner ends idle activations there.

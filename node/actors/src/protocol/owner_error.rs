@@ -24,6 +24,9 @@ pub enum Error {
     /// No app of the node hosts the type. Nothing happened.
     #[error("the actor type is not hosted")]
     NoHost,
+    /// Each host of the type has quarantined the actor. Nothing happened.
+    #[error("each app that hosts the actor may still run a handler of it that was cut off; see --orphan-timeout")]
+    Quarantined,
     /// The mailbox has no room for the call, or its chain is too deep. Nothing happened.
     #[error(transparent)]
     Refused(#[from] TurnRefusal),
@@ -70,6 +73,7 @@ impl Error {
         match self {
             Error::NotServing(_) | Error::Cut(_) => ErrorClass::Redirected,
             Error::NoHost | Error::NoTurn(..) | Error::TooManyReminders(_) | Error::DiskFull => ErrorClass::Busy,
+            Error::Quarantined => ErrorClass::Busy,
             Error::Refused(refusal) => refusal.class(),
             Error::App(error) => error.class(),
             Error::Unknown(_) => ErrorClass::Unknown,

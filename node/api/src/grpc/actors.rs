@@ -7,6 +7,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use callboard_actors::WriteSource;
 use callboard_base::clock;
 use callboard_base::http::error::{ApiCode, ApiError};
 use callboard_base::http::grpc::headers::timeout;
@@ -97,7 +98,11 @@ pub async fn get_state(node: &NodeContext, asked: GetActorStateRequest) -> Resul
     Ok(GetActorStateResponse { data: value.value, metadata: expires.into_iter().collect() })
 }
 
-pub async fn save_state(node: &NodeContext, asked: ExecuteActorStateTransactionRequest) -> Result<(), ApiError> {
+pub async fn save_state(
+    node: &NodeContext,
+    source: WriteSource,
+    asked: ExecuteActorStateTransactionRequest,
+) -> Result<(), ApiError> {
     let actor = own_actor(node, &asked.actor_type, &asked.actor_id)?;
     let now = clock::wall();
     let ops: Result<Vec<_>, Unfit> = asked.operations.into_iter().map(|row| operation(row, now)).collect();
@@ -105,7 +110,7 @@ pub async fn save_state(node: &NodeContext, asked: ExecuteActorStateTransactionR
         let why = format!("operation type {operation} not supported");
         return Err(ApiError::new(ApiCode::ActorStateTransactionSave, why).with_grpc(GrpcCode::Unimplemented));
     }
-    api::state::save(node, &actor, ops, now).await
+    api::state::save(node, &actor, source, ops, now).await
 }
 
 fn operation(row: TransactionalActorStateOperation, now: Timestamp) -> Result<ActorOp, Unfit> {
@@ -121,7 +126,11 @@ fn operation(row: TransactionalActorStateOperation, now: Timestamp) -> Result<Ac
     }
 }
 
-pub async fn put_reminder(node: &NodeContext, asked: RegisterActorReminderRequest) -> Result<(), ApiError> {
+pub async fn put_reminder(
+    node: &NodeContext,
+    source: WriteSource,
+    asked: RegisterActorReminderRequest,
+) -> Result<(), ApiError> {
     let actor = own_actor(node, &asked.actor_type, &asked.actor_id)?;
     let request = ReminderRequest {
         data: json_of(&asked.data),
@@ -131,7 +140,7 @@ pub async fn put_reminder(node: &NodeContext, asked: RegisterActorReminderReques
         overwrite: asked.overwrite.unwrap_or(true),
         policy: policy(asked.failure_policy)?,
     };
-    api::reminders::put(node, &actor, &asked.name, request).await
+    api::reminders::put(node, &actor, source, &asked.name, request).await
 }
 
 /// The JSON string for these bytes. `None` if they are empty.
@@ -153,19 +162,24 @@ pub(super) fn policy(given: Option<JobFailurePolicy>) -> Result<FailurePolicy, A
     }
 }
 
-pub async fn delete_reminder(node: &NodeContext, asked: UnregisterActorReminderRequest) -> Result<(), ApiError> {
+pub async fn delete_reminder(
+    node: &NodeContext,
+    source: WriteSource,
+    asked: UnregisterActorReminderRequest,
+) -> Result<(), ApiError> {
     let actor = own_actor(node, &asked.actor_type, &asked.actor_id)?;
-    api::reminders::delete(node, &actor, &asked.name).await
+    api::reminders::delete(node, &actor, source, &asked.name).await
 }
 
 /// Deletes the reminders of one actor, or of all actors of a type if the request names no actor.
 pub async fn delete_reminders(
     node: &NodeContext,
+    source: WriteSource,
     asked: UnregisterActorRemindersByTypeRequest,
 ) -> Result<UnregisterActorRemindersByTypeResponse, ApiError> {
     match asked.actor_id {
-        Some(id) => api::reminders::delete_of_actor(node, &own_actor(node, &asked.actor_type, &id)?).await?,
-        None => api::reminders::delete_of_type(node, &asked.actor_type).await?,
+        Some(id) => api::reminders::delete_of_actor(node, &own_actor(node, &asked.actor_type, &id)?, source).await?,
+        None => api::reminders::delete_of_type(node, &asked.actor_type, source).await?,
     }
     Ok(UnregisterActorRemindersByTypeResponse {})
 }
@@ -214,7 +228,11 @@ fn shown(actor: &ActorKey, reminder: &StoredReminder) -> ActorReminder {
     }
 }
 
-pub async fn put_timer(node: &NodeContext, asked: RegisterActorTimerRequest) -> Result<(), ApiError> {
+pub async fn put_timer(
+    node: &NodeContext,
+    source: WriteSource,
+    asked: RegisterActorTimerRequest,
+) -> Result<(), ApiError> {
     let actor = own_actor(node, &asked.actor_type, &asked.actor_id)?;
     let request = TimerRequest {
         data: json_of(&asked.data),
@@ -223,7 +241,7 @@ pub async fn put_timer(node: &NodeContext, asked: RegisterActorTimerRequest) -> 
         period: asked.period,
         ttl: asked.ttl,
     };
-    api::timers::put(node, &actor, &asked.name, request).await
+    api::timers::put(node, &actor, source, &asked.name, request).await
 }
 
 /// Succeeds even if there is no such timer.

@@ -209,7 +209,7 @@ impl GrpcApiInner {
         }
         let mut response = match called {
             CalledMethod::Dapr(rpc) => {
-                if rpc.label() == Label::Publish {
+                if rpc.label() == Label::Publish || trace.parent.is_some() {
                     request.extensions_mut().insert(trace.clone());
                 }
                 let mut response = self.answer(rpc, request, span).await;
@@ -241,6 +241,7 @@ impl GrpcApiInner {
         let (node, limit) = (&self.node, self.node.config.http.max_body);
         let (head, body) = request.into_parts();
         let span = (span, head.uri.path());
+        let source = || crate::operations::actors::source(&head.headers, &head.extensions);
         match rpc {
             DaprMethod::InvokeActor => {
                 let calls = self.invoker.calls();
@@ -248,22 +249,24 @@ impl GrpcApiInner {
             }
             DaprMethod::GetActorState => unary::answer(limit, body, |asked| actors::get_state(node, asked)).await,
             DaprMethod::ExecuteActorStateTransaction => {
-                unary::answer(limit, body, |asked| actors::save_state(node, asked)).await
+                unary::answer(limit, body, |asked| actors::save_state(node, source(), asked)).await
             }
             DaprMethod::RegisterActorReminder => {
-                unary::answer(limit, body, |asked| actors::put_reminder(node, asked)).await
+                unary::answer(limit, body, |asked| actors::put_reminder(node, source(), asked)).await
             }
             DaprMethod::UnregisterActorReminder => {
-                unary::answer(limit, body, |asked| actors::delete_reminder(node, asked)).await
+                unary::answer(limit, body, |asked| actors::delete_reminder(node, source(), asked)).await
             }
             DaprMethod::UnregisterActorRemindersByType => {
-                unary::answer(limit, body, |asked| actors::delete_reminders(node, asked)).await
+                unary::answer(limit, body, |asked| actors::delete_reminders(node, source(), asked)).await
             }
             DaprMethod::GetActorReminder => unary::answer(limit, body, |asked| actors::get_reminder(node, asked)).await,
             DaprMethod::ListActorReminders => {
                 unary::answer(limit, body, |asked| actors::list_reminders(node, asked)).await
             }
-            DaprMethod::RegisterActorTimer => unary::answer(limit, body, |asked| actors::put_timer(node, asked)).await,
+            DaprMethod::RegisterActorTimer => {
+                unary::answer(limit, body, |asked| actors::put_timer(node, source(), asked)).await
+            }
             DaprMethod::UnregisterActorTimer => {
                 unary::answer(limit, body, |asked| actors::delete_timer(node, asked)).await
             }

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use callboard_actors::WriteSource;
 use callboard_base::http::body::{self, Body};
 use callboard_base::http::error::{ApiError, no_content};
 use callboard_engine::parse::json;
@@ -47,15 +48,17 @@ pub async fn handle(
         ActorRoute::SaveState { .. } => state::save(node, &actor, request).await,
         ActorRoute::GetState { key, .. } => state::get(node, &actor, &key).await,
         ActorRoute::PutReminder { name, .. } => {
+            let source = source(&request);
             let request = registration(node, request, ReminderRequest::from_json).await?;
-            Box::pin(api::reminders::put(node, &actor, &name, request)).await.map(|()| no_content())
+            Box::pin(api::reminders::put(node, &actor, source, &name, request)).await.map(|()| no_content())
         }
         ActorRoute::GetReminder { name, .. } => Box::pin(reminders::get(node, &actor, &name)).await,
         ActorRoute::DeleteReminder { name, .. } => Box::pin(reminders::delete(node, &actor, &name, request)).await,
         ActorRoute::ListReminders { .. } => Box::pin(reminders::list(node, &actor)).await,
         ActorRoute::PutTimer { name, .. } => {
+            let source = source(&request);
             let request = registration(node, request, TimerRequest::from_json).await?;
-            Box::pin(api::timers::put(node, &actor, &name, request)).await.map(|()| no_content())
+            Box::pin(api::timers::put(node, &actor, source, &name, request)).await.map(|()| no_content())
         }
         // Succeeds even if there is no such timer.
         ActorRoute::DeleteTimer { name, .. } => {
@@ -65,7 +68,8 @@ pub async fn handle(
         ActorRoute::DeleteActor { .. } => {
             let _place = calls.of_actor_type(request.version(), &actor.actor_type)?;
             let role = request.extensions().get().copied();
-            Box::pin(api::delete(node, &actor, role)).await.map(|()| no_content())
+            let source = source(&request);
+            Box::pin(api::delete(node, &actor, source, role)).await.map(|()| no_content())
         }
     }
 }
@@ -104,6 +108,10 @@ async fn invoke(
     let call =
         api::ActorCall { caller, method: &method, query: head.uri.query(), headers: head.headers, body, timeout: None };
     Ok(api::invoke(node, actor, call).await?.map(Body::full))
+}
+
+fn source(request: &Request<Body>) -> WriteSource {
+    api::source(request.headers(), request.extensions())
 }
 
 /// Reads the whole body of a request.

@@ -209,7 +209,12 @@ impl ApiMiddleware {
         let trace = accept_trace(request.headers_mut(), is_health);
         exchange.trace = trace.map_err(|invalid| text(StatusCode::BAD_REQUEST, invalid.to_string()))?;
         exchange.span = exchange.trace.as_ref().map(|trace| spans::begin(trace, routed, request));
-        if let (Ok(ApiRoute::Publish(_)), Some(trace)) = (routed, &exchange.trace) {
+        // An extension costs allocations, so only the routes that read it get one.
+        let is_read = |trace: &&TraceContext| match routed {
+            Ok(ApiRoute::Actor(route)) => trace.parent.is_some() && !matches!(route, ActorRoute::Method { .. }),
+            other => matches!(other, Ok(ApiRoute::Publish(_))),
+        };
+        if let Some(trace) = exchange.trace.as_ref().filter(is_read) {
             request.extensions_mut().insert(trace.clone());
         }
         exchange.cors = self.cors.as_ref().map(|cors| cors.check(request)).transpose()?;

@@ -1,9 +1,9 @@
 //! Jobs of this node's app. The owner of a job's key runs it like a reminder (`actors/owner/reminder_firing.rs`).
 
-use callboard_actors::Error;
 use callboard_actors::owner::Error as OwnerError;
 use callboard_actors::owner::reads::ScanPosition;
 use callboard_actors::protocol::scan::ReminderRow;
+use callboard_actors::{Error, WriteSource};
 use callboard_base::clock;
 use callboard_base::http::error::{ApiCode, ApiError};
 use callboard_base::http::grpc::Code as GrpcCode;
@@ -44,7 +44,7 @@ pub async fn schedule(node: &NodeContext, name: &str, job: JobRequest, data: Opt
     let planned = JobSchedule::new(&due_time, &period, repeats.map(u64::from), &ttl, now)
         .map_err(|why| failed(&why).with_status(StatusCode::BAD_REQUEST).with_grpc(GrpcCode::InvalidArgument))?;
     let request = ReminderRequest { data: data.as_ref().map(jobs::store), due_time, period, ttl, overwrite, policy };
-    match node.actors.put_reminder(&key(node, name), name, request, planned.plan(), now).await {
+    match node.actors.put_reminder(&key(node, name), WriteSource::Node, name, request, planned.plan(), now).await {
         Ok(()) => Ok(()),
         Err(Error::Owner(OwnerError::Rejected(CommandRejection::ReminderExists { .. }))) => {
             let exists = failed(&format_args!("job already exists: {name:?}"));
@@ -72,7 +72,10 @@ pub async fn get(node: &NodeContext, name: &str) -> Result<NamedJob, ApiError> {
 /// Succeeds even if there is no such job.
 pub async fn delete(node: &NodeContext, name: &str) -> Result<(), ApiError> {
     let name = checked(node, name)?;
-    node.actors.delete_reminder(&key(node, name), name).await.map_err(|error| not_deleted(node, &error))
+    node.actors
+        .delete_reminder(&key(node, name), WriteSource::Node, name)
+        .await
+        .map_err(|error| not_deleted(node, &error))
 }
 
 /// Deletes the app's jobs whose names begin with `prefix`.
@@ -81,7 +84,7 @@ pub async fn delete_by_prefix(node: &NodeContext, prefix: &str) -> Result<(), Ap
     loop {
         let mut found = page(node, after, PAGE).await?;
         found.rows.retain(|(_, name, _)| name.starts_with(prefix) && !job::is_of_ticks(name));
-        delete_rows(node, &found.rows).await.map_err(|error| not_deleted(node, &error))?;
+        delete_rows(node, WriteSource::Node, &found.rows).await.map_err(|error| not_deleted(node, &error))?;
         match found.more {
             Some(more) => after = Some(more),
             None => return Ok(()),

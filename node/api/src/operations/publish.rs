@@ -11,6 +11,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use callboard_actors::WriteSource;
 use callboard_base::clock;
 use callboard_base::http::error::{ApiCode, ApiError};
 use callboard_base::http::grpc::detail::ErrorDetail;
@@ -230,11 +231,13 @@ impl<'a> PublishCall<'a> {
         if let Err(error) = self.check_protocol().await {
             return all(error);
         }
-        // A key is in the partition of its topic, so it cannot join the commit of a turn.
-        if key.is_none()
-            && let Some(actor) = SpanContext::of(&self.head.headers).and_then(|span| node.actors.gated_turn_of(span))
-        {
-            return Box::pin(self.send_in_turn(&actor, events)).await.map_or_else(all, |()| Vec::new());
+        match SpanContext::of(&self.head.headers).map_or(Ok(None), |span| node.actors.gated_turn_of(span)) {
+            // A key is in the partition of its topic, so it cannot join the commit of a turn.
+            Ok(Some(actor)) if key.is_none() => {
+                return Box::pin(self.send_in_turn(&actor, events)).await.map_or_else(all, |()| Vec::new());
+            }
+            Ok(_) => {}
+            Err(cut_off) => return all(self.not_stored(&cut_off)),
         }
         let topic = self.topic_key();
         let failures = match key {
@@ -254,7 +257,8 @@ impl<'a> PublishCall<'a> {
             event.key.get_or_insert_with(|| format!("{}/{}", actor.actor_type, actor.actor_id));
         }
         let ops = vec![self.op_beside(actor, events)];
-        self.node.actors.transact(actor, ops, clock::wall()).await.map_err(|error| self.not_stored(&error))
+        let source = WriteSource::of_request(SpanContext::of(&self.head.headers), &self.head.headers);
+        self.node.actors.transact(actor, source, ops, clock::wall()).await.map_err(|error| self.not_stored(&error))
     }
 
     /// Whether the component is `pubsub.in-memory`.

@@ -68,6 +68,7 @@ impl StoreNode {
         folder: &SharedStoreFolder,
     ) -> anyhow::Result<Self> {
         let process = ProcessContext {
+            app_dir: None,
             nodes: process.clone(),
             shutdown: ShutdownSignal::default(),
             tasks: Tasks::new(),

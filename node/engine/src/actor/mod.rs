@@ -11,6 +11,7 @@ pub mod deadlock;
 pub mod drain;
 mod drift;
 pub mod fence;
+pub mod handlers;
 mod idle;
 pub mod lease_wait;
 pub mod mailbox;

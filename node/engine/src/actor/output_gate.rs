@@ -216,6 +216,11 @@ impl<K: Ord, V> OutputGate<K, V> {
         self.turn.as_ref().is_some_and(|turn| !turn.values.is_empty())
     }
 
+    /// The values that the running turn has written.
+    pub fn turn_values(&self) -> impl Iterator<Item = &V> {
+        self.turn.iter().flat_map(GateBatch::values)
+    }
+
     /// Ends the running turn without its writes, and closes the gate. The writes of earlier turns are still committed.
     /// Returns the last commit of those.
     pub fn discard_turn(&mut self) -> CommitNumber {

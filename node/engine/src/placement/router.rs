@@ -13,6 +13,7 @@
 //! | not the owner, or none is known | no | until the caller's deadline, else [`RouteLimits::retry_for`] |
 //! | the owner's node is not reached, nothing sent | no | same |
 //! | cut off by a planned move | none that counts | same, from the cut on |
+//! | all hosts have quarantined the actor | no | as long as the call may wait for its turn |
 //! | no host has the type; the app is away, nothing sent | no | [`RouteLimits::host_wait`], or an earlier deadline |
 //! | refused: mailbox full, invalid, fenced | no | never: the answer is clear |
 //! | sent and no answer | perhaps | never |
@@ -55,6 +56,8 @@ pub enum RouteFailure {
     Unreachable,
     /// A planned move cut the turn off.
     Cut,
+    /// No host takes the actor yet, and the call may still wait for its turn.
+    Quarantined,
     /// No live node hosts the type.
     NoHost,
     /// The app could not be reached; certainly nothing was sent.
@@ -115,7 +118,7 @@ impl RoutedCall {
         let took_long = now.saturating_since(began) >= ACCEPTED_AFTER;
         let is_away_again = self.trouble.is_some_and(|trouble| trouble.no_host_since.is_some());
         let taken_in = match failure {
-            RouteFailure::Cut => true,
+            RouteFailure::Cut | RouteFailure::Quarantined => true,
             RouteFailure::NotOwner => took_long,
             // Only the first of several: otherwise an app that takes long to fail each attempt would have no limit but
             // `longest`.
@@ -128,7 +131,11 @@ impl RoutedCall {
         trouble.no_host_since = match failure {
             RouteFailure::NoHost | RouteFailure::AppAway if took_long => Some(now),
             RouteFailure::NoHost | RouteFailure::AppAway => trouble.no_host_since.or(Some(now)),
-            RouteFailure::NotOwner | RouteFailure::Unreachable | RouteFailure::Cut | RouteFailure::Final => None,
+            RouteFailure::NotOwner
+            | RouteFailure::Unreachable
+            | RouteFailure::Cut
+            | RouteFailure::Quarantined
+            | RouteFailure::Final => None,
         };
         trouble
     }

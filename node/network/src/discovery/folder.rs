@@ -39,6 +39,16 @@ pub fn of_user() -> PathBuf {
     }
 }
 
+/// Makes the folder [`of_user`], which only this user can open, and returns it.
+///
+/// # Errors
+///
+/// It cannot be made, or belongs to another user.
+pub fn make_user_folder() -> Result<PathBuf, Error> {
+    let path = of_user();
+    private(&path).map(|()| path)
+}
+
 /// The folder for temporary files. Containers whose file system is read-only still have one in memory.
 pub fn temporary() -> PathBuf {
     let (usual, memory) = (std::env::temp_dir(), Path::new("/dev/shm"));

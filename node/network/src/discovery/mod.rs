@@ -27,7 +27,7 @@ pub use api_address::{UNIX_SOCKET, api_authority};
 use callboard_base::tasks::{TaskKind, Tasks};
 pub use entry::{LocalEntry, this_place};
 use folder::UserFolder;
-pub use folder::{LocalRegistration, of_user, temporary};
+pub use folder::{LocalRegistration, make_user_folder, of_user, temporary};
 pub use forming::FormingGuard;
 pub use running_nodes::{NodeRegistry, RunTemplate, RunningNode};
 use tokio::sync::watch;

@@ -1,6 +1,7 @@
 //! What the node needs from the operating system: its data directory, its ports, the app's process, and which other
 //! process uses a port or a directory.
 
+pub mod app_dir;
 pub mod app_process;
 pub mod checked;
 pub mod data_dir;

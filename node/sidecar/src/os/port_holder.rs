@@ -13,8 +13,10 @@ use std::fmt;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use callboard_base::http::client::egress::is_of_this_machine;
+use callboard_base::simulated;
 use callboard_network::mtls::token::PREFIX;
 use rustix::process::{Pid, geteuid, getpgrp, getpid};
 
@@ -48,6 +50,8 @@ impl fmt::Display for PortTransport {
 
 /// Most characters of a command line that are shown.
 const MAX_COMMAND: usize = 120;
+/// The unit of times in `/proc`, in milliseconds: `USER_HZ` is 100 on x86-64 and arm64.
+const TICK_MS: u64 = 10;
 
 /// A process with its pid and command line.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,15 +70,26 @@ impl fmt::Display for PortHolder {
 
 /// The process that uses `port` on an address that conflicts with `ip`.
 pub fn of_port(transport: PortTransport, ip: IpAddr, port: u16) -> Option<PortHolder> {
+    holders(transport, ip, port).next().map(|pid| PortHolder { pid, command: command_of(pid) })
+}
+
+/// When the oldest process that listens at this address has started, as the time since boot, rounded down.
+pub fn listener_started(address: SocketAddr) -> Option<Duration> {
+    if simulated::machine().is_some() {
+        return None;
+    }
+    let ticks = holders(PortTransport::Tcp, address.ip(), address.port()).filter_map(started).min()?;
+    Some(Duration::from_millis(ticks.saturating_mul(TICK_MS)))
+}
+
+/// The workers of a server may share a socket, or each have one.
+fn holders(transport: PortTransport, ip: IpAddr, port: u16) -> impl Iterator<Item = u32> {
     let (tables, open) = transport.tables();
     let is_it = |row: &SocketRow<'_>| row.state == open && row.local.port() == port && conflicts(row.local.ip(), ip);
-    let inode = tables
-        .into_iter()
-        .filter_map(|table| fs::read_to_string(table).ok())
-        .find_map(|table| table.lines().skip(1).filter_map(SocketRow::of).find(is_it).map(|row| row.inode))?;
-    let target = PathBuf::from(format!("socket:[{inode}]"));
-    let holder = processes().find(|pid| descriptors(*pid).any(|link| link == target))?;
-    Some(PortHolder { pid: holder, command: command_of(holder) })
+    let tables: Vec<_> = tables.into_iter().filter_map(|table| fs::read_to_string(table).ok()).collect();
+    let rows = tables.iter().flat_map(|table| table.lines().skip(1)).filter_map(SocketRow::of).filter(is_it);
+    let sockets: Vec<_> = rows.map(|row| PathBuf::from(format!("socket:[{}]", row.inode))).collect();
+    processes().filter(move |pid| !sockets.is_empty() && descriptors(*pid).any(|link| sockets.contains(&link)))
 }
 
 /// Whether a connection that was accepted at `local` comes from another user of this machine. That is assumed if it

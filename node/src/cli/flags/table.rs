@@ -428,6 +428,8 @@ pub static FLAGS: &[FlagSpec] = &[
         .env("CALLBOARD_IDEMPOTENCY_WINDOW"),
     FlagSpec::new("deadlock-after", Value, Limits, "TIME", "Fail one call of an older cycle; 0s = never [default: 5s]")
         .env("CALLBOARD_DEADLOCK_AFTER"),
+    FlagSpec::new("orphan-timeout", Value, Limits, "TIME", "How long a handler may outlive its node [default: 30s]")
+        .env("CALLBOARD_ORPHAN_TIMEOUT"),
     FlagSpec::new(
         "dapr-graceful-shutdown-seconds",
         Value,

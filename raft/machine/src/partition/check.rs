@@ -6,8 +6,8 @@ use super::idempotency::KeyOp;
 use super::topic::TopicOp;
 use super::{ActorCommand, ActorOp, ReminderSpec};
 use crate::limits::{
-    LimitExceeded, MAX_ACTOR_ID_BYTES, MAX_ACTOR_TYPE_BYTES, MAX_COMMAND_BYTES, MAX_EVENT_BYTES, MAX_GROUP_BYTES,
-    MAX_NAMESPACE_BYTES, MAX_OPS, MAX_PUBSUB_BYTES, MAX_REMINDER_DATA_BYTES, MAX_REMINDER_NAME_BYTES,
+    LimitExceeded, MAX_ACTOR_ID_BYTES, MAX_ACTOR_TYPE_BYTES, MAX_COMMAND_BYTES, MAX_DROP_DATA_BYTES, MAX_EVENT_BYTES,
+    MAX_GROUP_BYTES, MAX_NAMESPACE_BYTES, MAX_OPS, MAX_PUBSUB_BYTES, MAX_REMINDER_DATA_BYTES, MAX_REMINDER_NAME_BYTES,
     MAX_STATE_KEY_BYTES, MAX_STATE_VALUE_BYTES, MAX_TIME_TEXT_BYTES, MAX_TOPIC_BYTES, within,
 };
 
@@ -80,6 +80,12 @@ pub fn check_op(op: &ActorOp) -> Result<usize, LimitExceeded> {
         ActorOp::ReminderDropped { name, reminder_version: _, occurrence: _, next: _, skipped: _, reason } => {
             within("reminder name", name.len(), MAX_REMINDER_NAME_BYTES)?;
             Ok(name.len() + reason.len())
+        }
+        ActorOp::ReminderDiscarded { name, due: _, data } => {
+            let data = data.as_ref().map_or(0, |data| data.len());
+            within("reminder name", name.len(), MAX_REMINDER_NAME_BYTES)?;
+            within("data of a dropped reminder", data, MAX_DROP_DATA_BYTES)?;
+            Ok(name.len() + data)
         }
         ActorOp::DeleteActor | ActorOp::Key(KeyOp::ForgetAll) => Ok(0),
         ActorOp::Key(KeyOp::Use { key, answer, max_keys: _ }) => {

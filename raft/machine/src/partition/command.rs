@@ -140,6 +140,15 @@ pub enum ActorOp {
         /// For operators. A long text is cut.
         reason: String,
     },
+    /// Records a registration that was discarded with a failed turn, as a dropped first firing. It changes no reminder.
+    ReminderDiscarded {
+        /// The name of the reminder within the actor.
+        name: String,
+        /// When it would have fired first.
+        due: Timestamp,
+        /// Empty: it had none. `None`: it was too large to be kept.
+        data: Option<Bytes>,
+    },
     /// Deletes everything of the actor: state, reminders, and the record of its last write.
     DeleteActor,
     /// Changes a shard of a topic. Nodes of protocol 2 cannot read it.

@@ -113,6 +113,19 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
                 let of = ReportedOccurrence { name, reminder_version, number, next: *next, skipped: *skipped };
                 self.occurrence_dropped(position, &of, reason)?;
             }
+            ActorOp::ReminderDiscarded { name, due, data } => {
+                let firing = DroppedFiring {
+                    actor: self.command.actor.clone(),
+                    name: name.clone(),
+                    reminder_version: self.index,
+                    occurrence: 1,
+                    due: *due,
+                    dropped_at: self.command.now,
+                    reason: "it was registered during a turn that has failed, or whose outcome is not known".to_owned(),
+                    data: data.clone(),
+                };
+                self.changes.dropped.push((position, firing));
+            }
             ActorOp::Key(op) => {
                 let verdict = self.changes.keys.take(self.tables, &self.command.actor, self.command.now, op)?;
                 return Ok(verdict.map_err(CommandRejection::Key));

@@ -8,7 +8,7 @@ use serde_json::value::RawValue;
 
 use super::api::reminders as api;
 use super::api::reminders::view;
-use super::read;
+use super::{read, source};
 use crate::context::NodeContext;
 
 pub async fn get(node: &NodeContext, actor: &ActorKey, name: &str) -> Result<Response<Body>, ApiError> {
@@ -22,11 +22,12 @@ pub async fn delete(
     name: &str,
     request: Request<Body>,
 ) -> Result<Response<Body>, ApiError> {
+    let source = source(&request);
     let body = read(node, request).await?;
     if !body.is_empty() {
         serde_json::from_slice::<&RawValue>(&body).map_err(ApiError::malformed)?;
     }
-    api::delete(node, actor, name).await.map(|()| no_content())
+    api::delete(node, actor, source, name).await.map(|()| no_content())
 }
 
 /// `{"reminders":[{"name":…, …as in GET}]}`

@@ -7,18 +7,19 @@ use callboard_types::ActorKey;
 use http::header::HeaderValue;
 use http::{Request, Response};
 
-use super::{api, read, transaction};
+use super::{api, read, source, transaction};
 use crate::context::NodeContext;
 use crate::http::TTL_EXPIRES;
 
 pub async fn save(node: &NodeContext, actor: &ActorKey, request: Request<Body>) -> Result<Response<Body>, ApiError> {
+    let source = source(&request);
     let body = read(node, request).await?;
     let now = clock::wall();
     let ops = match transaction::operations(&body, now) {
         Err(error) if error.is_malformed() => return Err(ApiError::malformed(error)),
         ops => ops,
     };
-    api::state::save(node, actor, ops, now).await.map(|()| no_content())
+    api::state::save(node, actor, source, ops, now).await.map(|()| no_content())
 }
 
 pub async fn get(node: &NodeContext, actor: &ActorKey, key: &str) -> Result<Response<Body>, ApiError> {

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use callboard_actors::owner::reads::ScanPosition;
 use callboard_actors::protocol::scan::{ReminderRow, due_cursor};
-use callboard_actors::{Error, ExtraFiring, GatheredRows};
+use callboard_actors::{Error, ExtraFiring, GatheredRows, WriteSource};
 use callboard_admin::data::{DroppedLine, DroppedPage, ScheduleChanges, ScheduleLine, SchedulePage};
 use callboard_base::http::body::Body;
 use callboard_base::http::error::{ApiCode, ApiError};
@@ -167,7 +167,9 @@ pub async fn dropped(node: &NodeContext, query: &QueryParameters) -> Result<Resp
 pub async fn delete(node: &NodeContext, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
     check_change(query, &[])?;
     let FilteredRows { rows, more } = ScheduleFilter::of_change(node, query)?.page(node, query, DELETED).await?;
-    Box::pin(delete_rows(node, &rows)).await.map_err(|error| ApiError::new(ApiCode::Unavailable, error.to_string()))?;
+    Box::pin(delete_rows(node, WriteSource::Node, &rows))
+        .await
+        .map_err(|error| ApiError::new(ApiCode::Unavailable, error.to_string()))?;
     Ok(answer(&ScheduleChanges { done: rows.len() as u64, failed: Vec::new(), next: more.as_ref().map(cursor_at) }))
 }
 

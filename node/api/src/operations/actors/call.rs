@@ -169,7 +169,7 @@ fn failed(error: &Error) -> CallFailure {
         Error::Owner(OwnerError::App(AppError::TimedOut(_))) => {
             errors::INVOKE.answer(error).with_grpc(grpc::Code::DeadlineExceeded)
         }
-        Error::Closed | Error::NotActive | Error::ReminderNotFound(_) | Error::Owner(_) | Error::Invalid(_) => {
+        Error::Closed | Error::NotActive | Error::Orphan(_) | Error::ReminderNotFound(_) | Error::Owner(_) | Error::Invalid(_) => {
             errors::INVOKE.answer(error)
         }
     };

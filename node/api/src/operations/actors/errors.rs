@@ -57,7 +57,9 @@ impl EndpointErrors {
 pub fn common(error: &Error) -> Option<ApiError> {
     let owner = match error {
         Error::Closed => return Some(ApiError::new(ApiCode::ActorRuntimeClosed, error.to_string())),
-        Error::NoHost(..) | Error::NotActive | Error::ReminderNotFound(_) | Error::Invalid(_) => return None,
+        Error::NoHost(..) | Error::NotActive | Error::Orphan(_) | Error::ReminderNotFound(_) | Error::Invalid(_) => {
+            return None;
+        }
         Error::Owner(owner) => owner,
     };
     let code = match owner {
@@ -70,6 +72,7 @@ pub fn common(error: &Error) -> Option<ApiError> {
         OwnerError::NotServing(_)
         | OwnerError::Cut(_)
         | OwnerError::NoTurn(..)
+        | OwnerError::Quarantined
         | OwnerError::Refused(TurnRefusal::EpochOver) => ApiCode::Unavailable,
         OwnerError::Unknown(_) | OwnerError::Refused(TurnRefusal::Superseded) => ApiCode::OutcomeUnknown,
         OwnerError::Rejected(CommandRejection::Key(refusal)) => idempotency::code_of(*refusal),

@@ -10,13 +10,15 @@ pub mod timers;
 use std::sync::Arc;
 
 pub use call::{ActorCall, invoke};
-use callboard_actors::Error;
 use callboard_actors::owner::Error as OwnerError;
+use callboard_actors::{Error, WriteSource};
 use callboard_base::http::error::{ApiCode, ApiError};
+use callboard_base::http::trace_context::TraceContext;
 use callboard_cluster::operators::OperatorRole;
 use callboard_engine::actor::mailbox::TurnRefusal;
 use callboard_engine::parse::names;
 use callboard_types::ActorKey;
+use http::{Extensions, HeaderMap};
 
 use crate::context::NodeContext;
 
@@ -39,6 +41,13 @@ pub fn own_actor(node: &NodeContext, actor_type: Arc<str>, actor_id: Arc<str>) -
     Ok(actor)
 }
 
+/// Who sends a request, by its context. Each request has a `traceparent` by now, so only its extension
+/// [`TraceContext`] tells whether it came with one.
+pub fn source(headers: &HeaderMap, extensions: &Extensions) -> WriteSource {
+    let given = extensions.get::<TraceContext>().filter(|trace| trace.parent.is_some());
+    WriteSource::of_request(given.map(|trace| trace.context), headers)
+}
+
 fn check_reserved(actor_type: &str) -> Result<(), ApiError> {
     if !actor_type.starts_with(RESERVED) {
         return Ok(());
@@ -59,9 +68,15 @@ async fn check_host(node: &NodeContext, actor: &ActorKey) -> Result<(), ApiError
 }
 
 /// Deletes the actor's state and reminders in one commit. `role`: that of a caller with the token of an operator.
-pub async fn delete(node: &NodeContext, actor: &ActorKey, role: Option<OperatorRole>) -> Result<(), ApiError> {
+pub async fn delete(
+    node: &NodeContext,
+    actor: &ActorKey,
+    source: WriteSource,
+    role: Option<OperatorRole>,
+) -> Result<(), ApiError> {
     if role != Some(OperatorRole::Operator) {
         check_host(node, actor).await?;
+        node.actors.check_source(actor, source).map_err(|error| errors::DELETE_ACTOR.answer(&error))?;
     }
     match node.actors.delete(actor).await {
         Ok(()) => Ok(()),

@@ -1,9 +1,9 @@
 //! The operations on reminders. As in Dapr, they are possible only for types that this node's app hosts.
 
-use callboard_actors::Error;
 use callboard_actors::owner::Error as OwnerError;
 use callboard_actors::owner::reads::ScanPosition;
 use callboard_actors::protocol::scan::ReminderRow;
+use callboard_actors::{Error, WriteSource};
 use callboard_base::clock;
 use callboard_base::http::error::{ApiCode, ApiError};
 use callboard_engine::parse::names;
@@ -28,12 +28,18 @@ const DELETED: usize = 64;
 /// How many reminders of an actor fit in one answer even if their data is as large as possible.
 const SURE: usize = 3;
 
-pub async fn put(node: &NodeContext, actor: &ActorKey, name: &str, request: ReminderRequest) -> Result<(), ApiError> {
+pub async fn put(
+    node: &NodeContext,
+    actor: &ActorKey,
+    source: WriteSource,
+    name: &str,
+    request: ReminderRequest,
+) -> Result<(), ApiError> {
     names::check_reminder_name(name).map_err(ApiError::bad_request)?;
     check_actor(node, actor).await?;
     let now = clock::wall();
     let plan = request.plan(now).map_err(|error| errors::PUT_REMINDER.failed(error))?;
-    match node.actors.put_reminder(actor, name, request, plan, now).await {
+    match node.actors.put_reminder(actor, source, name, request, plan, now).await {
         Ok(()) => Ok(()),
         Err(Error::Owner(OwnerError::Rejected(error @ CommandRejection::ReminderExists { .. }))) => {
             Err(ApiError::new(ApiCode::ActorReminderAlreadyExists, error.to_string()))
@@ -55,10 +61,10 @@ pub async fn get(node: &NodeContext, actor: &ActorKey, name: &str) -> Result<Sto
 }
 
 /// Succeeds even if there is no such reminder.
-pub async fn delete(node: &NodeContext, actor: &ActorKey, name: &str) -> Result<(), ApiError> {
+pub async fn delete(node: &NodeContext, actor: &ActorKey, source: WriteSource, name: &str) -> Result<(), ApiError> {
     names::check_reminder_name(name).map_err(ApiError::bad_request)?;
     check_actor(node, actor).await?;
-    node.actors.delete_reminder(actor, name).await.map_err(|error| errors::DELETE_REMINDER.answer(&error))
+    node.actors.delete_reminder(actor, source, name).await.map_err(|error| errors::DELETE_REMINDER.answer(&error))
 }
 
 /// The reminders of one actor, ordered by name.
@@ -84,14 +90,14 @@ pub async fn of_type(node: &NodeContext, actor_type: &str) -> Result<Vec<Reminde
 }
 
 /// Deletes the reminders of all actors of a type.
-pub async fn delete_of_type(node: &NodeContext, actor_type: &str) -> Result<(), ApiError> {
+pub async fn delete_of_type(node: &NodeContext, actor_type: &str, source: WriteSource) -> Result<(), ApiError> {
     check_type(node, actor_type).await?;
     // Go on behind the last page: the scan still shows a reminder whose deletion is held until the end of a turn.
     let mut after = None;
     loop {
         let found = page_of(node, actor_type, after, PAGE).await;
         let found = found.map_err(|error| errors::GET_REMINDER.answer(&error))?;
-        delete_rows(node, &found.rows).await.map_err(|error| errors::DELETE_REMINDER.answer(&error))?;
+        delete_rows(node, source, &found.rows).await.map_err(|error| errors::DELETE_REMINDER.answer(&error))?;
         after = found.more;
         if after.is_none() {
             return Ok(());
@@ -100,12 +106,12 @@ pub async fn delete_of_type(node: &NodeContext, actor_type: &str) -> Result<(), 
 }
 
 /// Deletes all reminders of one actor.
-pub async fn delete_of_actor(node: &NodeContext, actor: &ActorKey) -> Result<(), ApiError> {
+pub async fn delete_of_actor(node: &NodeContext, actor: &ActorKey, source: WriteSource) -> Result<(), ApiError> {
     check_actor(node, actor).await?;
     let deleted = async {
         loop {
-            let found = node.actors.app_reminders(actor, SURE).await?;
-            try_join_all(found.iter().map(|(name, _)| node.actors.delete_reminder(actor, name))).await?;
+            let found = node.actors.deletable_reminders(actor, source, SURE).await?;
+            try_join_all(found.iter().map(|(name, _)| node.actors.delete_reminder(actor, source, name))).await?;
             if found.len() < SURE {
                 return Ok(());
             }
@@ -115,9 +121,9 @@ pub async fn delete_of_actor(node: &NodeContext, actor: &ActorKey) -> Result<(),
 }
 
 /// Deletes several reminders at a time, so that they share the syncs of the log.
-pub async fn delete_rows(node: &NodeContext, rows: &[ReminderRow]) -> Result<(), Error> {
+pub async fn delete_rows(node: &NodeContext, source: WriteSource, rows: &[ReminderRow]) -> Result<(), Error> {
     let rows = stream::iter(rows.iter().map(Ok));
-    rows.try_for_each_concurrent(DELETED, |(actor, name, _)| node.actors.delete_reminder(actor, name)).await
+    rows.try_for_each_concurrent(DELETED, |(actor, name, _)| node.actors.delete_reminder(actor, source, name)).await
 }
 
 /// The next reminders of a type behind `after`: at most `limit`, and fewer if they are large.

@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use callboard_actors::Error;
+use callboard_actors::{Error, WriteSource};
 use callboard_base::http::error::{ApiCode, ApiError};
 use callboard_machine::partition::{ActorOp, StateValue};
 use callboard_types::{ActorKey, Timestamp};
@@ -15,17 +15,18 @@ use crate::context::NodeContext;
 pub async fn save<E: Display>(
     node: &NodeContext,
     actor: &ActorKey,
+    source: WriteSource,
     ops: Result<Vec<ActorOp>, E>,
     now: Timestamp,
 ) -> Result<(), ApiError> {
     let ops = match ops {
         Ok(ops) => ops,
-        Err(_) if !node.actors.is_active(actor) => return Err(not_active()),
+        Err(_) if !node.actors.is_active(actor) => return Err(not_active(&Error::NotActive)),
         Err(malformed) => return Err(errors::SAVE_STATE.failed(malformed)),
     };
-    match node.actors.transact(actor, ops, now).await {
+    match node.actors.transact(actor, source, ops, now).await {
         Ok(()) => Ok(()),
-        Err(Error::NotActive) => Err(not_active()),
+        Err(error @ (Error::NotActive | Error::Orphan(_))) => Err(not_active(&error)),
         Err(error) => Err(errors::SAVE_STATE.answer(&error)),
     }
 }
@@ -43,6 +44,6 @@ pub fn expiry(value: &StateValue) -> Option<String> {
     Some(at.to_rfc3339_opts(chrono::SecondsFormat::Secs, true))
 }
 
-fn not_active() -> ApiError {
-    ApiError::new(ApiCode::ActorInstanceMissing, Error::NotActive.to_string())
+fn not_active(error: &Error) -> ApiError {
+    ApiError::new(ApiCode::ActorInstanceMissing, error.to_string())
 }

@@ -1,5 +1,6 @@
 //! The operations on timers. As in Dapr, they are possible only for types that this node's app hosts.
 
+use callboard_actors::WriteSource;
 use callboard_base::http::error::ApiError;
 use callboard_engine::parse::names;
 use callboard_engine::reminder::timer::TimerRequest;
@@ -8,12 +9,19 @@ use callboard_types::ActorKey;
 use super::errors;
 use crate::context::NodeContext;
 
-pub async fn put(node: &NodeContext, actor: &ActorKey, name: &str, request: TimerRequest) -> Result<(), ApiError> {
+pub async fn put(
+    node: &NodeContext,
+    actor: &ActorKey,
+    source: WriteSource,
+    name: &str,
+    request: TimerRequest,
+) -> Result<(), ApiError> {
     names::check_timer_name(name).map_err(ApiError::bad_request)?;
     if !node.actors.hosts_actor(actor).await {
         let (kind, id) = (&actor.actor_type, &actor.actor_id);
         let why = format_args!("can't create timer for actor {kind}||{id}: actor type not registered");
         return Err(errors::PUT_TIMER.failed(why));
     }
+    node.actors.check_source(actor, source).map_err(|error| errors::PUT_TIMER.failed(error))?;
     node.actors.put_timer(actor, name, request).map_err(|error| errors::PUT_TIMER.failed(error))
 }

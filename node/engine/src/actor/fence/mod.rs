@@ -431,6 +431,15 @@ impl ActivationFence {
         self.instances.find(actor).is_some_and(|at| !self.instances[at].in_flight.is_empty())
     }
 
+    /// Whether the app runs a turn of the actor that may not write any more.
+    pub fn is_cut_off(&self, actor: &ActorKey) -> bool {
+        self.instances.find(actor).is_some_and(|at| {
+            let instance = &self.instances[at];
+            let is_superseded = instance.token.is_some_and(|token| self.is_below_floor(&token));
+            is_superseded || instance.is_waited_for() || instance.state == InstanceState::CutOff
+        })
+    }
+
     /// Whether all turns have ended or were cut off.
     pub fn is_quiet(&self) -> bool {
         self.running == 0

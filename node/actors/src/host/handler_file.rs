@@ -1,0 +1,211 @@
+//! A file that lists the handlers that run in the app. The node's next process reads it, to know its orphans.
+//!
+//! The file is an array of records of 64 bytes, each with a checksum: a header, and then one record for each slot of
+//! the [`HandlerTable`](callboard_engine::actor::handlers::HandlerTable). A turn overwrites one record before its
+//! request and after its answer. So the file needs no more room on a full disk, and threads need no common lock.
+//!
+//! The file is not synced: the kernel keeps it when the process ends. After a restart of the machine it may be old, so
+//! the header has the kernel's boot id.
+//!
+//! ```text
+//!   header   version:1  slots:8  boot id:36
+//!   record   flags:1  actor:8  trace:16  mark:4  chain:8  milliseconds since boot:8        numbers are big-endian
+//! ```
+
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::{Buf, BufMut};
+use callboard_base::clock;
+use callboard_engine::actor::handlers::{ActorDigest, AppHandler, HandlerState, TurnContext, TurnMark};
+use callboard_sidecar::os::checked;
+
+const VERSION: u8 = 1;
+/// It divides the size of a page, so `kill -9` cannot tear a record.
+const RECORD_BYTES: usize = 64;
+/// The file grows by so many slots.
+const GROWTH: usize = 256;
+const BOOT_ID_BYTES: usize = 36;
+
+/// The flags of a record. A free slot has none.
+const USED: u8 = 1;
+const MAY_RUN: u8 = 2;
+const GATED: u8 = 4;
+const REPEATED: u8 = 8;
+
+/// What an earlier process has left.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum RecordedHandlers {
+    /// Each with the time since boot at which it was written. Its state is `Running` if it may have run then.
+    Listed(Vec<(AppHandler, Duration)>),
+    /// The machine has restarted since.
+    OfEarlierBoot,
+    Missing,
+    Damaged,
+}
+
+/// The open file.
+pub(super) struct HandlerFile {
+    path: PathBuf,
+    file: File,
+    /// A write has failed. The file then counts as damaged, and is not written any more.
+    has_failed: AtomicBool,
+}
+
+impl HandlerFile {
+    pub fn read(path: &Path) -> RecordedHandlers {
+        match std::fs::read(path) {
+            Ok(bytes) => decode(&bytes).unwrap_or(RecordedHandlers::Damaged),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => RecordedHandlers::Missing,
+            Err(_) => RecordedHandlers::Damaged,
+        }
+    }
+
+    /// Writes these handlers into the first slots, and frees the others. Returns the file and its number of slots.
+    ///
+    /// If the handlers are in the order of the old file, none moves towards the end. So a crash in between loses none.
+    pub fn create(path: PathBuf, handlers: &[AppHandler]) -> io::Result<(Self, usize)> {
+        let slots = handlers.len() + GROWTH;
+        let records: Vec<u8> = (0..slots).flat_map(|slot| encode(handlers.get(slot))).collect();
+        let header = header(slots);
+        let file = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&path)?;
+        let file = Self { path, file, has_failed: AtomicBool::new(false) };
+        file.write_at(1, &records);
+        file.write_at(0, &header);
+        Ok((file, slots))
+    }
+
+    /// Adds free slots to the `slots` that the file has, and returns their new number. Only one thread may do this.
+    pub fn grow(&self, slots: usize) -> usize {
+        self.write_at(1 + slots, &encode(None).repeat(GROWTH));
+        self.write_at(0, &header(slots + GROWTH));
+        slots + GROWTH
+    }
+
+    /// Overwrites a slot. Only one thread at a time may write the same slot.
+    pub fn write(&self, slot: usize, handler: Option<&AppHandler>) {
+        self.write_at(1 + slot, &encode(handler));
+    }
+
+    fn write_at(&self, record: usize, bytes: &[u8]) {
+        if self.has_failed.load(Ordering::Relaxed) {
+            return;
+        }
+        if let Err(error) = self.file.write_all_at(bytes, (record * RECORD_BYTES) as u64) {
+            let emptied = self.file.set_len(0).or_else(|_| std::fs::remove_file(&self.path));
+            self.has_failed.store(true, Ordering::Relaxed);
+            tracing::error!(
+                path = %self.path.display(), %error, ?emptied,
+                "cannot write the list of running handlers; after a restart all actors wait for --orphan-timeout"
+            );
+        }
+    }
+}
+
+/// Zeros if the system has none.
+fn boot_id() -> [u8; BOOT_ID_BYTES] {
+    let text = std::fs::read("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    text.first_chunk().copied().unwrap_or([0; BOOT_ID_BYTES])
+}
+
+fn header(slots: usize) -> Vec<u8> {
+    let mut bytes = vec![VERSION];
+    bytes.put_u64(slots as u64);
+    bytes.put_slice(&boot_id());
+    sealed(bytes)
+}
+
+fn encode(handler: Option<&AppHandler>) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(RECORD_BYTES);
+    if let Some(&AppHandler { actor, context, is_gated, is_repeated, state }) = handler {
+        let flag = |flag: u8, is_set: bool| if is_set { flag } else { 0 };
+        let may_run = state != HandlerState::CutOff;
+        bytes.put_u8(USED | flag(MAY_RUN, may_run) | flag(GATED, is_gated) | flag(REPEATED, is_repeated));
+        bytes.put_u64(actor.0);
+        bytes.put_u128(context.turn.map_or(0, |turn| turn.trace));
+        bytes.put_u32(context.turn.map_or(0, |turn| turn.mark));
+        bytes.put_u64(context.chain.unwrap_or(0));
+        bytes.put_u64(clock::since_boot().as_millis() as u64);
+    }
+    sealed(bytes)
+}
+
+fn sealed(mut bytes: Vec<u8>) -> Vec<u8> {
+    bytes.resize(RECORD_BYTES - size_of::<u32>(), 0);
+    checked::seal_bytes(bytes)
+}
+
+/// `None` if the file is damaged or too short.
+fn decode(bytes: &[u8]) -> Option<RecordedHandlers> {
+    let mut records = bytes.chunks_exact(RECORD_BYTES).map(checked::open_bytes);
+    let mut header = records.next()??.strip_prefix(&[VERSION])?;
+    let slots = header.get_u64();
+    if !header.starts_with(&boot_id()) {
+        return Some(RecordedHandlers::OfEarlierBoot);
+    }
+    let mut handlers = Vec::new();
+    for _ in 0..slots {
+        handlers.extend(decode_record(records.next()??));
+    }
+    Some(RecordedHandlers::Listed(handlers))
+}
+
+/// `None` if the slot is free.
+fn decode_record(mut record: &[u8]) -> Option<(AppHandler, Duration)> {
+    let flags = Some(record.get_u8()).filter(|flags| flags & USED != 0)?;
+    let actor = ActorDigest(record.get_u64());
+    let turn = Some(TurnMark { trace: record.get_u128(), mark: record.get_u32() }).filter(|turn| turn.trace != 0);
+    let chain = Some(record.get_u64()).filter(|chain| *chain != 0);
+    let handler = AppHandler {
+        actor,
+        context: TurnContext { turn, chain },
+        is_gated: flags & GATED != 0,
+        is_repeated: flags & REPEATED != 0,
+        state: if flags & MAY_RUN != 0 { HandlerState::Running } else { HandlerState::CutOff },
+    };
+    Some((handler, Duration::from_millis(record.get_u64())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const RUNNING: AppHandler = AppHandler {
+        actor: ActorDigest(5),
+        context: TurnContext { turn: Some(TurnMark { trace: 7, mark: 8 }), chain: Some(9) },
+        is_gated: true,
+        is_repeated: false,
+        state: HandlerState::Running,
+    };
+
+    #[test]
+    fn the_next_process_reads_the_slots_that_are_in_use() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join("handlers");
+        assert_eq!(HandlerFile::read(&path), RecordedHandlers::Missing);
+        let cut_off = AppHandler { is_gated: false, is_repeated: true, state: HandlerState::CutOff, ..RUNNING };
+        let (file, slots) = HandlerFile::create(path.clone(), &[RUNNING, cut_off]).expect("it opens");
+        file.write(0, None);
+        file.write(file.grow(slots) - 1, Some(&RUNNING));
+        let RecordedHandlers::Listed(read) = HandlerFile::read(&path) else { panic!("no list") };
+        assert_eq!(read.iter().map(|(handler, _)| *handler).collect::<Vec<_>>(), [cut_off, RUNNING]);
+    }
+
+    #[test]
+    fn each_changed_byte_each_lost_end_and_zeros_are_noticed() {
+        let whole = [header(2), encode(Some(&RUNNING)), encode(None)].concat();
+        assert!(decode(&whole).is_some());
+        for at in 0..whole.len() {
+            let mut changed = whole.clone();
+            changed[at] ^= 1;
+            assert_eq!(decode(&changed), None, "byte {at}");
+            assert_eq!(decode(&whole[..at]), None, "{at} bytes");
+        }
+        assert_eq!(decode(&[header(1), vec![0; RECORD_BYTES]].concat()), None);
+        assert_eq!(decode(&sealed(vec![VERSION; 20])), Some(RecordedHandlers::OfEarlierBoot));
+    }
+}

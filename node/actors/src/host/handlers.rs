@@ -1,0 +1,187 @@
+//! The handlers in this node's app: the [`HandlerTable`] behind a lock, and its copy in a file.
+//!
+//! A handler is in the file before its request goes to the app, and leaves it before its answer goes to the caller. So
+//! after a restart, exactly the actors that were not idle are quarantined.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use callboard_base::clock;
+use callboard_base::http::trace_context::SpanContext;
+use callboard_engine::actor::handlers::{
+    ActorDigest, AppHandler, AppMoment, HandlerState, HandlerTable, OrphanWrite, TurnContext, TurnMark, WriteOrigin,
+    WriteTarget,
+};
+use callboard_sidecar::app::call::REENTRANCY_ID;
+use callboard_sidecar::app::{AppChannel, AppView, Error as AppError};
+use callboard_types::ActorKey;
+use http::{HeaderMap, HeaderValue};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::handler_file::HandlerFile;
+use super::left_actors::LeftHandlers;
+
+/// The handlers that run in the app, or may still run there.
+pub(crate) struct AppHandlers {
+    list: Mutex<HandlerList>,
+    file: HandlerFile,
+    app: AppChannel,
+    view: watch::Receiver<AppView>,
+    /// `--orphan-timeout`.
+    pub orphan_timeout: Duration,
+}
+
+struct HandlerList {
+    table: HandlerTable,
+    /// How many slots the file has.
+    slots: usize,
+}
+
+/// When the writes of a handler are committed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum HandlerCommits {
+    EachWrite,
+    AtTurnEnd,
+}
+
+impl AppHandlers {
+    pub(super) fn new(left: LeftHandlers, app: AppChannel, orphan_timeout: Duration) -> Self {
+        // The app channel counts processes from 0, and may have seen the end of the first one already.
+        let until = AppMoment { time: clock::monotonic().saturating_add(orphan_timeout), process: 0 };
+        let mut table = HandlerTable::default();
+        for mut handler in left.listed {
+            if handler.state == HandlerState::Running {
+                handler.state = HandlerState::Orphan(until);
+            }
+            table.inherit(handler);
+        }
+        let list = Mutex::new(HandlerList { table, slots: left.slots });
+        Self { list, file: left.file, view: app.watch(), app, orphan_timeout }
+    }
+
+    /// Lists the handler of a request with these headers. It is in the file when this returns.
+    pub(super) fn begin(&self, actor: &ActorKey, headers: &HeaderMap, commits: HandlerCommits) -> RunningHandler<'_> {
+        let handler = AppHandler {
+            actor: ActorDigest::of(actor),
+            context: context_of(SpanContext::of(headers), headers),
+            is_gated: commits == HandlerCommits::AtTurnEnd,
+            is_repeated: false,
+            state: HandlerState::Running,
+        };
+        let slot = self.change(|list| {
+            let slot = list.table.begin(actor, handler);
+            if slot >= list.slots {
+                list.slots = self.file.grow(list.slots);
+            }
+            slot
+        });
+        self.file.write(slot, Some(&handler));
+        RunningHandler { handlers: self, slot, end: HandlerEnd::Unseen }
+    }
+
+    /// Whether the app must get no request for the actor, because it may still run an orphan of it.
+    pub fn is_quarantined(&self, actor: &ActorKey) -> bool {
+        self.list.lock().table.is_quarantined(actor, || self.now())
+    }
+
+    /// See [`HandlerTable::origin`].
+    pub fn origin(&self, actor: &ActorKey, of: TurnContext, target: WriteTarget) -> Result<WriteOrigin, OrphanWrite> {
+        self.list.lock().table.origin(actor, of, target, || self.now())
+    }
+
+    /// See [`HandlerTable::gated_turn`].
+    pub fn gated_turn(&self, span: SpanContext) -> Result<Option<ActorKey>, OrphanWrite> {
+        self.list.lock().table.gated_turn(mark_of(span))
+    }
+
+    /// Notes in the file which quarantines are over. Returns the others.
+    pub fn expire(&self) -> BTreeSet<ActorDigest> {
+        self.change(|list| list.table.expire(self.now()))
+    }
+
+    /// Changes the list, and writes the slots that no [`RunningHandler`] owns. Most turns change none of those.
+    fn change<R>(&self, change: impl FnOnce(&mut HandlerList) -> R) -> R {
+        let mut list = self.list.lock();
+        let result = change(&mut list);
+        for slot in list.table.take_changed() {
+            self.file.write(slot, list.table.get(slot));
+        }
+        result
+    }
+
+    fn now(&self) -> AppMoment {
+        AppMoment { time: clock::monotonic(), process: self.view.borrow().app_process }
+    }
+}
+
+/// The context of a request with this span and these headers.
+pub(crate) fn context_of(span: Option<SpanContext>, headers: &HeaderMap) -> TurnContext {
+    TurnContext::new(span.map(mark_of), headers.get(REENTRANCY_ID).map(HeaderValue::as_bytes))
+}
+
+fn mark_of(span: SpanContext) -> TurnMark {
+    TurnMark { trace: span.trace, mark: span.mark() }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum HandlerEnd {
+    /// The app has answered, or has not got the request.
+    Complete,
+    CutOff,
+    /// The node has given the request up.
+    Unseen,
+}
+
+/// A handler whose answer the host waits for. If this is dropped before its end, the handler is an orphan.
+pub(super) struct RunningHandler<'a> {
+    handlers: &'a AppHandlers,
+    slot: usize,
+    end: HandlerEnd,
+}
+
+impl RunningHandler<'_> {
+    /// The request has ended with this error, or with an answer.
+    pub fn end(mut self, error: Option<&AppError>) {
+        self.end = match error {
+            Some(AppError::TimedOut(_)) => HandlerEnd::Unseen,
+            // A node that stops closes streams and connections itself.
+            Some(AppError::Lost(_)) if self.handlers.app.is_draining() => HandlerEnd::Unseen,
+            // Servers close the connection when a handler crashes. A quarantine would turn each crash into an outage.
+            Some(AppError::Lost(_) | AppError::Silent(_)) => HandlerEnd::CutOff,
+            None
+            | Some(
+                AppError::TooLarge { .. }
+                | AppError::NotInitialized
+                | AppError::Unhealthy
+                | AppError::NotSent(_)
+                | AppError::Forbidden
+                | AppError::Invalid(_),
+            ) => HandlerEnd::Complete,
+        };
+    }
+
+    /// The app has answered after a move has cut the turn off.
+    pub fn end_too_late(mut self) {
+        self.end = HandlerEnd::CutOff;
+    }
+}
+
+impl Drop for RunningHandler<'_> {
+    fn drop(&mut self) {
+        let handlers = self.handlers;
+        let state = match self.end {
+            HandlerEnd::Complete => {
+                // The file comes first: another thread may take the slot as soon as it is free.
+                handlers.file.write(self.slot, None);
+                return handlers.list.lock().table.forget(self.slot);
+            }
+            HandlerEnd::CutOff => HandlerState::CutOff,
+            HandlerEnd::Unseen => {
+                let now = handlers.now();
+                HandlerState::Orphan(AppMoment { time: now.time.saturating_add(handlers.orphan_timeout), ..now })
+            }
+        };
+        handlers.change(|list| list.table.set_state(self.slot, state));
+    }
+}

@@ -1,0 +1,83 @@
+//! The problems of this node's app as a host: quarantined actors, and types that do not commit as the user expects.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use callboard_base::clock;
+use callboard_base::problems::{Problem, ProblemKind};
+use callboard_base::tasks::Tasks;
+use callboard_engine::actor::handlers::ActorDigest;
+use callboard_types::ActorKey;
+
+use crate::owner::host_catalog::HostCatalog;
+
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// The task that keeps them in the node's list of problems.
+pub(crate) struct HostProblems {
+    pub catalog: Arc<HostCatalog>,
+    /// The namespace of the app.
+    pub namespace: Arc<str>,
+    /// The types in `--commit-at-turn-end`.
+    pub committing: Vec<String>,
+    pub tasks: Tasks,
+}
+
+impl HostProblems {
+    pub async fn run(self) {
+        let problems = self.tasks.problems();
+        let mut app = self.catalog.local().app();
+        let mut logged = Vec::new();
+        loop {
+            let quarantine = self.quarantine();
+            let commit_modes = self.commit_modes();
+            let lines: Vec<_> = quarantine.iter().chain(&commit_modes).map(ToString::to_string).collect();
+            for line in lines.iter().filter(|line| !logged.contains(*line)) {
+                tracing::warn!("{line}");
+            }
+            logged = lines;
+            problems.set(ProblemKind::ActorsQuarantined, quarantine);
+            problems.set(ProblemKind::CommitModesDiffer, commit_modes);
+            tokio::select! {
+                biased;
+                Ok(()) = app.changed() => {}
+                () = self.tasks.stopping() => return,
+                () = clock::next_beat(CHECK_EVERY) => {}
+            }
+        }
+    }
+
+    fn quarantine(&self) -> Option<Problem> {
+        let host = self.catalog.local();
+        let actors = host.handlers().expire();
+        host.hosted().filter(|hosted| !hosted.types.is_empty())?;
+        let which = match actors.len() {
+            0 => return None,
+            _ if actors.contains(&ActorDigest::ALL) => "any actor".to_owned(),
+            1 => "1 actor".to_owned(),
+            count => format!("{count} actors"),
+        };
+        let timeout = host.handlers().orphan_timeout;
+        Some(Problem::new(
+            ProblemKind::ActorsQuarantined,
+            format!("the app may still run handlers of {which} that were cut off; such actors run elsewhere, or wait"),
+            format!("wait for {timeout:?} (--orphan-timeout), or restart the app"),
+        ))
+    }
+
+    fn commit_modes(&self) -> Vec<Problem> {
+        let Some(hosted) = self.catalog.local().hosted() else { return Vec::new() };
+        let not_hosted = self.committing.iter().filter(|name| !hosted.types.contains_key(name.as_str())).map(|name| {
+            let what = format!("--commit-at-turn-end names {name}, but the app has no such type, or it is reentrant");
+            Problem::new(ProblemKind::CommitModesDiffer, what, "correct the flag, or switch reentrancy off").about(name)
+        });
+        let single = hosted.types.iter().filter(|(_, config)| !config.commit_at_turn_end).map(|(name, _)| name);
+        let any_of = |name: &Arc<str>| ActorKey::new(self.namespace.clone(), name.clone(), "");
+        let differing = single.filter(|name| self.catalog.has_flag_elsewhere(&any_of(name))).map(|name| {
+            let what = format!("each write of {name} commits by itself, although other hosts commit whole turns");
+            let advice = format!("give --commit-at-turn-end {name} to all instances of the app");
+            Problem::new(ProblemKind::CommitModesDiffer, what, advice).about(&**name)
+        });
+        not_hosted.chain(differing).collect()
+    }
+}

@@ -1,0 +1,337 @@
+//! The handlers that run in one app, or may still run there: which turn a write of the app belongs to.
+//!
+//! A write names its actor, and the [`fence`](super::fence) gives it the token of the actor's present instance. That is
+//! right as long as the host sees the end of each handler. It does not see the end of an *orphan*: a handler whose
+//! request the node has given up, mostly because the node's process has ended. Its write would count for a later turn.
+//!
+//! ```text
+//!   Running --the app answers--> (forgotten)
+//!      |  \---a move has cut the turn off, or the app closes the connection---> CutOff
+//!      \------the node ends or gives up--> Orphan --timeout, or the app ends--> CutOff
+//! ```
+//!
+//! Two rules keep such writes out:
+//!
+//! - An actor with an orphan is *quarantined*: the app gets no request for it, and may not write to it.
+//! - A write is refused at any time if its context names a turn of the same actor that was cut off.
+//!
+//! The word, and the idea to wait until orphans have expired, are from Nelson, "Remote Procedure Call", 1981.
+
+#[cfg(test)]
+mod handlers_test;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use callboard_types::ActorKey;
+use slab::Slab;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::Instant;
+use crate::placement::partition::key_hash;
+
+/// The table remembers so many turns that were cut off, and forgets the oldest ones. Orphans do not count.
+const MAX_CUT_OFF: usize = 16_384;
+/// The same for one actor. Each turn and each write of the actor looks at all of them.
+const MAX_CUT_OFF_PER_ACTOR: usize = 64;
+
+/// A hash of an actor's key, the same in all builds. Two actors with one digest only share their quarantines.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ActorDigest(pub u64);
+
+impl ActorDigest {
+    /// Stands for all actors, when it is not known which of them had a handler.
+    pub const ALL: Self = Self(0);
+
+    /// Never [`Self::ALL`].
+    pub fn of(actor: &ActorKey) -> Self {
+        Self(key_hash(&actor.namespace, &actor.actor_type, &actor.actor_id).max(1))
+    }
+}
+
+/// The part of a `traceparent` that names a turn.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TurnMark {
+    /// The id of the trace. Never 0.
+    pub trace: u128,
+    /// The upper half of the span's id. A tracing library replaces it, and keeps the trace.
+    pub mark: u32,
+}
+
+/// What the headers of a request say about its turn. Most SDKs send nothing.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct TurnContext {
+    /// From `traceparent`.
+    pub turn: Option<TurnMark>,
+    /// A hash of `Dapr-Reentrancy-Id`. Never 0.
+    pub chain: Option<u64>,
+}
+
+impl TurnContext {
+    /// `chain` is the reentrancy id.
+    pub fn new(turn: Option<TurnMark>, chain: Option<&[u8]>) -> Self {
+        Self { turn, chain: chain.map(|id| xxh3_64(id).max(1)) }
+    }
+
+    fn is_same_turn(self, other: Self) -> bool {
+        self.turn.is_some() && self.turn == other.turn
+    }
+
+    /// Whether both are in one trace or in one call chain.
+    fn is_related(self, other: Self) -> bool {
+        let same_trace = self.turn.zip(other.turn).is_some_and(|(one, other)| one.trace == other.trace);
+        same_trace || (self.chain.is_some() && self.chain == other.chain)
+    }
+}
+
+/// A time, and the process of the app at that time. Each process has a higher number than the one before.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AppMoment {
+    /// On the monotonic clock.
+    pub time: Instant,
+    /// The number of the process.
+    pub process: u64,
+}
+
+/// What the host knows of a handler.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HandlerState {
+    /// The host waits for its answer.
+    Running,
+    /// It may run until this time, in this process.
+    Orphan(AppMoment),
+    /// It has ended, or is assumed to have ended. Its context is not valid any more.
+    CutOff,
+}
+
+/// One request to the app: a turn or a deactivation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AppHandler {
+    /// Whose request it handles.
+    pub actor: ActorDigest,
+    /// What the app has got with the request.
+    pub context: TurnContext,
+    /// The owner holds the writes and the events of the turn until its end.
+    pub is_gated: bool,
+    /// A later handler of the actor has the same trace or chain, as after a retry. So only the mark names this one.
+    pub is_repeated: bool,
+    /// Whether it runs.
+    pub state: HandlerState,
+}
+
+impl AppHandler {
+    fn is_orphan(&self, now: AppMoment) -> bool {
+        matches!(self.state, HandlerState::Orphan(until) if now.time < until.time && now.process <= until.process)
+    }
+
+    fn gated_mark(&self) -> Option<TurnMark> {
+        self.context.turn.filter(|_| self.is_gated)
+    }
+}
+
+/// What a write changes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WriteTarget {
+    /// Only the actor's instance is expected to write it.
+    State,
+    /// Other clients change reminders, too.
+    Reminder,
+}
+
+/// Where a write comes from, as far as its context shows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WriteOrigin {
+    /// From the actor's running turn.
+    Turn,
+    /// From that turn or from another client.
+    Unknown,
+    /// From a trace that no running turn of the actor has: another client, or a tracing library in the turn.
+    OtherTrace,
+}
+
+/// A write is refused, because it may come from a handler whose turn was cut off.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum OrphanWrite {
+    /// The context proves it.
+    #[error("the request belongs to a turn that was cut off")]
+    CutOff,
+    /// The actor is quarantined.
+    #[error("this app may still run a handler of the actor that was cut off; see --orphan-timeout")]
+    Quarantined,
+}
+
+/// The handlers of one app. Each keeps its slot, a small number, until the table forgets it.
+#[derive(Debug, Default)]
+pub struct HandlerTable {
+    handlers: Slab<AppHandler>,
+    by_actor: BTreeSet<(ActorDigest, usize)>,
+    /// The gated turns. `None`: it does not run any more.
+    gated: BTreeMap<TurnMark, Option<ActorKey>>,
+    orphans: BTreeSet<usize>,
+    /// The oldest first.
+    cut_off: VecDeque<usize>,
+    /// See [`Self::take_changed`].
+    changed: Vec<usize>,
+}
+
+impl HandlerTable {
+    /// Adds a handler whose request is about to go to the app, and returns its slot.
+    pub fn begin(&mut self, actor: &ActorKey, handler: AppHandler) -> usize {
+        debug_assert_eq!(handler.state, HandlerState::Running);
+        for slot in slots_of(&self.by_actor, handler.actor) {
+            let earlier = &mut self.handlers[slot];
+            let is_cut_off = earlier.state != HandlerState::Running;
+            if is_cut_off && !earlier.is_repeated && earlier.context.is_related(handler.context) {
+                earlier.is_repeated = true;
+                self.changed.push(slot);
+            }
+        }
+        self.gated.extend(handler.gated_mark().map(|mark| (mark, Some(actor.clone()))));
+        self.insert(handler)
+    }
+
+    /// Adds a handler that an earlier process of the node has called.
+    pub fn inherit(&mut self, handler: AppHandler) {
+        let slot = self.insert(handler);
+        self.set_state(slot, handler.state);
+    }
+
+    /// Forgets a handler: the app has answered, or has never got the request.
+    pub fn forget(&mut self, slot: usize) {
+        let handler = self.handlers.remove(slot);
+        self.by_actor.remove(&(handler.actor, slot));
+        if let Some(mark) = handler.gated_mark() {
+            self.gated.remove(&mark);
+        }
+    }
+
+    /// The host does not wait for the handler any more, and keeps it as an orphan or as cut off.
+    pub fn set_state(&mut self, slot: usize, state: HandlerState) {
+        debug_assert_ne!(state, HandlerState::Running, "a handler never runs again");
+        self.handlers[slot].state = state;
+        self.gated.extend(self.handlers[slot].gated_mark().map(|mark| (mark, None)));
+        self.changed.push(slot);
+        if state == HandlerState::CutOff {
+            self.orphans.remove(&slot);
+            self.cut_off.push_back(slot);
+            self.forget_oldest(self.handlers[slot].actor);
+        } else {
+            self.orphans.insert(slot);
+        }
+    }
+
+    /// Ends the orphans whose time or process is over. Returns the actors that are still quarantined.
+    pub fn expire(&mut self, now: AppMoment) -> BTreeSet<ActorDigest> {
+        let expired: Vec<_> = self.orphans.iter().copied().filter(|at| !self.handlers[*at].is_orphan(now)).collect();
+        for slot in expired {
+            self.set_state(slot, HandlerState::CutOff);
+        }
+        self.orphans.iter().map(|slot| self.handlers[*slot].actor).collect()
+    }
+
+    /// Whether the app may still run an orphan of the actor. `now` is called only if there is any orphan.
+    pub fn is_quarantined(&self, actor: &ActorKey, now: impl Fn() -> AppMoment) -> bool {
+        !self.orphans.is_empty()
+            && [ActorDigest::ALL, ActorDigest::of(actor)].into_iter().any(|actor| self.has_orphan(actor, now()))
+    }
+
+    /// Where a write of the app to this actor comes from.
+    ///
+    /// # Errors
+    ///
+    /// It may come from a handler whose turn was cut off.
+    pub fn origin(
+        &self,
+        actor: &ActorKey,
+        context: TurnContext,
+        target: WriteTarget,
+        now: impl Fn() -> AppMoment,
+    ) -> Result<WriteOrigin, OrphanWrite> {
+        let origin = self.origin_by_context(actor, context, target)?;
+        // A trace is foreign only if the traces of all orphans are known.
+        let is_of_client = || {
+            (target, origin) == (WriteTarget::Reminder, WriteOrigin::OtherTrace)
+                && !self.has_orphan(ActorDigest::ALL, now())
+                && !self.of(ActorDigest::of(actor)).any(|handler| handler.context.is_related(context))
+        };
+        if self.is_quarantined(actor, &now) && !is_of_client() {
+            return Err(OrphanWrite::Quarantined);
+        }
+        Ok(origin)
+    }
+
+    /// The actor whose running, gated turn has this mark. A request to publish names no actor.
+    ///
+    /// # Errors
+    ///
+    /// That turn was cut off.
+    pub fn gated_turn(&self, mark: TurnMark) -> Result<Option<ActorKey>, OrphanWrite> {
+        self.gated.get(&mark).map(|actor| actor.clone().ok_or(OrphanWrite::CutOff)).transpose()
+    }
+
+    /// The slots of orphans and of cut-off handlers that have changed since the last call.
+    pub fn take_changed(&mut self) -> Vec<usize> {
+        std::mem::take(&mut self.changed)
+    }
+
+    /// `None`: the slot is free.
+    pub fn get(&self, slot: usize) -> Option<&AppHandler> {
+        self.handlers.get(slot)
+    }
+
+    fn origin_by_context(
+        &self,
+        actor: &ActorKey,
+        context: TurnContext,
+        target: WriteTarget,
+    ) -> Result<WriteOrigin, OrphanWrite> {
+        if context == TurnContext::default() {
+            return Ok(WriteOrigin::Unknown);
+        }
+        let actor = ActorDigest::of(actor);
+        let related = || self.of(actor).filter(|handler| handler.context.is_related(context));
+        let is_running = |handler: &AppHandler| handler.state == HandlerState::Running;
+        if let Some(named) = related().find(|handler| handler.context.is_same_turn(context)) {
+            return if is_running(named) { Ok(WriteOrigin::Turn) } else { Err(OrphanWrite::CutOff) };
+        }
+        if related().any(is_running) {
+            return Ok(WriteOrigin::Unknown);
+        }
+        // The caller of the turn has its trace, too, and may go on to register a reminder.
+        if target == WriteTarget::State && related().any(|handler| !handler.is_repeated) {
+            return Err(OrphanWrite::CutOff);
+        }
+        Ok(if context.turn.is_some() { WriteOrigin::OtherTrace } else { WriteOrigin::Unknown })
+    }
+
+    fn insert(&mut self, handler: AppHandler) -> usize {
+        let slot = self.handlers.insert(handler);
+        self.by_actor.insert((handler.actor, slot));
+        slot
+    }
+
+    /// Keeps the limits after a turn of this actor was cut off.
+    fn forget_oldest(&mut self, actor: ActorDigest) {
+        let of_actor = self.of(actor).filter(|handler| handler.state == HandlerState::CutOff).count();
+        let oldest = if of_actor > MAX_CUT_OFF_PER_ACTOR {
+            self.cut_off.iter().position(|slot| self.handlers[*slot].actor == actor)
+        } else {
+            (self.cut_off.len() > MAX_CUT_OFF).then_some(0)
+        };
+        if let Some(slot) = oldest.and_then(|at| self.cut_off.remove(at)) {
+            self.forget(slot);
+            self.changed.push(slot);
+        }
+    }
+
+    fn has_orphan(&self, actor: ActorDigest, now: AppMoment) -> bool {
+        self.of(actor).any(|handler| handler.is_orphan(now))
+    }
+
+    fn of(&self, actor: ActorDigest) -> impl Iterator<Item = &AppHandler> {
+        slots_of(&self.by_actor, actor).map(|slot| &self.handlers[slot])
+    }
+}
+
+fn slots_of(by_actor: &BTreeSet<(ActorDigest, usize)>, actor: ActorDigest) -> impl Iterator<Item = usize> {
+    by_actor.range((actor, 0)..=(actor, usize::MAX)).map(|(_, slot)| *slot)
+}

@@ -1,0 +1,124 @@
+//! Which writes are refused, and when a quarantine ends.
+
+use super::OrphanWrite::{CutOff, Quarantined};
+use super::WriteOrigin::{OtherTrace, Turn, Unknown};
+use super::*;
+
+const NOW: AppMoment = AppMoment { time: Instant(0), process: 0 };
+const TIMEOUT: AppMoment = AppMoment { time: Instant(30), process: 0 };
+const NONE: TurnContext = TurnContext { turn: None, chain: None };
+
+fn cat(id: &str) -> ActorKey {
+    ActorKey::new("default", "Cat", id)
+}
+
+fn traced(trace: u128, mark: u32) -> TurnContext {
+    TurnContext::new(Some(TurnMark { trace, mark }), None)
+}
+
+fn handler(actor: ActorDigest, context: TurnContext, state: HandlerState) -> AppHandler {
+    AppHandler { actor, context, is_gated: true, is_repeated: false, state }
+}
+
+fn begin(table: &mut HandlerTable, id: &str, context: TurnContext) -> usize {
+    table.begin(&cat(id), handler(ActorDigest::of(&cat(id)), context, HandlerState::Running))
+}
+
+/// A table in which felix has had the turn 1 of the trace 7.
+fn after_turn(state: HandlerState) -> HandlerTable {
+    let mut table = HandlerTable::default();
+    let slot = begin(&mut table, "felix", TurnContext::new(traced(7, 1).turn, Some(b"chain")));
+    table.set_state(slot, state);
+    table
+}
+
+/// The answers to a write of state and to one of a reminder.
+fn origins(table: &HandlerTable, id: &str, context: TurnContext) -> [Result<WriteOrigin, OrphanWrite>; 2] {
+    [WriteTarget::State, WriteTarget::Reminder].map(|target| table.origin(&cat(id), context, target, || NOW))
+}
+
+#[test]
+fn a_write_is_refused_only_if_its_context_names_a_cut_off_turn_of_its_actor() {
+    let mut table = after_turn(HandlerState::CutOff);
+    begin(&mut table, "felix", traced(8, 2));
+    for (id, context, expected) in [
+        ("felix", traced(7, 1), [Err(CutOff), Err(CutOff)]),
+        ("felix", traced(7, 99), [Err(CutOff), Ok(OtherTrace)]),
+        ("felix", TurnContext::new(None, Some(b"chain")), [Err(CutOff), Ok(Unknown)]),
+        ("felix", traced(8, 2), [Ok(Turn), Ok(Turn)]),
+        ("felix", traced(8, 99), [Ok(Unknown), Ok(Unknown)]),
+        ("felix", traced(9, 1), [Ok(OtherTrace), Ok(OtherTrace)]),
+        ("felix", NONE, [Ok(Unknown), Ok(Unknown)]),
+        ("tom", traced(7, 1), [Ok(OtherTrace), Ok(OtherTrace)]),
+    ] {
+        assert_eq!(origins(&table, id, context), expected, "{id}, {context:?}");
+    }
+}
+
+#[test]
+fn after_a_retry_in_the_same_trace_only_the_mark_names_the_old_turn() {
+    let mut table = after_turn(HandlerState::CutOff);
+    table.take_changed();
+    let retry = begin(&mut table, "felix", traced(7, 2));
+    assert_eq!(table.take_changed(), [0]);
+    assert_eq!(origins(&table, "felix", traced(7, 99)), [Ok(Unknown); 2]);
+    assert_eq!(origins(&table, "felix", traced(7, 1)), [Err(CutOff); 2]);
+    table.forget(retry);
+    assert_eq!(origins(&table, "felix", traced(7, 2)), [Ok(OtherTrace); 2]);
+}
+
+#[test]
+fn a_quarantined_actor_takes_only_reminders_of_other_traces() {
+    let table = after_turn(HandlerState::Orphan(TIMEOUT));
+    assert_eq!(origins(&table, "felix", NONE), [Err(Quarantined); 2]);
+    assert_eq!(origins(&table, "felix", traced(7, 99)), [Err(CutOff), Err(Quarantined)]);
+    assert_eq!(origins(&table, "felix", traced(9, 1)), [Err(Quarantined), Ok(OtherTrace)]);
+    assert_eq!(origins(&table, "tom", NONE), [Ok(Unknown); 2]);
+}
+
+#[test]
+fn a_quarantine_ends_with_its_time_or_its_process_and_the_context_stays_refused() {
+    for later in [TIMEOUT, AppMoment { process: 1, ..NOW }] {
+        let mut table = after_turn(HandlerState::Orphan(TIMEOUT));
+        assert_eq!(table.expire(NOW).len(), 1);
+        assert!(table.is_quarantined(&cat("felix"), || NOW));
+        assert!(!table.is_quarantined(&cat("felix"), || later));
+        assert_eq!(table.expire(later).len(), 0);
+        assert_eq!(origins(&table, "felix", traced(7, 1)), [Err(CutOff); 2]);
+    }
+}
+
+#[test]
+fn an_unknown_orphan_quarantines_all_actors() {
+    let mut table = HandlerTable::default();
+    table.inherit(handler(ActorDigest::ALL, NONE, HandlerState::Orphan(TIMEOUT)));
+    assert_eq!(origins(&table, "tom", traced(9, 1)), [Err(Quarantined); 2]);
+    assert!(!table.is_quarantined(&cat("tom"), || TIMEOUT));
+}
+
+#[test]
+fn a_mark_names_a_gated_turn_only_while_that_runs() {
+    let mut table = after_turn(HandlerState::CutOff);
+    let slot = begin(&mut table, "tom", traced(7, 2));
+    let turn_of = |table: &HandlerTable, trace, mark| table.gated_turn(TurnMark { trace, mark });
+    assert_eq!(turn_of(&table, 7, 1), Err(CutOff));
+    assert_eq!(turn_of(&table, 7, 2), Ok(Some(cat("tom"))));
+    assert_eq!(turn_of(&table, 7, 3), Ok(None), "the turn of an actor that it has called");
+    assert_eq!(turn_of(&table, 8, 2), Ok(None));
+    table.forget(slot);
+    assert_eq!(turn_of(&table, 7, 2), Ok(None));
+}
+
+#[test]
+fn the_oldest_cut_off_turns_are_forgotten_but_no_orphan() {
+    let mut table = after_turn(HandlerState::Orphan(TIMEOUT));
+    let mut cut_off = |id: &str, mark: usize| {
+        let slot = begin(&mut table, id, traced(9, mark as u32));
+        table.set_state(slot, HandlerState::CutOff);
+        assert_eq!(origins(&table, id, traced(9, mark as u32)), [Err(CutOff); 2]);
+        [table.handlers.len(), table.by_actor.len(), table.gated.len()]
+    };
+    assert_eq!((0..200).map(|mark| cut_off("tom", mark)).max(), Some([1 + MAX_CUT_OFF_PER_ACTOR; 3]));
+    assert_eq!((200..20_000).map(|mark| cut_off(&mark.to_string(), mark)).max(), Some([1 + MAX_CUT_OFF; 3]));
+    assert!(table.is_quarantined(&cat("felix"), || NOW));
+}
