@@ -55,7 +55,7 @@ package: tools ## a Debian package and a Python wheel of the shipped binary, tri
 	@.ci/packages python3-venv dpkg-dev
 	@.ci/dist
 
-sdk: PAIRS := console:: own:: blocks:: deadlocks:: events::of_python:: registry:: ingress:: oauth::
+sdk: PAIRS := console:: own:: blocks:: deadlocks:: orphans:: events::of_python:: registry:: ingress:: oauth::
 sdk: conversations ## published packages, unmodified: each actor host with the client of its own package, and clients of registries
 sdk-all: conversations ## every actor host with every client, plain HTTP among them
 

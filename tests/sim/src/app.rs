@@ -3,8 +3,8 @@
 //! When its node is killed, the app keeps its instances and handlers, and a handler whose caller is gone runs to its
 //! end. Fences, tokens and epochs exist for these cases.
 //!
-//! A handler does not write through a later process of the node that called it. `callboard help guarantees` names this
-//! limit.
+//! Such an orphan repeats its write until the node's next process takes it. Without a context it gives up before
+//! `--orphan-timeout` is over: `callboard help turns` names this limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
@@ -35,6 +35,11 @@ pub const APP_PORT: u16 = 3000;
 pub const ACTOR_TYPE: &str = "cat";
 /// The id of the actor that gets events.
 pub const TALLY: &str = "tally";
+/// `--orphan-timeout`.
+pub const ORPHAN_TIMEOUT: Duration = Duration::from_secs(4);
+/// An orphan with a context goes on for this long after the restart of its node.
+const LONGEST_ORPHAN: Duration = Duration::from_secs(12);
+const TRACEPARENT: &str = "traceparent";
 const REENTRANCY_ID: &str = "dapr-reentrancy-id";
 
 /// What an instance believes to be stored.
@@ -48,7 +53,7 @@ pub struct SimApp {
     instances: Mutex<BTreeMap<String, Cached>>,
     tally: Mutex<CachedCounts>,
     /// The actors that have a handler, with the start of the node that has called it.
-    busy: Mutex<BTreeSet<(String, u64)>>,
+    busy: Mutex<BTreeSet<(String, usize)>>,
     pub paused_until: Mutex<Duration>,
     /// Cancelled to kill the app.
     pub killed: CancellationToken,
@@ -86,14 +91,14 @@ impl SimApp {
         }
     }
 
-    fn node_start(&self) -> u64 {
-        self.world.starts.lock().get(&self.host).copied().unwrap_or(0)
+    fn node_start(&self) -> usize {
+        self.world.starts.lock().get(&self.host).map_or(0, Vec::len)
     }
 
     async fn answer(
         self: Arc<Self>,
         request: Request<Incoming>,
-        node_start: u64,
+        node_start: usize,
     ) -> Result<http::Response<Full<Bytes>>, &'static str> {
         let (head, body) = request.into_parts();
         let body = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
@@ -191,7 +196,7 @@ fn subscriptions() -> Value {
 /// One request of the node for an actor.
 struct ActorHandler {
     app: Arc<SimApp>,
-    node_start: u64,
+    node_start: usize,
     actor: String,
     headers: HeaderMap,
     body: Value,
@@ -271,7 +276,7 @@ impl ActorHandler {
             None => stored_value(&self.ask("GET", &format!("state/{request}"), None, Value::Null).await?)?,
         };
         let operations = json!([{ "operation": "upsert", "request": { "key": request.to_string(), "value": new } }]);
-        self.ask("POST", "state", None, operations).await.filter(|answer| answer.status == 204)?;
+        self.save(operations).await.filter(|answer| answer.status == 204)?;
         instance.lock().insert(request, new);
         if let Some(ones) = world.events.lock().ones.get_mut(request) {
             ones.written = ones.written.max(new);
@@ -295,7 +300,7 @@ impl ActorHandler {
         let world = &self.app.world;
         let new = world.history(|history| history.begin_write(old, call, now()));
         let operations = json!([{ "operation": "upsert", "request": { "key": "v", "value": new } }]);
-        let answer = self.ask("POST", "state", None, operations).await;
+        let answer = self.save(operations).await;
         tracing::debug!("app {}: {} becomes {new} after {old}: {answer:?}", self.app.host, self.actor);
         answer.filter(|answer| answer.status == 204)?;
         self.sees(0, new);
@@ -330,10 +335,35 @@ impl ActorHandler {
         self.headers.get(name)?.to_str().ok()
     }
 
+    /// Sends a transaction. If the node has ended, it tries again and again.
+    async fn save(&self, operations: Value) -> Option<Response> {
+        loop {
+            let answer = self.ask("POST", "state", None, operations.clone()).await;
+            let is_final = answer.as_ref().is_some_and(|answer| answer.status == 204 || self.orphaned_at().is_none());
+            if is_final || self.has_given_up() {
+                return answer;
+            }
+            sleep(Duration::from_millis(250)).await;
+        }
+    }
+
+    /// When the process after that of the handler's node has started.
+    fn orphaned_at(&self) -> Option<Duration> {
+        self.app.world.starts.lock().get(&self.app.host)?.get(self.node_start).copied()
+    }
+
+    fn has_given_up(&self) -> bool {
+        // The node's clock may be fast.
+        let longest = if self.app.world.plan.passes_context { LONGEST_ORPHAN } else { ORPHAN_TIMEOUT * 3 / 4 };
+        self.orphaned_at().is_some_and(|at| now() >= at + longest)
+    }
+
     async fn ask(&self, method: &str, path: &str, header: Option<(&str, &str)>, body: Value) -> Option<Response> {
-        if self.app.node_start() != self.node_start {
+        if self.has_given_up() {
             return None;
         }
+        let context = self.header(TRACEPARENT).filter(|_| self.app.world.plan.passes_context);
+        let header = header.or(context.map(|context| (TRACEPARENT, context)));
         let line = format!("{method} /v1.0/actors/{ACTOR_TYPE}/{}/{path}", self.actor);
         request::send(self.app.host, &line, header, body).await
     }

@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use crate::Verdict;
-use crate::app::{APP_PORT, SimApp};
+use crate::app::{APP_PORT, ORPHAN_TIMEOUT, SimApp};
 use crate::clients::{Clients, Operation};
 use crate::machine::process::Process;
 use crate::machine::{self, ClockError, Host, OUTSIDE, disk, network, now};
@@ -95,7 +95,7 @@ impl SimCluster {
             "daprd --app-id=app --app-port={APP_PORT} --node-name=node-{host} --data-dir={} --standalone --role={role} \
              --dapr-http-port={API_PORT} --dapr-listen-addresses=127.0.0.1 --enable-metrics=false \
              --dapr-internal-grpc-port={PEER_PORT} --dapr-internal-grpc-listen-address={ip} \
-             --partitions={} --replicas={} --reads={}",
+             --partitions={} --replicas={} --reads={} --orphan-timeout={ORPHAN_TIMEOUT:?}",
             Self::data_dir(host).display(),
             plan.partitions,
             plan.replicas,
@@ -104,7 +104,7 @@ impl SimCluster {
         let flags = self.machines[host].flags.iter().map(String::as_str);
         let commits = plan.commits_at_turn_end.then(|| format!("--commit-at-turn-end={}", crate::app::ACTOR_TYPE));
         let argv = usual.split(' ').chain(commits.as_deref()).chain(flags).map(OsString::from).collect();
-        *self.world.starts.lock().entry(host).or_default() += 1;
+        self.world.starts.lock().entry(host).or_default().push(now());
         network::state().dark.remove(&host);
         let shutdown = ShutdownSignal::default();
         let node = callboard::run_node(argv, shutdown.clone()).map(|end| end.map_err(|error| format!("{error:#}")));

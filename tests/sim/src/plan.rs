@@ -99,6 +99,8 @@ pub struct Plan {
     pub is_reentrant: bool,
     /// `--commit-at-turn-end`. Only the answer to a client then shows that a value is stored.
     pub commits_at_turn_end: bool,
+    /// Whether handlers send the `traceparent` of their turn.
+    pub passes_context: bool,
     /// Whether apps keep connections open.
     pub keeps_alive: bool,
     /// Whether clocks drift, and faults set them.
@@ -145,6 +147,7 @@ impl Plan {
             // A reentrant actor cannot commit an event with its turn.
             is_reentrant: dice.one_in(3) && seed < EVENTS,
             commits_at_turn_end: false,
+            passes_context: seed % 5 < 2,
             keeps_alive: !dice.one_in(3),
             has_bad_clocks: scenario == Scenario::Storm && dice.one_in(2),
             events: (seed >= EVENTS).then_some(if seed == EVENTS { EventLoad::LARGE } else { EventLoad::SMALL }),

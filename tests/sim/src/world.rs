@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
@@ -16,8 +17,8 @@ pub struct World {
     pub plan: Plan,
     /// The machines whose nodes clients call.
     pub entrances: Mutex<BTreeSet<Host>>,
-    /// How often the node of each machine was started.
-    pub starts: Mutex<BTreeMap<Host, u64>>,
+    /// When the node of each machine was started.
+    pub starts: Mutex<BTreeMap<Host, Vec<Duration>>>,
     /// Apps are sometimes very slow, and clients leave early.
     pub is_rough: AtomicBool,
     pub events: Mutex<EventHistory>,

@@ -19,6 +19,7 @@ mod kubernetes;
 mod mail;
 mod moving;
 mod oauth;
+mod orphans;
 mod readme;
 mod registry;
 mod survival;

@@ -55,11 +55,15 @@ impl Home {
 
 /// Starts a host in the way of `callboard run`.
 fn app(kit: Kit, port: u16, node: &Node) -> Process {
-    let words = kit.host(port);
+    Process::start(&mut beside(node, kit, port, &kit.host(port)), &node.setup().home().join("app"))
+}
+
+/// The command of an app of this node.
+pub fn beside(node: &Node, kit: Kit, port: u16, words: &[String]) -> Command {
     let mut command = Command::new(&words[0]);
     command.args(&words[1..]).envs(kit.environment()).env("APP_ID", APP).env("APP_PORT", port.to_string());
     command.env("DAPR_HTTP_PORT", node.http().port().to_string()).env("DAPR_GRPC_PORT", node.grpc().port().to_string());
-    Process::start(&mut command, &node.setup().home().join("app"))
+    command
 }
 
 fn hobbits() -> impl Iterator<Item = String> {

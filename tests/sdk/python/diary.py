@@ -1,0 +1,61 @@
+"""A host whose handlers can stall between their read and their write. FROM_PAGE has the lines of a help page."""
+
+import asyncio
+import os
+from contextlib import asynccontextmanager
+
+from dapr.actor import Actor, ActorInterface, actormethod
+from dapr.ext.fastapi import DaprActor
+from fastapi import FastAPI
+
+STALLED = []
+RELEASED = asyncio.Event()
+
+
+class DiaryInterface(ActorInterface):
+    @actormethod(name='note')
+    async def note(self, arguments: object) -> object: ...
+
+
+class Hobbit(Actor, DiaryInterface):
+    async def note(self, arguments):
+        [entry] = arguments
+        _, notes = await self._state_manager.try_get_state('notes')
+        notes = (notes or []) + [entry]
+        handler = {'is': 'waiting'}
+        if entry == 'slow':
+            STALLED.append(handler)
+            await RELEASED.wait()
+        try:
+            await self._state_manager.set_state('notes', notes)
+            await self._state_manager.save_state()
+        except Exception as error:
+            handler['is'] = f'refused: {error}'
+            raise
+        handler['is'] = 'saved'
+        return {'notes': notes}
+
+
+async def register(actor):
+    await actors.register_actor(actor)
+
+
+@asynccontextmanager
+async def lifespan(_app):
+    await register(Hobbit)
+    yield
+
+
+app = FastAPI(lifespan=lifespan)
+actors = DaprActor(app)
+exec(os.environ['FROM_PAGE'])
+
+
+@app.get('/stalled')
+async def stalled():
+    return [handler['is'] for handler in STALLED]
+
+
+@app.post('/release')
+async def release():
+    RELEASED.set()
