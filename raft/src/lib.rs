@@ -38,6 +38,7 @@ pub use convert::Storable;
 pub use convert::follow::{MetaAt, MetaUpdate};
 pub use convert::registry::{RegistryRow, RegistryUpdate};
 pub use error::{ChangeError, FeedError, HoldError, NotOwner, ProposeError, StartError};
+pub use group::full_disk::RefusedData;
 pub use group::groups::{Groups, GroupsConfig, HeldPartitions};
 pub use group::holding::held_groups;
 pub use group::meta::MetaHandle;

@@ -45,6 +45,7 @@ pub fn config() -> GroupsConfig {
         heartbeat: Duration::from_millis(150),
         election_min: Duration::from_millis(400),
         election_max: Duration::from_millis(700),
+        kept_log_bytes: u64::MAX,
         flush_bytes: u64::MAX,
         flush_every: Duration::from_secs(3_600),
         max_proposals: 64,
@@ -54,7 +55,13 @@ pub fn config() -> GroupsConfig {
 /// Purges all that may be purged, and survives a failed commit.
 pub fn eager() -> GroupsTuning {
     GroupsTuning {
-        flush: FlushPolicy { every: Duration::from_secs(3_600), keep_entries: 0, keep_bytes: u64::MAX, min_purge: 1 },
+        flush: FlushPolicy {
+            every: Duration::from_secs(3_600),
+            keep_entries: 0,
+            keep_bytes: u64::MAX,
+            keep_total: u64::MAX,
+            min_purge: 1,
+        },
         start_writer: |db, config| LogWriter::start_with(db, config, Box::new(|_| ())),
         alone: BTreeSet::new(),
     }

@@ -100,6 +100,8 @@ pub trait LogDb: Send + Sync + 'static {
     ///
     /// The store cannot be read.
     fn groups(&self) -> Result<Vec<GroupId>, Error>;
+    /// Gives the disk of purged entries back. It blocks for long, and ends early if `go_on` returns `false`.
+    fn compact(&self, _go_on: &dyn Fn() -> bool) {}
     /// Reads everything from the disk, and fails at the first damaged place. Calls `go_on` with the number of bytes
     /// after each part. `go_on` may wait, to leave time for other reads, and ends the check by returning `false`.
     ///
@@ -308,6 +310,8 @@ pub trait StateDb: StateView + 'static {
     fn flush(&self) -> Result<(), Error>;
     /// Gives the disk of trimmed events back, if there are many. It belongs after a flush, and may block for seconds.
     fn reclaim(&self) {}
+    /// Gives the disk of all deleted, replaced and expired rows back. Otherwise as [`LogDb::compact`].
+    fn compact(&self, _go_on: &dyn Fn() -> bool) {}
     /// Bytes written since the last completed [`StateDb::flush`]. The flusher decides by this number. It is an upper
     /// bound, because the store may have written some of them to disk by itself.
     fn unflushed_bytes(&self) -> u64;

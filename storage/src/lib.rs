@@ -7,11 +7,12 @@
 //!
 //! A node calls [`open`] and gets a [`StorePair`]: a [`LogDb`] and a [`StateDb`]. Tests get the same pair from a
 //! [`MemoryDisk`], which can simulate crashes; one suite checks that both have the same guarantees. [`keyspace`] builds
-//! all keys, and [`codec`] adds a version byte to all values.
+//! all keys, and [`codec`] adds a version byte to all values. [`DiskPlan`] says how much of a disk the stores need.
 
 pub mod codec;
 #[cfg(test)]
 mod conformance;
+mod disk_plan;
 mod engine;
 mod error;
 pub mod keyspace;
@@ -22,6 +23,7 @@ mod sync_times;
 mod writer;
 
 pub use codec::{NoPrevious, VersionedRecord};
+pub use disk_plan::DiskPlan;
 pub use engine::{
     CacheLookup, KeyValue, LogDb, LogEntry, LogSlot, LogWrite, MarkDb, MarkWords, StateBatch, StateDb, StateTable,
     StateView, StorePair,

@@ -19,7 +19,7 @@ use std::sync::atomic::AtomicI64;
 
 use bytes::Bytes;
 
-use crate::{Error, StateBatch, StateDb, StateTable, StateView, StorePair, keyspace};
+use crate::{DiskPlan, Error, StateBatch, StateDb, StateTable, StateView, StorePair, keyspace};
 
 mod directory;
 mod expiry;
@@ -48,6 +48,8 @@ pub struct OpenOptions {
     pub wall_clock: Arc<AtomicI64>,
     /// About how much memory both instances take together.
     pub memory_bytes: usize,
+    /// Limits the size of flushes and compactions.
+    pub disk: DiskPlan,
     /// About how many files both instances keep open together. `None`: all, so that no read has to open one.
     pub open_files: Option<usize>,
     /// **Unsafe**: if false, a commit returns before it is on disk, and a power failure loses acknowledged writes.
@@ -58,16 +60,23 @@ pub struct OpenOptions {
 
 impl Default for OpenOptions {
     fn default() -> Self {
-        Self { wall_clock: Arc::new(AtomicI64::new(i64::MIN)), memory_bytes: 64 << 20, open_files: None, sync: true }
+        Self {
+            wall_clock: Arc::new(AtomicI64::new(i64::MIN)),
+            memory_bytes: 64 << 20,
+            disk: DiskPlan::default(),
+            open_files: None,
+            sync: true,
+        }
     }
 }
 
 impl fmt::Debug for OpenOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { wall_clock, memory_bytes, open_files, sync } = self;
+        let Self { wall_clock, memory_bytes, disk, open_files, sync } = self;
         f.debug_struct("OpenOptions")
             .field("wall_clock", wall_clock)
             .field("memory_bytes", memory_bytes)
+            .field("disk", disk)
             .field("open_files", open_files)
             .field("sync", sync)
             .finish()
@@ -93,7 +102,7 @@ pub fn open(dir: &Path, options: &OpenOptions) -> Result<StorePair, Error> {
         wal::check_manifest(&folder)?;
     }
     let marks = if options.sync { mark_file::open(dir)? } else { mark_file::without_marks(dir)? };
-    let memory = StoreMemory::new(options.memory_bytes);
+    let memory = StoreMemory::new(options.memory_bytes, options.disk);
     let log = RocksLog::open(directory.clone(), &memory, options)?;
     let state = RocksState::open(directory.clone(), &memory, options)?;
     directory.sync()?;

@@ -512,6 +512,12 @@ impl Node {
         self.metric(&format!("dapr_error_code_total{{error_code=\"{code}\"}}")).await
     }
 
+    /// The first problem of this kind in the status of the cluster.
+    pub async fn listed_problem(&self, kind: &str) -> Option<Value> {
+        let status = self.get("/cluster/v1/status").send().await.expect(200).json();
+        status["problems"].as_array()?.iter().find(|problem| problem["kind"] == kind).cloned()
+    }
+
     pub async fn metrics_text(&self) -> String {
         request(self.metrics(), "GET", "/metrics").send().await.expect(200).text()
     }

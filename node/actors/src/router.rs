@@ -485,6 +485,7 @@ fn failure_of(error: &OwnerError, request: &ActorRequest) -> RouteFailure {
         | OwnerError::TooLarge(_)
         | OwnerError::Unwanted
         | OwnerError::TooManyReminders(_)
+        | OwnerError::TopicBudgetFull(_)
         | OwnerError::DiskFull
         | OwnerError::Storage(_) => RouteFailure::Final,
     }

@@ -23,6 +23,7 @@
 //!     statistics      what nodes ask each other about recent calls
 //!     status          the cluster as operators see it
 //!     upgrade         switches the protocol of a later version on
+//!     disk_upkeep     measures the topics, keeps the ballast, and compacts the store while the disk is short
 //!     short_disks     a node whose disk is nearly full or hangs leads nothing, if others are better off
 //!     clocks          a node whose clock is wrong owns nothing
 //!     placement       plans and carries out the placement table, and hands groups over
@@ -58,6 +59,7 @@ mod copied_data;
 pub mod damaged_data;
 pub mod departure;
 mod disk;
+mod disk_upkeep;
 pub mod disk_usage;
 pub mod founding;
 mod gossip_sync;

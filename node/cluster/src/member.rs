@@ -50,6 +50,7 @@ use crate::capture::{self, ClusterSource};
 use crate::continuous_backup::{self, ContinuousBackup};
 use crate::damaged_data::DataCheck;
 use crate::departure::{self, NodeDeparture, RemainingData};
+use crate::disk_upkeep::DiskUpkeep;
 use crate::gossip_sync::{self, GossipSync};
 use crate::joined_node::JoinedNode;
 use crate::local_node::ProcessContext;
@@ -236,6 +237,7 @@ impl ClusterMember {
         subscriptions.start();
         member.spawn_tasks(record);
         GossipSync::new(joined.clone(), gossip.clone(), actors, hosts, owner_nodes).start();
+        DiskUpkeep { joined: joined.clone(), disk: disk.clone() }.start();
         ShortDiskWatch { joined, gossip, leadership, disk }.start();
         Ok(member)
     }

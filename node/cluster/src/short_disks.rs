@@ -7,16 +7,18 @@
 //! - Where most copies have no room, the owner refuses to store more ([`DiskRoom::is_short_for`]).
 //! - On a full disk, the copies take no more data from other nodes, and get the rest later (`Groups::set_full`). This
 //!   is only so for groups that can store without this copy.
+//! - Where the topics are over their budget on the node of one copy, the owner refuses events for shards with a backlog.
 
 use callboard_base::clock;
 use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::tasks::TaskKind;
+use callboard_engine::Instant;
 use callboard_engine::cluster::view::ClusterView;
 use callboard_network::gossip::GossipHandle;
-use callboard_raft::GroupStatus;
-use callboard_sidecar::os::disk_room::DiskRoom;
+use callboard_raft::{GroupStatus, RefusedData};
+use callboard_sidecar::os::disk_room::{DiskRoom, LimitedGroups, TopicPressure};
 use callboard_types::{GroupId, NodeId, ReplicaId};
 use futures_util::future::join_all;
 
@@ -25,8 +27,8 @@ use crate::joined_node::JoinedNode;
 use crate::placement::{GroupLeadership, is_heard};
 
 const LOOK_AGAIN: Duration = Duration::from_millis(400);
-/// While this node's disk is short: its copies must stop in time.
-const LOOK_CLOSELY: Duration = Duration::from_millis(50);
+/// The pause after a snapshot has not fitted. Its leader would otherwise fill the disk again at once.
+const SNAPSHOT_PAUSE: Duration = Duration::from_secs(10);
 /// A node leads for this long with a short or slow disk. By then, nodes on the same disk have told the same of theirs.
 const LEADS_FOR: Duration = Duration::from_secs(3);
 
@@ -48,6 +50,7 @@ impl ShortDiskWatch {
 
     async fn publish_and_limit_writes(self) {
         let (disk, mut was_slow) = (&self.disk, false);
+        let mut exhausted_at: Option<Instant> = None;
         loop {
             // The warning lasts longer than a slow sync, so that a disk with some of them does not fill the log.
             let is_slow_lately = self.joined.groups().slowest_sync() >= SLOW_SYNC;
@@ -60,20 +63,42 @@ impl ShortDiskWatch {
                 (false, false) | (true, true) => {}
             }
             let is_slow = self.is_slow();
-            self.gossip.publish(|me| (me.disk_short, me.disk_slow) = (disk.is_short(), is_slow));
+            self.gossip.publish(|me| {
+                me.topics_over_budget = disk.topic_pressure() > TopicPressure::WithinBudget;
+                me.disk_short = disk.is_short();
+                me.disk_slow = is_slow;
+            });
             let view = self.gossip.view().borrow().clone();
             let statuses = if disk.is_full() { self.joined.groups().statuses() } else { Vec::new() };
             let spared = statuses.iter().filter(|status| can_store(status, &view)).map(|status| status.group);
-            self.joined.groups().set_full(spared.collect());
-            let without_room = self.led(&view).into_iter().filter(|status| !can_store(status, &view));
-            disk.set_without_room(without_room.map(|status| status.group).collect());
-            let pause = if disk.is_short() { LOOK_CLOSELY } else { LOOK_AGAIN };
+            let now = clock::monotonic();
+            exhausted_at = if disk.is_exhausted() {
+                Some(now)
+            } else {
+                exhausted_at.filter(|at| now.saturating_since(*at) < SNAPSHOT_PAUSE)
+            };
+            self.joined.groups().set_full(RefusedData { entries: spared.collect(), snapshots: exhausted_at.is_some() });
+            disk.set_limited(self.limited_groups(&view));
+            let pause = disk.check_interval().min(LOOK_AGAIN);
             tokio::select! {
                 biased;
                 () = self.joined.tasks().stopping() => return,
                 () = clock::next_beat(pause) => {}
             }
         }
+    }
+
+    fn limited_groups(&self, view: &ClusterView) -> LimitedGroups {
+        let mut limited = LimitedGroups::default();
+        for status in self.led(view) {
+            if !can_store(&status, view) {
+                limited.without_room.insert(status.group);
+            }
+            if is_over_topic_budget(&status, view) {
+                limited.over_topic_budget.insert(status.group);
+            }
+        }
+        limited
     }
 
     fn is_slow(&self) -> bool {
@@ -113,7 +138,7 @@ impl ShortDiskWatch {
 
     /// The groups that this node leads. None as long as every disk has room and is fast.
     fn led(&self, view: &ClusterView) -> Vec<GroupStatus> {
-        if !view.nodes().any(|report| report.disk_short || report.disk_slow) {
+        if !view.nodes().any(|report| report.disk_short || report.disk_slow || report.topics_over_budget) {
             return Vec::new();
         }
         self.joined.groups().statuses().into_iter().filter(GroupStatus::is_leader).collect()
@@ -126,6 +151,13 @@ fn has_room(view: &ClusterView, node: NodeId) -> bool {
 
 fn has_healthy_disk(view: &ClusterView, node: NodeId) -> bool {
     has_room(view, node) && view.node(node).is_some_and(|report| !report.disk_slow)
+}
+
+/// Whether the topics have used their share of the disk of a copy. A short disk does not count: its copy may not get the
+/// purge that would end this.
+fn is_over_topic_budget(status: &GroupStatus, view: &ClusterView) -> bool {
+    let is_over = |node: NodeId| view.node(node).is_some_and(|report| report.topics_over_budget);
+    status.members.values().any(|node| has_room(view, *node) && is_over(*node))
 }
 
 /// Whether most copies have room.
@@ -183,6 +215,7 @@ mod tests {
                 types: BTreeMap::new(),
                 recovery: 0,
                 owns: BTreeMap::new(),
+                topics_over_budget: false,
                 disk_short: short.contains(&node),
                 disk_slow: slow.contains(&node),
                 missed_firings: "".into(),

@@ -13,8 +13,8 @@ use callboard_base::{clock, descriptors};
 use callboard_network::peer::NodeLinks;
 use callboard_raft::{Groups, GroupsConfig, StartError};
 use callboard_sidecar::config::{Config, NodeRole};
-use callboard_sidecar::os::private_dir;
-use callboard_storage::StateDb;
+use callboard_sidecar::os::{disk_room, private_dir};
+use callboard_storage::{DiskPlan, StateDb};
 use callboard_types::{GroupId, NodeId};
 
 use crate::disk::STORE;
@@ -51,8 +51,10 @@ pub async fn open_store(
 ) -> anyhow::Result<OpenedStore> {
     let node = peers.identity().node;
     let wall_clock = Arc::new(AtomicI64::new(clock::wall().as_micros()));
+    let disk = disk_room::free_bytes(dir).map(|(_, size)| DiskPlan::of(size)).unwrap_or_default();
     let mut options = callboard_storage::OpenOptions {
         wall_clock: wall_clock.clone(),
+        disk,
         open_files: descriptors::budget().store,
         sync: config.sync_log,
         ..callboard_storage::OpenOptions::default()
@@ -69,7 +71,9 @@ pub async fn open_store(
     tasks.spawn(TaskKind::Service, "store-clock", tell_time(wall_clock, tasks.clone()));
     let owners = PartitionOwners::default();
     let transport = Arc::new(GroupTransport(peers.clone()));
-    let groups = Groups::recover(groups_config(node), stores, alone, Arc::new(owners.clone()), transport).await;
+    let flush_bytes = FLUSH_BYTES.min(disk.flush());
+    let sized = GroupsConfig { kept_log_bytes: disk.kept_log(), flush_bytes, ..groups_config(node) };
+    let groups = Groups::recover(sized, stores, alone, Arc::new(owners.clone()), transport).await;
     let groups = groups.map_err(|error| with_way_out(error, dir)).with_context(unusable)?;
     Ok(OpenedStore { groups, owners, node, state })
 }
@@ -92,6 +96,7 @@ pub fn groups_config(node: NodeId) -> GroupsConfig {
         heartbeat: Duration::from_millis(200),
         election_min: Duration::from_millis(800),
         election_max: Duration::from_millis(1_000),
+        kept_log_bytes: u64::MAX,
         flush_bytes: FLUSH_BYTES,
         flush_every: FLUSH_EVERY,
         max_proposals: MAX_PROPOSALS,

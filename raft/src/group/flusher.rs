@@ -25,17 +25,34 @@ pub struct FlushPolicy {
     /// If these entries are larger than this, fewer are kept. Entries from before the start of the process are not
     /// measured, so a log may have twice as much.
     pub keep_bytes: u64,
+    /// If all logs together would keep more bytes than this, the largest ones keep fewer.
+    pub keep_total: u64,
     /// A purge of fewer entries than this is not worth its cost.
     pub min_purge: u64,
 }
 
 impl FlushPolicy {
     pub fn new(every: Duration) -> Self {
-        let usual = Self { every, keep_entries: 5_000, keep_bytes: 32 << 20, min_purge: 1_024 };
+        let usual = Self { every, keep_entries: 5_000, keep_bytes: 32 << 20, keep_total: u64::MAX, min_purge: 1_024 };
         match callboard_storage::simulated::engine().and_then(|engine| engine.kept_entries()) {
             None => usual,
             Some(keep_entries) => Self { every: every / 30, keep_entries, min_purge: 1, ..usual },
         }
+    }
+
+    /// The bytes that each of the logs with these sizes may keep. Small logs leave their share to the large ones (max-min
+    /// fairness).
+    fn share(&self, mut sizes: Vec<u64>) -> u64 {
+        sizes.sort_unstable();
+        let mut left = self.keep_total;
+        for (at, size) in sizes.iter().enumerate() {
+            let share = left / (sizes.len() - at) as u64;
+            if *size > share {
+                return share.min(self.keep_bytes);
+            }
+            left -= size;
+        }
+        self.keep_bytes
     }
 }
 
@@ -79,8 +96,9 @@ impl StateFlusher {
         self.meter.reset();
         let replicas = self.replicas.borrow().clone();
         self.flush(&replicas).await?;
+        let keep_bytes = self.policy.share(replicas.iter().map(|replica| replica.log.measured_bytes()).collect());
         for replica in &replicas {
-            self.purge(replica).await;
+            self.purge(replica, keep_bytes).await;
         }
         let log = self.log.clone();
         tokio::task::spawn_blocking(move || log.sync_marks()).await.map_err(|_| Error::Stopped)?
@@ -100,10 +118,10 @@ impl StateFlusher {
 
     /// Makes the flushed state openraft's snapshot and purges the log before it. A group that has stopped needs
     /// neither.
-    async fn purge(&self, replica: &GroupReplica) {
+    async fn purge(&self, replica: &GroupReplica, keep_bytes: u64) {
         let Some(durable) = replica.state.durable().last else { return };
         let keep = if replica.is_alone() { 0 } else { self.policy.keep_entries };
-        let large = replica.log.before_last(self.policy.keep_bytes).map(|index| index.min(durable.index));
+        let large = replica.log.before_last(keep_bytes).map(|index| index.min(durable.index));
         let Some(upto) = durable.index.checked_sub(keep).max(large) else { return };
         let upto = replica.pins.lowest(Instant::now()).map_or(upto, |pinned| upto.min(pinned));
         let purged = replica.log.purged().map_or(0, |purged| purged.index);
@@ -122,6 +140,19 @@ impl StateFlusher {
         };
         if let Err(error) = outcome.await {
             tracing::warn!(group = %replica.group, upto, %error, "the log could not be purged");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_logs_share_what_the_small_ones_leave() {
+        let policy = FlushPolicy { keep_bytes: 32, keep_total: 64, ..FlushPolicy::new(Duration::ZERO) };
+        for (sizes, share) in [(vec![], 32), (vec![90, 0, 1], 32), (vec![40, 4, 40, 40], 20), (vec![9; 16], 4)] {
+            assert_eq!(policy.share(sizes.clone()), share, "{sizes:?}");
         }
     }
 }

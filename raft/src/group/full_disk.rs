@@ -5,23 +5,42 @@
 //!
 //! Deletions are taken, because they make room in the end. So is everything of the meta group: it is small, and says
 //! which replicas this node is to drop.
+//!
+//! A deletion may wait in the log behind refused entries. Then only a snapshot brings it, so snapshots have their own
+//! limit.
 
-use callboard_machine::partition::{ActorOp, PartitionCommand};
+use std::collections::BTreeSet;
+
+use callboard_machine::partition::PartitionCommand;
 use callboard_machine::registry::RowWrite;
 use callboard_types::GroupId;
 
 use crate::convert::peer::ReplicaRequest;
 use crate::type_config::{EntryPayload, LogProposal};
 
-/// Whether the message brings data that needs room.
-pub fn needs_room(group: GroupId, ask: &ReplicaRequest) -> bool {
-    match ask {
-        ReplicaRequest::Append { request, .. } => request.entries.iter().any(|entry| adds(&entry.payload)),
-        ReplicaRequest::SnapshotBegin { .. } | ReplicaRequest::SnapshotChunk { .. } => group != GroupId::Meta,
-        ReplicaRequest::Vote(_)
-        | ReplicaRequest::PreVote(_)
-        | ReplicaRequest::TransferLeader(_)
-        | ReplicaRequest::SnapshotEnd { .. } => false,
+/// What the replicas of a node do not take. By default they take everything.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RefusedData {
+    /// The groups whose replicas take no entries with new data.
+    pub entries: BTreeSet<GroupId>,
+    /// No partition takes a snapshot.
+    pub snapshots: bool,
+}
+
+impl RefusedData {
+    pub(crate) fn covers(&self, group: GroupId, ask: &ReplicaRequest) -> bool {
+        match ask {
+            ReplicaRequest::Append { request, .. } => {
+                self.entries.contains(&group) && request.entries.iter().any(|entry| adds(&entry.payload))
+            }
+            ReplicaRequest::SnapshotBegin { .. } | ReplicaRequest::SnapshotChunk { .. } => {
+                self.snapshots && group != GroupId::Meta
+            }
+            ReplicaRequest::Vote(_)
+            | ReplicaRequest::PreVote(_)
+            | ReplicaRequest::TransferLeader(_)
+            | ReplicaRequest::SnapshotEnd { .. } => false,
+        }
     }
 }
 
@@ -30,9 +49,7 @@ fn adds(payload: &EntryPayload) -> bool {
     match proposal {
         LogProposal::Meta(_) => false,
         LogProposal::Partition(command) => match &**command {
-            PartitionCommand::Actor(command) => {
-                command.ops.iter().any(|op| matches!(op, ActorOp::Upsert { .. } | ActorOp::PutReminder { .. }))
-            }
+            PartitionCommand::Actor(command) => command.ops.iter().any(|op| op.added_bytes() > 0),
             PartitionCommand::Batch(batch) => !batch.commands.is_empty(),
             PartitionCommand::Claim(_) | PartitionCommand::Noop { .. } => false,
         },

@@ -19,6 +19,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
 use super::flusher::{FlushPolicy, StateFlusher};
+use super::full_disk::RefusedData;
 use super::holding::{self, ReplicaHoldings};
 use super::partition::PartitionReplica;
 use super::quiescence::HeartbeatCoalescer;
@@ -53,6 +54,8 @@ pub struct GroupsConfig {
     pub election_min: Duration,
     /// The longest such time. A voter respects its leader's lease for this long.
     pub election_max: Duration,
+    /// What all logs keep together after a purge, for replicas that are behind.
+    pub kept_log_bytes: u64,
     /// The state store is flushed and logs are purged after this many bytes of log, or after this time.
     pub flush_bytes: u64,
     /// The longest time between two flushes.
@@ -94,8 +97,8 @@ pub(crate) struct GroupsInner {
     /// Permits for snapshots that this node receives.
     snapshots: Arc<Semaphore>,
     pub(crate) changes: watch::Sender<u64>,
-    /// Their replicas here take no more data ([`super::full_disk`]).
-    pub(crate) full: RwLock<BTreeSet<GroupId>>,
+    /// What the replicas here do not take, because the disk is full.
+    pub(crate) full: RwLock<RefusedData>,
     /// See [`DataAlarms::kept_stores`].
     kept_stores: Mutex<Vec<String>>,
     /// The flusher, the task that frees the changes of backups, that of coalesced heartbeats, and one follower per group.
@@ -136,7 +139,7 @@ impl Groups {
         observer: Arc<dyn ApplyObserver>,
         transport: Arc<dyn RaftTransport>,
     ) -> Result<Self, StartError> {
-        let flush = FlushPolicy::new(config.flush_every);
+        let flush = FlushPolicy { keep_total: config.kept_log_bytes, ..FlushPolicy::new(config.flush_every) };
         let tuning = GroupsTuning { flush, start_writer: callboard_storage::simulated::start_or_drive_writer, alone };
         Self::open_with(config, tuning, stores, observer, transport).await
     }
@@ -327,10 +330,34 @@ impl Groups {
         }
     }
 
-    /// While the disk is full, the replicas of `groups` here take no more data from other nodes. The groups go on without
-    /// them.
-    pub fn set_full(&self, groups: BTreeSet<GroupId>) {
-        *self.inner.full.write() = groups;
+    /// Says what the replicas here do not take from other nodes, because the disk is full.
+    pub fn set_full(&self, refused: RefusedData) {
+        *self.inner.full.write() = refused;
+    }
+
+    /// An upper bound for the bytes of rows that the next flush writes.
+    pub fn unflushed_bytes(&self) -> u64 {
+        self.inner.stores.state.unflushed_bytes()
+    }
+
+    /// Gives the disk of purged entries and deleted rows back. It may write the whole store again, in steps. It ends
+    /// after the running step when the returned future is dropped.
+    ///
+    /// # Errors
+    ///
+    /// As [`Groups::flush`].
+    pub async fn compact(&self) -> Result<(), Error> {
+        self.flush().await?;
+        let log = self.inner.stores.log.db.clone();
+        let state = self.inner.stores.state.clone();
+        let waiting = Arc::new(());
+        let waits = Arc::downgrade(&waiting);
+        let compacting = tokio::task::spawn_blocking(move || {
+            let go_on = || waits.strong_count() > 0;
+            log.compact(&go_on);
+            state.compact(&go_on);
+        });
+        compacting.await.map_err(|_| Error::Stopped)
     }
 
     /// Flushes the state of all groups and purges their logs behind it, without waiting for the next round.

@@ -11,7 +11,6 @@ use bytes::Bytes;
 use openraft::raft::{AppendEntriesResponse, VoteRequest, VoteResponse};
 use tokio::time::Instant;
 
-use super::full_disk;
 use super::groups::GroupsInner;
 use super::replica::GroupReplica;
 use crate::convert::peer::{
@@ -27,7 +26,11 @@ pub async fn receive(inner: &GroupsInner, body: Bytes) -> Result<Bytes, ReceiveE
     };
     let replica = inner.replica(group).filter(|replica| replica.state.replica == to);
     let replica = replica.ok_or(ReceiveError::NotHere { group, replica: to })?;
-    if full_disk::needs_room(group, &ask) && inner.full.read().contains(&group) {
+    if inner.full.read().covers(group, &ask) {
+        if matches!(ask, ReplicaRequest::SnapshotChunk { .. }) {
+            // This frees the room of the earlier chunks.
+            replica.incoming.close().await;
+        }
         return Err(ReceiveError::Busy(format!("the disk of the replica of {group} is full")));
     }
     let answered = answer(&replica, ask).await.map(|response| response.encode());

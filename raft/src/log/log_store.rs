@@ -114,6 +114,11 @@ impl LogStore {
         self.tail.lock().before_last(bytes)
     }
 
+    /// See [`LogTail::measured_bytes`].
+    pub fn measured_bytes(&self) -> u64 {
+        self.tail.lock().measured_bytes()
+    }
+
     /// The last entry, or the last purged one if the log is empty.
     pub fn last(&self) -> Option<LogId> {
         self.tail.lock().last()

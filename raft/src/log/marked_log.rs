@@ -188,6 +188,10 @@ impl LogDb for MarkedLog {
         self.log.groups()
     }
 
+    fn compact(&self, go_on: &dyn Fn() -> bool) {
+        self.log.compact(go_on);
+    }
+
     fn verify(&self, go_on: &mut dyn FnMut(u64) -> bool) -> Result<(), Error> {
         self.log.verify(go_on)
     }

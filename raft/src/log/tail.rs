@@ -117,6 +117,11 @@ impl LogTail {
         })
     }
 
+    /// The bytes of the entries that this process has appended and not purged, to within one mark.
+    pub fn measured_bytes(&self) -> u64 {
+        self.marks.iter().map(|(_, size)| size).sum::<u64>() + self.unmarked
+    }
+
     fn first_in_memory(&self) -> u64 {
         self.entries.front().map_or_else(|| next(self.last), |(entry, _)| entry.log_id.index)
     }

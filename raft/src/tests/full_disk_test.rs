@@ -4,6 +4,7 @@ use callboard_machine::partition::PartitionResponse;
 
 use super::cluster::{Cluster, P0, eventually};
 use super::*;
+use crate::RefusedData;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_on_a_full_disk_takes_deletions_and_gets_the_rest_when_there_is_room() {
@@ -11,7 +12,7 @@ async fn a_replica_on_a_full_disk_takes_deletions_and_gets_the_rest_when_there_i
     cluster.add_learner(P0, 2).await;
     cluster.write(0..2).await;
     cluster.await_keys(2, 0..2).await;
-    cluster.groups(2).set_full(BTreeSet::from([P0]));
+    cluster.groups(2).set_full(RefusedData { entries: BTreeSet::from([P0]), snapshots: true });
     let (_, lease) = cluster.claim().await;
     let delete = command(lease.epoch(), actor("tom"), vec![ActorOp::Delete { key: "key-0".to_owned() }]);
     assert_eq!(cluster.partition(1).propose(delete).await.unwrap(), PartitionResponse::Done);
@@ -19,7 +20,7 @@ async fn a_replica_on_a_full_disk_takes_deletions_and_gets_the_rest_when_there_i
     cluster.write(2..20).await;
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert_eq!(cluster.has(2, 2..20), 0);
-    cluster.groups(2).set_full(BTreeSet::new());
+    cluster.groups(2).set_full(RefusedData::default());
     cluster.await_keys(2, 2..20).await;
     cluster.shutdown().await;
 }

@@ -21,13 +21,27 @@ const GRACE: i64 = 3_600 * 1_000_000;
 
 pub struct ExpiryFilter {
     wall_clock: Arc<AtomicI64>,
+    /// The wall clock at the last sweep, or when the store was opened.
+    swept_at: AtomicI64,
     /// By row prefix.
     log_clocks: RwLock<BTreeMap<u64, Timestamp>>,
 }
 
 impl ExpiryFilter {
     pub fn new(wall_clock: Arc<AtomicI64>) -> Self {
-        Self { wall_clock, log_clocks: RwLock::default() }
+        let swept_at = AtomicI64::new(wall_clock.load(Ordering::Relaxed));
+        Self { wall_clock, swept_at, log_clocks: RwLock::default() }
+    }
+
+    /// Whether the caller should pass all rows through the filter. That writes the whole store, so it is true only once
+    /// an hour.
+    pub fn begin_sweep(&self) -> bool {
+        let now = self.wall_clock.load(Ordering::Relaxed);
+        let is_due = now.abs_diff(self.swept_at.load(Ordering::Relaxed)) >= GRACE.unsigned_abs();
+        if is_due {
+            self.swept_at.store(now, Ordering::Relaxed);
+        }
+        is_due
     }
 
     pub fn set_clocks(&self, clocks: BTreeMap<u64, Timestamp>) {

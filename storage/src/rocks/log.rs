@@ -15,11 +15,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use callboard_types::GroupId;
 use parking_lot::{Mutex, RwLock};
-use rocksdb::{ColumnFamily, DB, DBRawIterator, WriteBatch, WriteOptions};
+use rocksdb::{BottommostLevelCompaction, ColumnFamily, DB, DBRawIterator, WriteBatch, WriteOptions};
 
 use super::directory::{LockedDirectory, unopened};
 use super::preallocation::WalPreallocation;
-use super::{OpenOptions, options, verify, wal};
+use super::{OpenOptions, options, reclaim, verify, wal};
 use crate::{Error, LogDb, LogEntry, LogSlot, LogWrite, keyspace};
 
 /// A truncation of fewer entries deletes them one by one.
@@ -314,6 +314,10 @@ impl LogDb for RocksLog {
 
     fn groups(&self) -> Result<Vec<GroupId>, Error> {
         Ok(self.groups.read().keys().copied().collect())
+    }
+
+    fn compact(&self, go_on: &dyn Fn() -> bool) {
+        reclaim::compact_family(&self.db, options::LOG, BottommostLevelCompaction::Skip, go_on);
     }
 
     fn verify(&self, go_on: &mut dyn FnMut(u64) -> bool) -> Result<(), Error> {

@@ -18,6 +18,7 @@ use rocksdb::{
 };
 
 use super::expiry::ExpiryFilter;
+use crate::DiskPlan;
 
 pub const LOG: &str = "log";
 pub const META: &str = "meta";
@@ -27,14 +28,10 @@ pub const SYSTEM: &str = "sys";
 
 const MIB: usize = 1 << 20;
 const BACKGROUND_JOBS: i32 = 2;
-const LOG_WRITE_BUFFER: usize = 64 * MIB;
 const LOG_WRITE_BUFFERS: i32 = 3;
 /// There are few slots, and they are overwritten all the time.
 const META_WRITE_BUFFER: usize = 4 * MIB;
-const STATE_WRITE_BUFFER: usize = 32 * MIB;
 const STATE_WRITE_BUFFERS: i32 = 4;
-/// When the write-ahead log is larger than this, RocksDB flushes column families that are rarely written.
-const MAX_WAL: u64 = 64 * MIB as u64;
 const BYTES_PER_SYNC: u64 = MIB as u64;
 /// Number and size of RocksDB's own text logs.
 const TEXT_LOGS: usize = 4;
@@ -50,13 +47,15 @@ const BLOOM_BITS: f64 = 10.0;
 pub struct StoreMemory {
     blocks: Cache,
     rows: WriteBufferManager,
+    /// On a small disk, rows are flushed earlier.
+    disk: DiskPlan,
 }
 
 impl StoreMemory {
-    pub fn new(bytes: usize) -> Self {
+    pub fn new(bytes: usize, disk: DiskPlan) -> Self {
         let blocks = Cache::new_lru_cache(bytes);
         let rows = WriteBufferManager::new_write_buffer_manager_with_cache(bytes / 2, false, blocks.clone());
-        Self { blocks, rows }
+        Self { blocks, rows, disk }
     }
 }
 
@@ -81,6 +80,16 @@ fn common(memory: &StoreMemory, open_files: Option<usize>, own: &str) -> Options
     options
 }
 
+/// Options of a column family whose flushes and compactions fit into the reserve of the disk.
+fn sized_family(disk: DiskPlan) -> Options {
+    let mut options = Options::default();
+    options.set_write_buffer_size(disk.write_buffer() as usize);
+    options.set_target_file_size_base(disk.file());
+    options.set_max_bytes_for_level_base(disk.base_level());
+    options.set_max_compaction_bytes(disk.compaction());
+    options
+}
+
 fn blocks(memory: &StoreMemory) -> BlockBasedOptions {
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(&memory.blocks);
@@ -94,20 +103,21 @@ pub fn log_db(memory: &StoreMemory, open_files: Option<usize>) -> Options {
     // Each file of the log names the one before it, so that a missing or shortened one is noticed.
     let mut options = common(memory, open_files, "track_and_verify_wals=true;");
     options.set_wal_recovery_mode(DBRecoveryMode::AbsoluteConsistency);
-    options.set_max_total_wal_size(MAX_WAL);
+    // Above this size, RocksDB flushes column families that are rarely written.
+    options.set_max_total_wal_size(memory.disk.file());
     options
 }
 
 pub fn log_families(memory: &StoreMemory) -> Vec<ColumnFamilyDescriptor> {
     let family = |name, buffer, buffers| {
-        let mut options = Options::default();
+        let mut options = sized_family(memory.disk);
         options.set_compression_type(DBCompressionType::None);
         options.set_write_buffer_size(buffer);
         options.set_max_write_buffer_number(buffers);
         options.set_block_based_table_factory(&blocks(memory));
         ColumnFamilyDescriptor::new(name, options)
     };
-    vec![family(LOG, LOG_WRITE_BUFFER, LOG_WRITE_BUFFERS), family(META, META_WRITE_BUFFER, 2)]
+    vec![family(LOG, memory.disk.write_buffer() as usize, LOG_WRITE_BUFFERS), family(META, META_WRITE_BUFFER, 2)]
 }
 
 pub fn state_db(memory: &StoreMemory, open_files: Option<usize>) -> Options {
@@ -124,9 +134,8 @@ pub fn state_family(memory: &StoreMemory) -> Options {
     // In one piece, the filter of a large file is larger than a shard of the cache. Each read would load it again.
     blocks.set_partition_filters(true);
     blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
-    let mut options = Options::default();
+    let mut options = sized_family(memory.disk);
     options.set_compression_type(DBCompressionType::Lz4);
-    options.set_write_buffer_size(STATE_WRITE_BUFFER);
     options.set_max_write_buffer_number(STATE_WRITE_BUFFERS);
     options.set_block_based_table_factory(&blocks);
     options

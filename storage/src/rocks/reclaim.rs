@@ -1,8 +1,10 @@
-//! Gives the disk of trimmed events back.
+//! Gives the disk of deleted rows back.
 //!
 //! A deleted range frees its bytes only when a compaction meets it, and RocksDB compacts only while it gets writes. So
 //! a store that has just worked off a large backlog would keep it for as long as it is idle. The store notes deleted
 //! ranges of shards, and compacts them when they have enough bytes on disk. A restart forgets them.
+//!
+//! A node whose disk is short gets no writes either. It compacts whole column families ([`compact_family`]).
 //!
 //! See the page "Manual Compaction" of RocksDB's wiki.
 
@@ -12,7 +14,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use callboard_types::is_of_topics;
 use parking_lot::Mutex;
-use rocksdb::{ColumnFamily, DB};
+use rocksdb::{BottommostLevelCompaction, ColumnFamily, CompactOptions, DB};
 
 use crate::keyspace;
 
@@ -22,6 +24,8 @@ const WORTH_A_ROUND: u64 = 32 << 20;
 const WORTH_A_COMPACTION: u64 = 256 << 10;
 /// Ranges that are noted. Beyond that, some are left to the compactions of RocksDB.
 const MAX_RANGES: usize = 4_096;
+/// One step of [`compact_family`] covers about this many files.
+const FILES_OF_A_STEP: usize = 8;
 
 /// The first key of a shard, and the letter of a kind of its rows.
 type RowsOfShard = (Bytes, Option<char>);
@@ -64,5 +68,26 @@ impl DeletedRanges {
         for (range, _) in noted.values().zip(sizes).filter(|(_, size)| *size >= WORTH_A_COMPACTION) {
             db.compact_range_cf(family, Some(&range.start), Some(&range.end));
         }
+    }
+}
+
+/// Merges all levels of a column family into the last one, which drops deleted and replaced rows. It works in steps,
+/// and ends early if `go_on` returns `false`. `last_level` says whether files without such rows are written again, too.
+///
+/// RocksDB reports no error here. A step that fails leaves the old files.
+pub fn compact_family(db: &DB, name: &str, last_level: BottommostLevelCompaction, go_on: &dyn Fn() -> bool) {
+    let Some(family) = db.cf_handle(name) else { return };
+    let files = db.live_files().unwrap_or_default().into_iter().filter(|file| file.column_family_name == name);
+    let mut ends: Vec<Vec<u8>> = files.filter_map(|file| file.end_key).collect();
+    ends.sort();
+    let mut options = CompactOptions::default();
+    options.set_bottommost_level_compaction(last_level);
+    let mut start = None;
+    for end in ends.iter().skip(FILES_OF_A_STEP).step_by(FILES_OF_A_STEP).map(Some).chain([None]) {
+        if !go_on() {
+            return;
+        }
+        db.compact_range_cf_opt(family, start, end, &options);
+        start = end;
     }
 }

@@ -340,7 +340,7 @@ fn a_table_with_a_damaged_description_is_named() {
 fn a_log_without_one_of_its_files_or_the_end_of_an_older_one_is_not_opened() {
     let dir = tempfile::tempdir().unwrap();
     let options = OpenOptions::default();
-    let memory = StoreMemory::new(options.memory_bytes);
+    let memory = StoreMemory::new(options.memory_bytes, options.disk);
     let directory = Arc::new(LockedDirectory::claim(dir.path()).unwrap());
     let log = RocksLog::open(directory, &memory, &options).unwrap();
     let mut without_vote = Vec::new();
@@ -386,7 +386,7 @@ fn end_with_zeros(file: &Path, kept: usize, zeros: usize) {
 fn a_compaction_removes_rows_that_expired_over_an_hour_ago_by_both_clocks() {
     let dir = tempfile::tempdir().unwrap();
     let options = OpenOptions::default();
-    let memory = StoreMemory::new(options.memory_bytes);
+    let memory = StoreMemory::new(options.memory_bytes, options.disk);
     let directory = Arc::new(LockedDirectory::claim(dir.path()).unwrap());
     let state = RocksState::open(directory, &memory, &options).unwrap();
     let actor = ActorKey::new("default", "cat", "hobbit");
@@ -400,7 +400,7 @@ fn a_compaction_removes_rows_that_expired_over_an_hour_ago_by_both_clocks() {
     write_row(&state, keyspace::actor_state(1, &actor, "broken"), Bytes::from_static(b"\xFFnot a row"));
     state.flush().unwrap();
     let left = || {
-        state.compact();
+        state.filter_all();
         let rows = state.scan(StateTable::State, keyspace::actor_range(1, &actor), 9).unwrap();
         rows.iter().map(|(key, _)| keyspace::parse_actor_state(key).unwrap().2).collect::<Vec<_>>()
     };

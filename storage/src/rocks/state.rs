@@ -16,11 +16,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use callboard_types::Timestamp;
 use parking_lot::Mutex;
-use rocksdb::{ColumnFamily, DB, ReadOptions, SstFileWriter, WriteBatch, WriteOptions};
+use rocksdb::{BottommostLevelCompaction, ColumnFamily, DB, ReadOptions, SstFileWriter, WriteBatch, WriteOptions};
 
 use super::directory::{LockedDirectory, unopened};
 use super::expiry::ExpiryFilter;
-use super::reclaim::DeletedRanges;
+use super::reclaim::{DeletedRanges, compact_family};
 use super::view::StateSnapshot;
 use super::{OpenOptions, options, verify};
 use crate::{CacheLookup, Error, KeyValue, StateBatch, StateDb, StateTable, StateView, keyspace};
@@ -205,6 +205,18 @@ impl StateDb for RocksState {
         self.deleted.compact(&self.inner.db, self.inner.family(StateTable::State));
     }
 
+    fn compact(&self, go_on: &dyn Fn() -> bool) {
+        // An expired row has no tombstone. Only a pass over the last level finds it.
+        let last_level = if self.expiry.begin_sweep() {
+            BottommostLevelCompaction::IfHaveCompactionFilter
+        } else {
+            BottommostLevelCompaction::Skip
+        };
+        for name in [options::STATE, options::REMINDERS, options::SYSTEM] {
+            compact_family(&self.inner.db, name, last_level, go_on);
+        }
+    }
+
     fn unflushed_bytes(&self) -> u64 {
         self.unflushed.load(Ordering::Relaxed)
     }
@@ -244,9 +256,9 @@ impl StateDb for RocksState {
 #[cfg(test)]
 impl RocksState {
     /// Compacts all rows of actor state, so that the filter sees each of them.
-    pub fn compact(&self) {
+    pub fn filter_all(&self) {
         let mut options = rocksdb::CompactOptions::default();
-        options.set_bottommost_level_compaction(rocksdb::BottommostLevelCompaction::Force);
+        options.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
         self.inner.db.compact_range_cf_opt(
             self.inner.family(StateTable::State),
             None::<&[u8]>,

@@ -1,15 +1,12 @@
 //! Disks that are full, that cannot write, and that lose unsynced data, on nodes of a cluster.
 
 use std::fs::{self, File};
-use std::io::Write;
-use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
 use callboard_tests::cluster::{Cluster, ids};
-use callboard_tests::lan::{missing, skip, without_root};
+use callboard_tests::lan::skip;
 use callboard_tests::node::Setup;
-use callboard_tests::process::Process;
 use callboard_tests::wait::{TIMEOUT, eventually};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -18,6 +15,7 @@ use crate::dose::{ROUNDS, dose};
 use crate::power::Shim;
 use crate::register::KIND;
 use crate::scene::{Owners, Scene, report};
+use crate::small_disk::{Disk, why_no_disks};
 use crate::wal::{end_of_records, log_file};
 
 const LOOPBACK: std::net::IpAddr = std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
@@ -28,56 +26,6 @@ const MOST: usize = 512;
 const SPARE: u64 = 30 << 20;
 /// The node whose disk fails.
 const VICTIM: usize = 2;
-
-/// A separate disk for one node, in memory. It exists as long as the process that holds its mount namespace.
-struct Disk {
-    _holder: Process,
-    /// The node's data directory, as it is seen from outside.
-    data: PathBuf,
-}
-
-impl Disk {
-    fn mount(setup: Setup, size: &str) -> (Self, Setup) {
-        fs::create_dir_all(setup.data()).expect("make the data directory");
-        let (data, ready) = (setup.data().display().to_string(), setup.home().join("mounted"));
-        let script =
-            format!("mount -t tmpfs -o size={size} tmpfs {data} && touch {} && exec sleep infinity", ready.display());
-        let mut command = Command::new("unshare");
-        command.args(["--mount", "--propagation", "private", "sh", "-c", &script]);
-        let mut holder = Process::start(&mut command, &setup.home().join("disk"));
-        while !ready.exists() {
-            assert!(holder.is_running(), "no disk: {}", holder.log());
-            std::thread::sleep(std::time::Duration::from_millis(5));
-        }
-        let root = format!("/proc/{}", holder.id());
-        let inside = Path::new(&root).join("root").join(data.trim_start_matches('/'));
-        let setup = setup.through(&["nsenter", &format!("--mount={root}/ns/mnt")]);
-        (Self { _holder: holder, data: inside }, setup)
-    }
-
-    fn ballast(&self) -> PathBuf {
-        self.data.join("ballast")
-    }
-
-    /// Uses all the space that is left.
-    fn fill(&self) {
-        let mut file = File::create(self.ballast()).expect("make a file");
-        let piece = vec![0; 64 << 10];
-        while file.write_all(&piece).is_ok() {}
-    }
-
-    /// Uses the space, and leaves this much.
-    fn leave(&self, spare: u64) {
-        let free = Command::new("stat").args(["-f", "-c", "%a %S"]).arg(&self.data).output().expect("run stat");
-        let free = String::from_utf8_lossy(&free.stdout).into_owned();
-        let free: u64 = free.split_whitespace().map(|number| number.parse::<u64>().expect("a number")).product();
-        let mut file = File::create(self.ballast()).expect("make a file");
-        let piece = vec![0; 64 << 10];
-        for _ in 0..(free - spare) / piece.len() as u64 {
-            file.write_all(&piece).expect("there is space");
-        }
-    }
-}
 
 /// Nodes of which the last one has a small disk of its own.
 async fn with_small_disk(nodes: usize) -> (Cluster, Disk) {
@@ -98,20 +46,19 @@ async fn with_small_disk(nodes: usize) -> (Cluster, Disk) {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make faults"]
-async fn a_node_whose_disk_is_full_exits_and_restarts_once_space_is_free() {
-    if let Some(why) = without_root().or_else(|| missing(&["unshare", "nsenter", "mount"])) {
+async fn a_node_whose_disk_another_program_keeps_full_exits_and_restarts_once_space_is_free() {
+    if let Some(why) = why_no_disks() {
         return skip(&why);
     }
     let (mut cluster, disk) = with_small_disk(3).await;
     let scene = Scene::begin(&mut cluster, "full", &[0, 1], 200.0).await;
-    disk.fill();
-    write_much(&mut cluster).await;
+    write_much(&mut cluster, &disk).await;
     let ended = cluster.node_mut(VICTIM).wait_end(TIMEOUT).await;
     assert!(!ended.success(), "{ended}");
     let log = cluster.node(VICTIM).log();
     assert!(log.contains("No space left"), "it says why: {}", log.lines().last().unwrap_or_default());
     scene.load.more(200).await;
-    fs::remove_file(disk.ballast()).expect("make room");
+    disk.make_room();
     cluster.node_mut(VICTIM).restart_ready().await;
     let outcome = scene.end(&cluster, &[0, 1, 2]).await;
     report("a disk is full (ENOSPC)", "once", &format!("the node ends and says why; {}", outcome.text()));
@@ -119,7 +66,7 @@ async fn a_node_whose_disk_is_full_exits_and_restarts_once_space_is_free() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_disk_is_nearly_full_refuses_writes_that_need_space_and_keeps_running() {
-    if let Some(why) = without_root().or_else(|| missing(&["unshare", "nsenter", "mount"])) {
+    if let Some(why) = why_no_disks() {
         return skip(&why);
     }
     let (cluster, disk) = with_small_disk(1).await;
@@ -139,7 +86,7 @@ async fn a_node_whose_disk_is_nearly_full_refuses_writes_that_need_space_and_kee
     assert_eq!(node.get_state(KIND, "a", "kept").await.expect(200).json(), json!(1));
     let deletion = json!([{"operation": "delete", "request": {"key": "kept"}}]);
     node.post(&format!("/v1.0/actors/{KIND}/a/state")).json(&deletion).send().await.expect(204);
-    fs::remove_file(disk.ballast()).expect("make room");
+    disk.make_room();
     eventually(TIMEOUT, "it stores again", async || {
         (node.put_state(KIND, "a", "more", json!(1)).await.status == 204).then_some(())
     })
@@ -148,7 +95,7 @@ async fn a_node_whose_disk_is_nearly_full_refuses_writes_that_need_space_and_kee
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_node_of_three_whose_disk_is_nearly_full_blocks_no_writes_and_keeps_running() {
-    if let Some(why) = without_root().or_else(|| missing(&["unshare", "nsenter", "mount"])) {
+    if let Some(why) = why_no_disks() {
         return skip(&why);
     }
     let (mut cluster, disk) = with_small_disk(3).await;
@@ -168,20 +115,22 @@ async fn one_node_of_three_whose_disk_is_nearly_full_blocks_no_writes_and_keeps_
         assert_eq!(written.status, 204, "{}", written.text);
     }
     assert!(cluster.node_mut(VICTIM).is_running(), "{}", cluster.node(VICTIM).log());
-    fs::remove_file(disk.ballast()).expect("make room");
+    disk.make_room();
     // It leads again when it has everything.
     cluster.settled().await;
 }
 
 /// Uses up the space that the log had reserved before its disk was full.
-async fn write_much(cluster: &mut Cluster) {
-    let (owners, value) = (Owners::of(cluster, 0).await, json!("much ".repeat(LARGE / 5)));
+async fn write_much(cluster: &mut Cluster, disk: &Disk) {
+    let owners = Owners::of(cluster, 0).await;
+    let value = json!("much ".repeat(LARGE / 5));
     let actor = owners.owned_by(0, &ids("much", 64)).remove(0);
     cluster.node(0).call(KIND, &actor, "who").await.expect(200);
     for _ in 0..MOST {
         if !cluster.node_mut(VICTIM).is_running() {
             return;
         }
+        disk.fill();
         cluster.node(0).put_state(KIND, &actor, "much", value.clone()).await;
     }
 }

@@ -6,6 +6,7 @@
 //! ```text
 //!   one node     kill  turn_commits  power  many  lost_end (in a cluster, too)
 //!   a cluster    founder  owner  pause  network  parted  firewall  apps  moves  locks  clock  disk  health  registry  ingress
+//!   small disks  full_disk
 //!   pub/sub      events
 //!   with keys    retries
 //!   for an hour  hour
@@ -20,6 +21,7 @@ mod dose;
 mod events;
 mod firewall;
 mod founder;
+mod full_disk;
 mod health;
 mod history;
 mod hour;
@@ -40,5 +42,6 @@ mod register;
 mod registry;
 mod retries;
 mod scene;
+mod small_disk;
 mod turn_commits;
 mod wal;

@@ -181,6 +181,7 @@ fn undo(event: &[&str]) {
     }
 }
 
+/// The files that have data.
 fn files(folder: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let Ok(entries) = fs::read_dir(folder) else { return found };
@@ -189,7 +190,7 @@ fn files(folder: &Path) -> Vec<PathBuf> {
         let kind = fs::symlink_metadata(&path).expect("a file").file_type();
         if kind.is_dir() {
             found.extend(files(&path));
-        } else if kind.is_file() {
+        } else if kind.is_file() && !path.ends_with("emergency-ballast") {
             found.push(path);
         }
     }

@@ -62,14 +62,14 @@ impl fmt::Display for Rot {
     }
 }
 
-/// The files below `folder` that are not empty.
+/// The files below `folder` that have data.
 fn list(folder: &Path, files: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(folder).expect("read a folder") {
         let entry = entry.expect("an entry");
         let about = entry.metadata().expect("about a file");
         if about.is_dir() {
             list(&entry.path(), files);
-        } else if about.len() > 0 {
+        } else if about.len() > 0 && entry.file_name() != "emergency-ballast" {
             files.push(entry.path());
         }
     }

@@ -98,12 +98,14 @@ impl OwnedEpoch {
     }
 
     /// Proposes one command, and waits until it has been applied. It waits for no mailbox and no other command, and is
-    /// taken although the disk is nearly full. If the caller stops waiting, it may still be applied.
+    /// taken although the disk is nearly full. Only a full disk refuses one that adds rows. If the caller stops waiting,
+    /// it may still be applied.
     ///
     /// # Errors
     ///
     /// [`Error::Unknown`] if the command may be in the log. After any other error, nothing was written.
     pub async fn commit(&self, key: ActorKey, ops: Vec<ActorOp>) -> Result<(), Error> {
+        self.writes.check_copies(&ops)?;
         self.writes.propose(key, StateWrite { author: None, ops, now: clock::wall() }).await
     }
 

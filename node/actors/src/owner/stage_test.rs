@@ -282,6 +282,7 @@ async fn groups(memory: &MemoryDisk) -> Groups {
         heartbeat: Duration::from_millis(150),
         election_min: Duration::from_millis(400),
         election_max: Duration::from_millis(700),
+        kept_log_bytes: u64::MAX,
         flush_bytes: u64::MAX,
         flush_every: Duration::from_secs(3_600),
         max_proposals: 64,

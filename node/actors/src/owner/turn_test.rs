@@ -343,6 +343,7 @@ fn report(node: NodeId, presence: NodePresence) -> Arc<NodeReport> {
         types: BTreeMap::new(),
         recovery: 0,
         owns: BTreeMap::new(),
+        topics_over_budget: false,
         disk_short: false,
         disk_slow: false,
         missed_firings: "".into(),

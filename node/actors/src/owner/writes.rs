@@ -12,8 +12,8 @@ use callboard_machine::partition::idempotency::KeyOp;
 use callboard_machine::partition::topic::TopicOp;
 use callboard_machine::partition::{self, ActorCommand, ActorOp, BatchCommand, PartitionCommand, PartitionResponse};
 use callboard_raft::{OwnerLease, PartitionReplica, ProposeError};
-use callboard_sidecar::os::disk_room::DiskRoom;
-use callboard_types::{Activation, ActorKey, GroupId, Timestamp};
+use callboard_sidecar::os::disk_room::{DiskRoom, TopicPressure};
+use callboard_types::{Activation, ActorKey, GroupId, ShardKey, Timestamp};
 use tokio::sync::Notify;
 
 use super::context::OwnerContext;
@@ -63,14 +63,39 @@ impl OwnerWrites {
         Self { partition, lease, scheduler, settled: Notify::new(), retry_for, disk, tasks }
     }
 
-    /// Refuses to store more while the disk is nearly full.
+    /// Refuses to store more while the disk is nearly full, and events while the topics are over their budget.
     pub fn check_disk(&self, ops: &[ActorOp]) -> Result<(), Error> {
-        let adds = |op: &ActorOp| {
-            matches!(op, ActorOp::Upsert { .. } | ActorOp::PutReminder { .. } | ActorOp::Key(KeyOp::Use { .. }))
-                || matches!(op, ActorOp::Topic { op: TopicOp::Publish { .. }, .. })
+        if added_bytes(ops) > 0 && self.disk.is_short_for(GroupId::Partition(self.partition.id())) {
+            return Err(Error::DiskFull);
+        }
+        for op in ops {
+            if let ActorOp::Topic { shard, op: TopicOp::Publish { .. } } = op
+                && !self.takes_events(shard)?
+            {
+                return Err(Error::TopicBudgetFull(shard.topic.name.to_string()));
+            }
+        }
+        Ok(())
+    }
+
+    fn takes_events(&self, shard: &ShardKey) -> Result<bool, Error> {
+        match self.disk.topic_pressure_for(GroupId::Partition(self.partition.id())) {
+            TopicPressure::WithinBudget => Ok(true),
+            TopicPressure::OverBudget => {
+                let head = self.partition.reader().head(shard).map_err(|error| Error::Storage(error.to_string()))?;
+                Ok(head.all_bytes() <= TopicPressure::BACKLOG_BYTES)
+            }
+            TopicPressure::AtLimit => Ok(false),
+        }
+    }
+
+    /// Refuses to copy stored events while the disk is full. Until then they may use the reserve, because a trim follows.
+    pub fn check_copies(&self, ops: &[ActorOp]) -> Result<(), Error> {
+        let copies = |op: &ActorOp| {
+            op.added_bytes() > 0
+                || matches!(op, ActorOp::Topic { op: TopicOp::Park { .. } | TopicOp::Redeliver { .. }, .. })
         };
-        let is_short = || self.disk.is_short_for(GroupId::Partition(self.partition.id()));
-        if ops.iter().any(adds) && is_short() { Err(Error::DiskFull) } else { Ok(()) }
+        if self.disk.is_full() && ops.iter().any(copies) { Err(Error::DiskFull) } else { Ok(()) }
     }
 
     /// Waits until values that expire can be written, and returns how far the clock of the log is then ahead of the
@@ -120,6 +145,7 @@ impl OwnerWrites {
     /// Commits a write without a look at the mailbox. The caller keeps it in order with the turns of the actor.
     pub async fn propose(&self, actor: ActorKey, StateWrite { author, ops, now }: StateWrite) -> Result<(), Error> {
         let write = author.and_then(|author| Some((author.token.activation, author.number?)));
+        let _pending = self.disk.expect(added_bytes(&ops));
         let command = ActorCommand { epoch: self.lease.epoch(), actor, write, now, ops };
         partition::check(&command)?;
         let command = Arc::new(PartitionCommand::Actor(command));
@@ -156,6 +182,7 @@ impl OwnerWrites {
         turns: Vec<StartedTurn>,
     ) -> Result<bool, Error> {
         self.lease.check()?;
+        let _pending = self.disk.expect(actors.iter().map(|one| added_bytes(&one.ops)).sum());
         let (epoch, now, partition) = (self.lease.epoch(), clock::wall(), self.partition.clone());
         let command = |LoadedActor { actor, ops }| ActorCommand { epoch, actor, write: None, now, ops };
         let batch = BatchCommand { epoch, revision_floor, commands: actors.into_iter().map(command).collect() };
@@ -225,6 +252,10 @@ impl Drop for AnnouncedWrite {
     }
 }
 
+fn added_bytes(ops: &[ActorOp]) -> u64 {
+    ops.iter().map(ActorOp::added_bytes).sum()
+}
+
 fn outcome(result: &Result<(), Error>) -> WriteOutcome {
     match result {
         Ok(()) | Err(Error::Rejected(_) | Error::NotServing(_) | Error::TooLarge(_)) => WriteOutcome::Definite,
@@ -239,6 +270,7 @@ fn outcome(result: &Result<(), Error>) -> WriteOutcome {
             | Error::Deadlock(_)
             | Error::App(_)
             | Error::Unwanted
+            | Error::TopicBudgetFull(_)
             | Error::TooManyReminders(_)
             | Error::DiskFull
             | Error::Storage(_),

@@ -53,6 +53,7 @@ pub fn encode(error: &Error, owner: Option<NodeId>) -> ActorError {
         },
         Error::TooLarge(why) => (Code::TooLarge, why.clone(), 0, 0),
         Error::Unwanted => plain(Code::Unwanted),
+        Error::TopicBudgetFull(topic) => (Code::TopicBudgetFull, topic.clone(), 0, 0),
         Error::TooManyReminders(limit) => (Code::TooManyReminders, String::new(), *limit as u64, 0),
         Error::DiskFull => plain(Code::DiskFull),
         Error::Storage(text) => (Code::Storage, text.clone(), 0, 0),
@@ -101,6 +102,7 @@ pub fn decode(error: ActorError) -> (Error, Option<NodeId>) {
         Code::AlreadySeen => Error::Rejected(CommandRejection::Topic(TopicRejection::AlreadySeen)),
         Code::TooManyGroups => Error::Rejected(CommandRejection::Topic(TopicRejection::TooManyGroups)),
         Code::Unwanted => Error::Unwanted,
+        Code::TopicBudgetFull => Error::TopicBudgetFull(text),
         Code::TooManyReminders => Error::TooManyReminders(usize::try_from(number).unwrap_or(usize::MAX)),
         Code::TooLarge => Error::TooLarge(text),
         Code::DiskFull => Error::DiskFull,
@@ -158,6 +160,7 @@ pub fn decode_host_error(error: ActorError) -> HostError {
         | Code::StaleWrite
         | Code::Unexpected
         | Code::KeyRefused
+        | Code::TopicBudgetFull
         | Code::TooManyReminders
         | Code::BacklogFull
         | Code::AlreadySeen

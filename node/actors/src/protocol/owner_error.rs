@@ -56,6 +56,9 @@ pub enum Error {
     /// The reminder or timer that asked for the turn no longer exists. Nothing happened.
     #[error("the reminder or timer no longer exists")]
     Unwanted,
+    /// All topics together have used their share of a disk; the field names the refused one. Nothing was written.
+    #[error("topic {0} takes no events: the topics have used their share of the disk. See `callboard topics`")]
+    TopicBudgetFull(String),
     /// The actor has as many reminders as it may; the field is the limit. Nothing was written.
     #[error("an actor has at most {0} reminders")]
     TooManyReminders(usize),
@@ -76,6 +79,7 @@ impl Error {
             Error::Quarantined => ErrorClass::Busy,
             Error::Refused(refusal) => refusal.class(),
             Error::App(error) => error.class(),
+            Error::TopicBudgetFull(_) => ErrorClass::Busy,
             Error::Unknown(_) => ErrorClass::Unknown,
             Error::Fenced => ErrorClass::Fenced,
             Error::Rejected(_) | Error::TooLarge(_) | Error::Unwanted | Error::Deadlock(_) => ErrorClass::Rejected,

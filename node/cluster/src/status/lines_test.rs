@@ -42,6 +42,7 @@ fn heard(node: u64, presence: NodePresence) -> Arc<NodeReport> {
         types: BTreeMap::from([("Cat".into(), 7)]),
         recovery: 0,
         owns: BTreeMap::new(),
+        topics_over_budget: false,
         disk_short: false,
         disk_slow: false,
         missed_firings: "".into(),

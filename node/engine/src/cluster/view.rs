@@ -52,6 +52,8 @@ pub struct NodeReport {
     pub recovery: u64,
     /// The partitions that it owns, with the epoch of each claim.
     pub owns: BTreeMap<PartitionId, Epoch>,
+    /// The topics have used their share of its disk.
+    pub topics_over_budget: bool,
     /// Its disk is nearly full.
     pub disk_short: bool,
     /// Its disk takes a second or longer to sync.
@@ -323,6 +325,7 @@ mod tests {
             types: BTreeMap::new(),
             recovery: 0,
             owns: BTreeMap::new(),
+            topics_over_budget: false,
             disk_short: false,
             disk_slow: false,
             missed_firings: "".into(),

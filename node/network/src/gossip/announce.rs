@@ -65,6 +65,8 @@ pub struct NodeAnnouncement {
     pub types: BTreeMap<Arc<str>, u64>,
     /// Partitions that the node owns, and the epoch of each. Callers ask this node first.
     pub owned: BTreeMap<PartitionId, Epoch>,
+    /// The topics have used their share of its disk.
+    pub topics_over_budget: bool,
     /// The node's disk is nearly full.
     pub disk_short: bool,
     /// Its disk takes a second or longer to sync.
@@ -89,6 +91,7 @@ impl Default for NodeAnnouncement {
             app: None,
             types: BTreeMap::new(),
             owned: BTreeMap::new(),
+            topics_over_budget: false,
             disk_short: false,
             disk_slow: false,
             missed_firings: "".into(),
@@ -142,6 +145,8 @@ struct OwnAnnouncement {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     app: Option<AppText>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    topics_over_budget: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     disk_short: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     disk_slow: bool,
@@ -182,6 +187,7 @@ impl NodeAnnouncement {
             recovery: self.recovery,
             peer: self.peer.iter().take(MAX_ADDRESSES).map(|address| short(address)).collect(),
             app: self.app.as_ref().map(|app| AppText { id: short(&app.id), healthy: app.healthy }),
+            topics_over_budget: self.topics_over_budget,
             disk_short: self.disk_short,
             disk_slow: self.disk_slow,
             missed_firings: short(&self.missed_firings),
@@ -249,6 +255,7 @@ impl NodeAnnouncement {
             app: me.app.map(|app| ViewApp { id: app.id.into(), healthy: app.healthy }),
             types,
             owned,
+            topics_over_budget: me.topics_over_budget,
             disk_short: me.disk_short,
             disk_slow: me.disk_slow,
             missed_firings: me.missed_firings.into(),

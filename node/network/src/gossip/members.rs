@@ -199,6 +199,7 @@ fn report(one: &SeenMember, presence: NodePresence) -> NodeReport {
         types: if hosts { said.types.clone() } else { BTreeMap::new() },
         recovery: said.recovery,
         owns: said.owned.clone(),
+        topics_over_budget: said.topics_over_budget,
         disk_short: said.disk_short,
         disk_slow: said.disk_slow,
         missed_firings: said.missed_firings.clone(),

@@ -113,6 +113,7 @@ mod tests {
             heartbeat: long,
             election_min: long * 2,
             election_max: long * 3,
+            kept_log_bytes: u64::MAX,
             flush_bytes: u64::MAX,
             flush_every: long,
             max_proposals: 1,

@@ -22,7 +22,7 @@ use callboard_types::GroupId;
 use rustix::fs::Access;
 
 use super::env::ProcessEnv;
-use super::{checked, port_holder, temporary_data};
+use super::{ballast, checked, port_holder, temporary_data};
 
 /// How long to wait for a lock. A killed process keeps its lock for a moment.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
@@ -368,6 +368,7 @@ pub fn hold_now(path: &Path, cluster: &str) -> Result<HeldDataDir, Error> {
         }
         Err(TryLockError::Error(why)) => return Err(failed("lock", why)),
     }
+    ballast::release_if_full(&path);
     sign(&mut lock).map_err(|why| failed("write", why))?;
     check_cluster(&path, cluster)?;
     Ok(HeldDataDir { path, name: None, shared: None, _lock: lock, _shared_lock: None, _temporary: None })

@@ -1,27 +1,34 @@
 //! Notices when the disk of a data directory is nearly full. On a full disk the node could only stop.
 //!
-//! There are two limits. Below the first one the disk is short: owners on this node refuse to store more. Other owners
-//! go on, because the other copies have room. Below the second one the disk is full: the copies here take no more data
-//! from other nodes either.
+//! The limits follow from the reserve of the disk ([`DiskPlan::reserve`]):
+//!
+//! | free | the disk is | what follows |
+//! |---|---|---|
+//! | less than the reserve | short | owners on this node refuse to store more |
+//! | less than half of it | full | the copies here take no more entries with data from other nodes |
+//! | less than a quarter of it | exhausted | they take no snapshots either |
+//!
+//! Topics stop earlier ([`TopicPressure`]), so that state and actors go on.
 
 use callboard_base::clock;
 use std::collections::BTreeSet;
 use std::fs::DirEntry;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use callboard_base::tasks::{TaskKind, Tasks};
+use callboard_storage::DiskPlan;
 use callboard_types::GroupId;
 use parking_lot::RwLock;
 
-/// So many bytes stay free, or a 20th of a smaller disk: for deletions, and for what the node itself must write.
-const RESERVED: u64 = 512 << 20;
-const RESERVED_PART: u64 = 20;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// On a short disk, other nodes may fill the rest within a second.
-const CHECK_INTERVAL_IF_SHORT: Duration = Duration::from_millis(50);
+/// With less room than this above the reserve, writes may fill the rest within that interval.
+const LITTLE_ROOM: u64 = 1 << 30;
+const CHECK_INTERVAL_IF_LITTLE: Duration = Duration::from_millis(50);
+/// A write in flight counts this many times: it goes to the log and to the state, and other owners write here, too.
+const WRITE_AMPLIFICATION: u64 = 6;
 
 /// Whether there is room for more data. Clones share it.
 #[derive(Debug, Clone, Default)]
@@ -31,27 +38,91 @@ pub struct DiskRoom(Arc<RoomState>);
 struct RoomState {
     is_short: AtomicBool,
     is_full: AtomicBool,
-    /// Groups that this node leads and most of whose copies have no room.
-    without_room: RwLock<BTreeSet<GroupId>>,
+    /// As of the last check. `None`: the system does not say.
+    space: RwLock<Option<DiskSpace>>,
+    /// The bytes of all [`PendingBytes`].
+    in_flight: AtomicU64,
+    /// The size of the events in all copies on this node.
+    topic_bytes: AtomicU64,
+    limited: RwLock<LimitedGroups>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct DiskSpace {
+    free: u64,
+    reserve: u64,
+}
+
+/// The groups that this node leads, and that the disks of other nodes limit.
+#[derive(Debug, Default)]
+pub struct LimitedGroups {
+    /// Most of their copies have no room.
+    pub without_room: BTreeSet<GroupId>,
+    /// The topics on the node of one of their copies are over their budget.
+    pub over_topic_budget: BTreeSet<GroupId>,
+}
+
+/// How much the topics have taken of their room: the space that would be free above the reserve without them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum TopicPressure {
+    /// Up to half of it, which is their budget.
+    WithinBudget,
+    /// More. Only shards without a backlog take events, so that one unread topic does not stop the others.
+    OverBudget,
+    /// More than three quarters. No shard takes events.
+    AtLimit,
+}
+
+impl TopicPressure {
+    /// A shard with more bytes has a backlog. Topics with less together are always within their budget.
+    pub const BACKLOG_BYTES: u64 = 1 << 20;
+
+    fn of(topic_bytes: u64, headroom: u64) -> Self {
+        if topic_bytes <= headroom.max(Self::BACKLOG_BYTES) {
+            Self::WithinBudget
+        } else if topic_bytes / 3 <= headroom {
+            Self::OverBudget
+        } else {
+            Self::AtLimit
+        }
+    }
+}
+
+/// Counts the bytes of a write that the disk does not show yet, until it is dropped.
+#[derive(Debug)]
+pub struct PendingBytes {
+    room: DiskRoom,
+    bytes: u64,
+}
+
+impl Drop for PendingBytes {
+    fn drop(&mut self) {
+        self.room.0.in_flight.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
 }
 
 impl DiskRoom {
-    /// Looks at the disk of `dir` until the tasks stop.
+    /// Looks at the disk of `dir` at once, and then until the tasks stop.
     pub fn watch(dir: PathBuf, tasks: &Tasks) -> Self {
         let room = Self::default();
-        let (watched, stopping) = (room.clone(), tasks.clone());
+        room.note(&dir, free_bytes(&dir));
+        let watched = room.clone();
+        let stopping = tasks.clone();
         tasks.spawn(TaskKind::Service, "disk-room", async move {
             loop {
-                watched.note(&dir, free_bytes(&dir));
-                let pause = if watched.is_short() { CHECK_INTERVAL_IF_SHORT } else { CHECK_INTERVAL };
                 tokio::select! {
                     biased;
                     () = stopping.stopping() => return,
-                    () = clock::next_beat(pause) => {}
+                    () = clock::next_beat(watched.check_interval()) => watched.note(&dir, free_bytes(&dir)),
                 }
             }
         });
         room
+    }
+
+    /// How often the disk needs a look. With little room, that is more often.
+    pub fn check_interval(&self) -> Duration {
+        if self.headroom() < LITTLE_ROOM { CHECK_INTERVAL_IF_LITTLE } else { CHECK_INTERVAL }
     }
 
     /// Sets the result of the last check. For tests: the next check overwrites it.
@@ -59,46 +130,85 @@ impl DiskRoom {
         self.0.is_short.store(is_short, Ordering::Relaxed);
     }
 
-    /// Whether the free space is below the first limit: 512 MiB, or a 20th of a smaller disk.
+    /// Whether less than the reserve is free.
     pub fn is_short(&self) -> bool {
         self.0.is_short.load(Ordering::Relaxed)
     }
 
-    /// Whether the free space is below the second limit, which is half of the first.
+    /// Whether less than half of the reserve is free.
     pub fn is_full(&self) -> bool {
         self.0.is_full.load(Ordering::Relaxed)
     }
 
-    /// Whether a group that this node leads must not store more: here, or on most other nodes, there is no room.
-    pub fn is_short_for(&self, group: GroupId) -> bool {
-        self.is_short() || self.0.without_room.read().contains(&group)
+    /// Whether less than a quarter of the reserve is free.
+    pub fn is_exhausted(&self) -> bool {
+        self.0.space.read().is_some_and(|space| space.free < space.reserve / 4)
     }
 
-    /// Replaces the groups that this node leads and most of whose copies have no room.
-    pub fn set_without_room(&self, groups: BTreeSet<GroupId>) {
-        *self.0.without_room.write() = groups;
+    /// Whether a group that this node leads must not store more. There is no room here or on most other nodes, or the
+    /// writes in flight may use it up.
+    pub fn is_short_for(&self, group: GroupId) -> bool {
+        let expected = self.0.in_flight.load(Ordering::Relaxed).saturating_mul(WRITE_AMPLIFICATION);
+        let would_fill = |space: DiskSpace| space.free.saturating_sub(expected) < space.reserve / 4 * 3;
+        self.is_short()
+            || self.0.space.read().is_some_and(would_fill)
+            || self.0.limited.read().without_room.contains(&group)
+    }
+
+    /// Notes a write that is on its way to the disk.
+    pub fn expect(&self, bytes: u64) -> PendingBytes {
+        self.0.in_flight.fetch_add(bytes, Ordering::Relaxed);
+        PendingBytes { room: self.clone(), bytes }
+    }
+
+    /// How much of this disk the topics have taken.
+    pub fn topic_pressure(&self) -> TopicPressure {
+        TopicPressure::of(self.0.topic_bytes.load(Ordering::Relaxed), self.headroom())
+    }
+
+    /// The same for a group that this node leads. The disks of its other copies count, too.
+    pub fn topic_pressure_for(&self, group: GroupId) -> TopicPressure {
+        let own = self.topic_pressure();
+        if self.0.limited.read().over_topic_budget.contains(&group) { own.max(TopicPressure::OverBudget) } else { own }
+    }
+
+    /// Sets the size of the events in all copies on this node.
+    pub fn set_topic_bytes(&self, bytes: u64) {
+        self.0.topic_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Replaces what is known of the disks of other nodes.
+    pub fn set_limited(&self, groups: LimitedGroups) {
+        *self.0.limited.write() = groups;
+    }
+
+    /// The free bytes above the reserve.
+    fn headroom(&self) -> u64 {
+        self.0.space.read().map_or(u64::MAX, |space| space.free.saturating_sub(space.reserve))
     }
 
     /// `space`: free bytes and the size of the disk. `None`: the system does not say.
     fn note(&self, dir: &Path, space: Option<(u64, u64)>) {
         let Some((free, size)) = space else { return };
-        let reserved = RESERVED.min(size / RESERVED_PART);
+        let reserve = DiskPlan::of(size).reserve();
+        *self.0.space.write() = Some(DiskSpace { free, reserve });
         // A state ends only when there is clearly more room. Otherwise, partitions would move back and forth.
         let changed = |state: &AtomicBool, from: u64, until: u64| {
             let limit = if state.load(Ordering::Relaxed) { until } else { from };
             let is_below = free < limit;
             (state.swap(is_below, Ordering::Relaxed) != is_below).then_some(is_below)
         };
-        let (dir, free_mib) = (dir.display(), free >> 20);
-        match changed(&self.0.is_short, reserved, reserved / 4 * 5) {
+        let dir = dir.display();
+        let free_mib = free >> 20;
+        match changed(&self.0.is_short, reserve, reserve / 4 * 5) {
             Some(true) => tracing::error!(
-                %dir, free_mib,
+                %dir, free_mib, reserve_mib = reserve >> 20,
                 "the disk is nearly full: writes that need room are refused, reads and deletions go on"
             ),
             Some(false) => tracing::info!(%dir, free_mib, "the disk has room again"),
             None => {}
         }
-        if changed(&self.0.is_full, reserved / 2, reserved) == Some(true) {
+        if changed(&self.0.is_full, reserve / 2, reserve) == Some(true) {
             tracing::error!(%dir, free_mib, "the disk is full: the copies here take no more data from other nodes");
         }
     }
@@ -116,7 +226,7 @@ pub fn bytes_in(folder: &Path) -> u64 {
 
 /// How much of the disk is free, and its size. `None`: the system does not say.
 pub fn free_bytes(dir: &Path) -> Option<(u64, u64)> {
-    let disk = rustix::fs::statvfs(dir).ok()?;
+    let disk = rustix::fs::statvfs(dir).ok().filter(|disk| disk.f_blocks > 0)?;
     Some((disk.f_bavail.saturating_mul(disk.f_frsize), disk.f_blocks.saturating_mul(disk.f_frsize)))
 }
 
@@ -125,23 +235,54 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_is_short_below_a_part_of_its_size_and_full_below_half_of_that() {
+    fn a_disk_is_short_below_its_reserve_and_full_below_half_of_that() {
         let (room, dir) = (DiskRoom::default(), Path::new("/"));
         let look = |free: u64, size: u64| {
             room.note(dir, Some((free << 20, size << 20)));
             (room.is_short(), room.is_full())
         };
         let (enough, short, full) = ((false, false), (true, false), (true, true));
-        let looks = [(51, enough), (49, short), (61, short), (63, enough), (49, short), (26, short), (24, full)];
-        for (free, state) in looks.into_iter().chain([(49, full), (51, short), (63, enough)]) {
-            assert_eq!(look(free, 1_000), state, "{free} MiB of 1000 are free");
+        let looks = [(129, enough), (127, short), (159, short), (161, enough), (127, short), (65, short), (63, full)];
+        for (free, state) in looks.into_iter().chain([(127, full), (129, short), (161, enough)]) {
+            assert_eq!(look(free, 1_024), state, "{free} MiB of 1024 are free");
         }
-        assert_eq!([look(513, 1 << 20), look(511, 1 << 20)], [enough, short], "never above a fixed amount");
+        assert_eq!([look(1_025, 1 << 20), look(1_023, 1 << 20)], [enough, short], "never above a fixed amount");
         room.note(dir, None);
         assert!(room.is_short());
         let (group, other) = (GroupId::Meta, DiskRoom::default());
-        other.set_without_room(BTreeSet::from([group]));
+        other.set_limited(LimitedGroups { without_room: BTreeSet::from([group]), ..LimitedGroups::default() });
         assert!(other.is_short_for(group) && !other.is_short());
         assert!(free_bytes(dir).is_some_and(|(free, size)| free <= size && size > 0));
+    }
+
+    /// A disk of 1 GiB with 100 MiB above its reserve.
+    fn small_disk() -> DiskRoom {
+        let room = DiskRoom::default();
+        room.note(Path::new("/"), Some((228 << 20, 1 << 30)));
+        room
+    }
+
+    #[test]
+    fn writes_in_flight_count_before_the_disk_shows_them() {
+        let room = small_disk();
+        let _first = room.expect(16 << 20);
+        assert!(!room.is_short_for(GroupId::Meta));
+        let second = room.expect(16 << 20);
+        assert!(room.is_short_for(GroupId::Meta));
+        drop(second);
+        assert!(!room.is_short_for(GroupId::Meta));
+    }
+
+    #[test]
+    fn topics_may_take_as_much_as_they_leave_free_on_the_disk_of_each_copy() {
+        use TopicPressure::{AtLimit, OverBudget, WithinBudget};
+        let room = small_disk();
+        room.set_limited(LimitedGroups { over_topic_budget: [GroupId::Meta].into(), ..LimitedGroups::default() });
+        for (mib, own) in [(0, WithinBudget), (100, WithinBudget), (101, OverBudget), (300, OverBudget), (301, AtLimit)]
+        {
+            room.set_topic_bytes(mib << 20);
+            assert_eq!(room.topic_pressure(), own, "{mib} MiB");
+            assert_eq!(room.topic_pressure_for(GroupId::Meta), own.max(OverBudget), "{mib} MiB");
+        }
     }
 }

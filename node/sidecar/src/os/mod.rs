@@ -3,6 +3,7 @@
 
 pub mod app_dir;
 pub mod app_process;
+pub mod ballast;
 pub mod checked;
 pub mod data_dir;
 pub mod disk_room;

@@ -162,6 +162,23 @@ pub enum ActorOp {
     Key(KeyOp),
 }
 
+impl ActorOp {
+    /// About how many bytes of an app's data the operation brings. 0: a full disk takes it.
+    pub fn added_bytes(&self) -> u64 {
+        const ROW: usize = 64;
+        let bytes = if let Self::Upsert { key, value, .. } = self {
+            ROW + key.len() + value.len()
+        } else if let Self::PutReminder { name, spec, .. } = self {
+            ROW + name.len() + spec.data.as_ref().map_or(0, Bytes::len)
+        } else if let Self::Topic { op: TopicOp::Publish { events, .. }, .. } = self {
+            events.iter().map(|event| event.size()).sum()
+        } else {
+            0
+        };
+        bytes as u64
+    }
+}
+
 /// The answer to a proposal after its entry has been applied.
 #[derive(Debug, Clone, PartialEq)]
 pub enum PartitionResponse {

@@ -22,6 +22,32 @@ impl PartitionReader {
         self.row_of_each_shard(after, HEAD_KEY, limit.min(MAX_SCAN))
     }
 
+    /// The size of the kept and parked events of all shards, in bytes. It reads one row of each shard.
+    ///
+    /// # Errors
+    ///
+    /// The store cannot be read, or a row is damaged.
+    pub fn topic_bytes(&self) -> Result<u64, Error> {
+        let mut bytes = 0_u64;
+        let mut after = None;
+        loop {
+            let mut shards = self.shards(after.as_ref(), MAX_SCAN)?;
+            bytes = shards.iter().map(|(_, head)| head.all_bytes()).fold(bytes, u64::saturating_add);
+            let Some((last, _)) = shards.pop() else { return Ok(bytes) };
+            after = Some(last);
+        }
+    }
+
+    /// The head of a shard. A shard that does not exist is empty.
+    ///
+    /// # Errors
+    ///
+    /// The store cannot be read, or the row is damaged.
+    pub fn head(&self, shard: &ShardKey) -> Result<ShardHead, Error> {
+        let key = keyspace::actor_state(self.state.row_prefix(), &shard.place(), HEAD_KEY);
+        Ok(self.db.get(StateTable::State, &key)?.map(|row| decode(&row)).transpose()?.unwrap_or_default())
+    }
+
     /// The head of a shard and the progress of its groups, of one moment. A shard that does not exist is empty.
     ///
     /// # Errors
@@ -47,8 +73,7 @@ impl PartitionReader {
     /// The store cannot be read, or a row is damaged.
     pub fn events(&self, shard: &ShardKey, from: u64, limit: usize) -> Result<Vec<StoredEvent>, Error> {
         let place = shard.place();
-        let head = self.db.get(StateTable::State, &keyspace::actor_state(self.state.row_prefix(), &place, HEAD_KEY))?;
-        let head: ShardHead = head.map(|row| decode(&row)).transpose()?.unwrap_or_default();
+        let head = self.head(shard)?;
         // With exact bounds, the scan passes no deleted rows.
         let from = from.max(head.first);
         let end = from.saturating_add(limit.min(MAX_SCAN) as u64).min(head.next);

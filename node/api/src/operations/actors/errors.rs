@@ -66,6 +66,7 @@ pub fn common(error: &Error) -> Option<ApiError> {
         OwnerError::Refused(TurnRefusal::StackDepth) => ApiCode::ActorStackDepth,
         OwnerError::Refused(TurnRefusal::MailboxFull) => ApiCode::TooManyRequests,
         OwnerError::Refused(TurnRefusal::TooManyWaiting | TurnRefusal::TooManyActivations)
+        | OwnerError::TopicBudgetFull(_)
         | OwnerError::TooManyReminders(_)
         | OwnerError::DiskFull => ApiCode::Overloaded,
         OwnerError::Refused(TurnRefusal::TurnRunning) => ApiCode::Conflict,

@@ -93,6 +93,11 @@ impl ShardHead {
     pub fn bytes(&self) -> u64 {
         self.next_offset.saturating_sub(self.first_offset)
     }
+
+    /// The size of the kept and the parked events, in bytes.
+    pub fn all_bytes(&self) -> u64 {
+        self.bytes().saturating_add(self.parked_bytes)
+    }
 }
 
 /// An event in its shard.

@@ -1,0 +1,110 @@
+//! The ballast: a file without content that holds some of the disk, and gives it back when the disk is full.
+//!
+//! The reserve only limits the node itself, so another program can fill the disk. But a node must write in order to start
+//! and to delete. It then shrinks the ballast by itself, and makes it again when there is room.
+//!
+//! The ballast grows with the store, because a small store needs little room for a start or a compaction.
+//!
+//! Source: "Automatic ballast files" in CockroachDB's manual. There, an operator removes the file.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::Path;
+
+use callboard_storage::DiskPlan;
+use rustix::fs::FallocateFlags;
+
+use super::disk_room::free_bytes;
+
+const FILE: &str = "emergency-ballast";
+/// Enough for the small files that a start writes.
+const SMALLEST: u64 = 2 << 20;
+/// A disk that loses more between two looks is being filled by another program, which would take the ballast's room, too.
+const FILLING: u64 = 1 << 20;
+
+/// What a running node knows when it looks at its ballast. All numbers are bytes.
+#[derive(Debug, Clone, Copy)]
+pub struct BallastFacts {
+    /// The plan for the disk.
+    pub plan: DiskPlan,
+    /// What the ballast has.
+    pub held: u64,
+    /// What the files of the store have.
+    pub store: u64,
+    /// What is free on the disk.
+    pub free: u64,
+    /// What was free at the look before.
+    pub free_before: u64,
+}
+
+impl BallastFacts {
+    /// The size that the ballast should have. On a full disk it keeps a quarter, for the next start.
+    pub fn wanted(self) -> u64 {
+        let Self { plan, held, store, free, free_before } = self;
+        if free < held && free_before.saturating_sub(free) < FILLING {
+            return held / 4;
+        }
+        let needed = (2 * store.min(plan.ballast())).next_power_of_two().clamp(SMALLEST, plan.ballast());
+        let has_room = free.saturating_sub(needed.saturating_sub(held)) >= plan.reserve();
+        if has_room { needed.max(held) } else { held }
+    }
+}
+
+/// The bytes that the ballast in this data directory holds. The copy of a directory may have a sparse file.
+pub fn held(dir: &Path) -> u64 {
+    std::fs::metadata(dir.join(FILE)).map_or(0, |file| file.len().min(file.blocks().saturating_mul(512)))
+}
+
+/// Gives the ballast in this data directory a size. It may block.
+///
+/// # Errors
+///
+/// The disk has no room, or its file system cannot allocate space without a write.
+pub fn resize(dir: &Path, bytes: u64) -> io::Result<()> {
+    let file = File::options().write(true).create(true).truncate(false).mode(0o600).open(dir.join(FILE))?;
+    if bytes <= held(dir) {
+        tracing::warn!(dir = %dir.display(), kept_bytes = bytes, "the disk is full: the node uses the room of its ballast");
+        return file.set_len(bytes);
+    }
+    rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, bytes)?;
+    // ZFS reports success, and allocates nothing.
+    if held(dir) < bytes { Err(io::ErrorKind::Unsupported.into()) } else { Ok(()) }
+}
+
+/// Gives up the whole ballast if the disk is full. Call it with the directory's lock, before the first write.
+pub(super) fn release_if_full(dir: &Path) {
+    let held = held(dir);
+    let is_full = |(free, size)| free < held.saturating_mul(4).min(DiskPlan::of(size).ballast());
+    if free_bytes(dir).is_some_and(is_full)
+        && let Err(error) = resize(dir, 0)
+    {
+        tracing::warn!(%error, "cannot shrink the ballast");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_ballast_grows_with_the_store_and_shrinks_when_the_disk_has_filled() {
+        // In MiB: the ballast, the store, what was free, what is free; and the next ballast.
+        for (facts, wanted) in [
+            ([0, 0, 900, 900], 2),
+            ([2, 9, 900, 900], 32),
+            ([32, 500, 400, 400], 64),
+            ([64, 1, 900, 900], 64),
+            ([64, 500, 70, 70], 64),
+            ([64, 500, 70, 20], 64),
+            ([64, 500, 0, 0], 16),
+            ([16, 500, 48, 48], 16),
+            ([16, 500, 175, 175], 16),
+            ([16, 500, 176, 176], 64),
+        ] {
+            let [held, store, free_before, free] = facts.map(|mib: u64| mib << 20);
+            let found = BallastFacts { plan: DiskPlan::of(1 << 30), held, store, free, free_before }.wanted();
+            assert_eq!(found >> 20, wanted, "{facts:?}");
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! How a node divides its disk. All sizes follow from the size of the disk.
+//!
+//! RocksDB needs room to free room: a compaction writes its new files before it removes the old ones. With RocksDB's
+//! default sizes, one compaction can be larger than a small disk. So the write buffers and levels shrink with the disk,
+//! and the reserve is calculated from the same numbers.
+//!
+//! | disk | write buffer | compaction | reserve | ballast | kept log |
+//! |---|---|---|---|---|---|
+//! | up to 512 MiB | 2 MiB | 24 MiB | 64 MiB | 32 MiB | 1/16 of the disk |
+//! | 1 GiB | 4 MiB | 48 MiB | 128 MiB | 64 MiB | 64 MiB |
+//! | from 8 GiB | 32 MiB | 384 MiB | 1 GiB | 512 MiB | 1/16 of the disk |
+//!
+//! See the page "Leveled Compaction" of RocksDB's wiki.
+
+const SMALLEST_BUFFER: u64 = 2 << 20;
+const LARGEST_BUFFER: u64 = 32 << 20;
+/// RocksDB compacts level 0 when it has this many files.
+const LEVEL_0_FILES: u64 = 4;
+/// One store has at most this many full write buffers.
+const BUFFERS: u64 = 4;
+/// The log store and the state store.
+const STORES: u64 = 2;
+
+/// The sizes for one disk, all in bytes. The default is for a disk of unknown size, which counts as large.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DiskPlan {
+    size: u64,
+}
+
+impl Default for DiskPlan {
+    fn default() -> Self {
+        Self::of(u64::MAX)
+    }
+}
+
+impl DiskPlan {
+    /// The plan for a file system of `size` bytes.
+    pub const fn of(size: u64) -> Self {
+        Self { size }
+    }
+
+    /// What stays free for a flush and a compaction of both stores at once.
+    pub fn reserve(self) -> u64 {
+        STORES * (self.flush() + self.compaction())
+    }
+
+    /// The largest ballast: a flush and a compaction of one store.
+    pub fn ballast(self) -> u64 {
+        self.flush() + self.compaction()
+    }
+
+    /// What the logs of all groups keep together, for replicas that are behind.
+    pub fn kept_log(self) -> u64 {
+        self.size / 16
+    }
+
+    /// What a flush of one store writes.
+    pub fn flush(self) -> u64 {
+        BUFFERS * self.write_buffer()
+    }
+
+    pub(crate) fn write_buffer(self) -> u64 {
+        (self.size / 256).clamp(SMALLEST_BUFFER, LARGEST_BUFFER)
+    }
+
+    /// The size of a table below level 0, and of the write-ahead log.
+    pub(crate) fn file(self) -> u64 {
+        2 * self.write_buffer()
+    }
+
+    /// The level that level 0 is merged into.
+    pub(crate) fn base_level(self) -> u64 {
+        8 * self.write_buffer()
+    }
+
+    /// What one compaction writes. RocksDB may exceed it for level 0, while writes come faster than it compacts.
+    pub(crate) fn compaction(self) -> u64 {
+        LEVEL_0_FILES * self.write_buffer() + self.base_level()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_reserve_is_an_eighth_of_the_disk_between_a_floor_and_a_ceiling() {
+        for (size, reserve, ballast) in [(0, 64, 32), (512, 64, 32), (1_024, 128, 64), (10_240, 1_024, 512)] {
+            let plan = DiskPlan::of(size << 20);
+            assert_eq!((plan.reserve() >> 20, plan.ballast() >> 20), (reserve, ballast), "{size} MiB");
+        }
+        assert_eq!(DiskPlan::default().reserve(), 1 << 30);
+    }
+}

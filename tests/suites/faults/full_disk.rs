@@ -1,0 +1,240 @@
+//! Topics, state and other programs fill small disks. The nodes go on, start again, and get their room back.
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use callboard_tests::cluster::Cluster;
+use callboard_tests::http::{Answer, Outgoing};
+use callboard_tests::lan::skip;
+use callboard_tests::node::{Node, Setup};
+use callboard_tests::wait::eventually;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use serde_json::json;
+
+use crate::register::KIND;
+use crate::scene::report;
+use crate::small_disk::{Disk, why_no_disks};
+
+/// A node may have to compact its whole store first.
+const WITHIN: Duration = Duration::from_secs(120);
+const WRITERS: usize = 8;
+/// Values and events have half a MiB.
+const PER_MIB: usize = 2;
+const OVER_BUDGET: &str = "their share of the disk";
+const NEARLY_FULL: &str = "nearly full";
+
+/// Nodes with disks of these sizes in MiB.
+async fn on_disks(sizes: &'static [usize]) -> (Cluster, Vec<Disk>) {
+    let disks = Arc::new(Mutex::new(Vec::new()));
+    let mounted = disks.clone();
+    let prepare = move |at: usize, setup: Setup| {
+        let (disk, setup) = Disk::mount(setup, &format!("{}m", sizes[at]));
+        mounted.lock().push(disk);
+        setup
+    };
+    let configs = vec![json!({"entities": [KIND]}); sizes.len()];
+    let cluster = Cluster::prepared(&configs, Ipv4Addr::LOCALHOST.into(), prepare).await;
+    (cluster, std::mem::take(&mut *disks.lock()))
+}
+
+/// Text that the store cannot compress.
+fn noise() -> String {
+    let mut bytes = vec![0_u8; (3 << 20) / 4 / PER_MIB];
+    rand::fill(&mut bytes[..]);
+    STANDARD.encode(bytes)
+}
+
+fn publish(node: &Node, topic: &str, key: usize, data: impl Into<Bytes>) -> Outgoing {
+    node.post(&format!("/v1.0/publish/pubsub/{topic}?metadata.rawPayload=true&metadata.partitionKey={key}")).body(data)
+}
+
+fn save(node: &Node, key: usize, value: &str) -> Outgoing {
+    let items = format!(r#"[{{"key":"k{key}","value":"{value}","metadata":{{"partitionKey":"{key}"}}}}]"#);
+    node.post("/v1.0/state/statestore").header("content-type", "application/json").body(items)
+}
+
+fn of_key(node: &Node, method: &str, key: usize) -> Outgoing {
+    node.request(method, &format!("/v1.0/state/statestore/k{key}?metadata.partitionKey={key}"))
+}
+
+async fn until_status(status: u16, what: &str, request: impl Fn() -> Outgoing) -> Answer {
+    eventually(WITHIN, what, async || Some(request().send().await).filter(|answer| answer.status == status)).await
+}
+
+async fn until_problem(node: &Node, kind: &str, is_listed: bool) {
+    let what = format!("the problem {kind} is listed: {is_listed}");
+    eventually(WITHIN, &what, async || (node.listed_problem(kind).await.is_some() == is_listed).then_some(())).await;
+}
+
+/// Sends numbered requests until each writer has met `refusal` many times in a row. Returns the acknowledged numbers.
+async fn flood(most_mib: usize, refusal: &str, request: impl Fn(usize) -> Outgoing) -> Vec<usize> {
+    /// A node accepts more while its compactions free room.
+    const REFUSALS: usize = 50;
+    let next = AtomicUsize::new(0);
+    let writer = async |_| {
+        let mut stored = Vec::new();
+        loop {
+            let number = next.fetch_add(1, Ordering::Relaxed);
+            assert!(number < most_mib * PER_MIB, "no refusal within {most_mib} MiB");
+            let mut refusals = 0;
+            let outcome = eventually(WITHIN, "a write is stored or refused", async || {
+                let answer = request(number).send().await;
+                refusals += usize::from(answer.status == 503 && answer.text().contains(refusal));
+                (answer.status == 204 || refusals == REFUSALS).then_some(answer.status)
+            });
+            if outcome.await != 204 {
+                return stored;
+            }
+            stored.push(number);
+        }
+    };
+    join_all((0..WRITERS).map(writer)).await.concat()
+}
+
+fn assert_all_run(cluster: &mut Cluster) {
+    for node in cluster.nodes_mut() {
+        assert!(node.is_running(), "{}", node.log());
+    }
+}
+
+/// Fills a topic whose events have so many keys, and purges it. Returns how many MiB it took.
+async fn fill_and_purge_topic(cluster: &mut Cluster, disk_mib: usize, keys: usize) -> usize {
+    let node = cluster.node(0);
+    let data = Bytes::from(noise());
+    let event = |number: usize| publish(node, "unread", number % keys, data.clone());
+    let mut stored = flood(disk_mib * 3 / 4, OVER_BUDGET, event).await.len();
+    // A compaction may have made room for some more.
+    eventually(WITHIN, "the status names the topics", async || {
+        stored += usize::from(event(0).send().await.status == 204);
+        node.listed_problem("topic-budget-full").await
+    })
+    .await;
+    until_status(204, "state goes on", || save(node, 0, "small")).await;
+    until_status(204, "a topic without a backlog goes on", || publish(node, "other", 0, "small")).await;
+    let kept = until_status(200, "a list", || node.get("/cluster/v1/topics?pubsub=pubsub&topic=unread")).await.json();
+    assert!(kept["topics"][0]["events"].as_u64() >= Some(stored as u64), "{stored} events: {kept}");
+    until_status(200, "a purge", || node.delete("/cluster/v1/topics/events?pubsub=pubsub&topic=unread")).await;
+    for _ in 0..4 * PER_MIB {
+        until_status(204, "the topic takes a backlog again", || event(0)).await;
+    }
+    until_problem(node, "topic-budget-full", false).await;
+    assert_all_run(cluster);
+    stored / PER_MIB
+}
+
+/// Reads and deletes these keys, and then stores half as many again.
+async fn delete_and_write_again(node: &Node, keys: &[usize], value: &str) {
+    for key in keys {
+        let read = until_status(200, "a read", || of_key(node, "GET", *key)).await;
+        assert!(read.text().trim_matches('"') == value, "key {key} has another value");
+        until_status(204, "a deletion", || of_key(node, "DELETE", *key)).await;
+    }
+    for key in keys.iter().step_by(2) {
+        until_status(204, "writes return", || save(node, *key, value)).await;
+    }
+}
+
+/// Fills the disks with state, restarts all nodes, and deletes it. Returns how many MiB they took.
+async fn fill_and_delete_state(cluster: &mut Cluster, disk_mib: usize) -> usize {
+    let value = noise();
+    let keys = flood(disk_mib, NEARLY_FULL, |key| save(cluster.node(0), key, &value)).await;
+    assert_all_run(cluster);
+    cluster.kill_all();
+    cluster.restart_all().await;
+    delete_and_write_again(cluster.node(0), &keys, &value).await;
+    assert_all_run(cluster);
+    keys.len() / PER_MIB
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unread_topic_stops_at_its_share_of_the_smallest_disk_and_everything_else_goes_on() {
+    if let Some(why) = why_no_disks() {
+        return skip(&why);
+    }
+    let (mut cluster, _disks) = on_disks(&[2_048, 2_048, 384]).await;
+    fill_and_purge_topic(&mut cluster, 384, 1_000).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_starts_on_a_disk_without_a_free_byte_and_deletions_bring_its_writes_back() {
+    if let Some(why) = why_no_disks() {
+        return skip(&why);
+    }
+    let (mut cluster, disks) = on_disks(&[384]).await;
+    let disk = &disks[0];
+    let value = noise();
+    let node = cluster.node_mut(0);
+    publish(node, "unread", 0, "small").send().await.expect(204);
+    let keys = flood(384, NEARLY_FULL, |key| save(node, key, &value)).await;
+    let ballast = disk.ballast();
+    node.kill();
+    disk.fill();
+    node.restart_ready().await;
+    until_status(200, "a purge", || node.delete("/cluster/v1/topics/events?pubsub=pubsub&topic=unread")).await;
+    for key in &keys[keys.len() / 2..] {
+        until_status(204, "a deletion", || of_key(node, "DELETE", *key)).await;
+    }
+    delete_and_write_again(node, &keys[..keys.len() / 2], &value).await;
+    eventually(WITHIN, "the ballast is back", async || (disk.ballast() >= ballast).then_some(())).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_running_node_reads_and_deletes_after_another_program_has_filled_its_disk() {
+    if let Some(why) = why_no_disks() {
+        return skip(&why);
+    }
+    let (cluster, disks) = on_disks(&[128]).await;
+    let disk = &disks[0];
+    let node = cluster.node(0);
+    save(node, 0, "kept").send().await.expect(204);
+    let ballast = eventually(WITHIN, "a ballast", async || Some(disk.ballast()).filter(|bytes| *bytes > 0)).await;
+    disk.leave(ballast / 4);
+    eventually(WITHIN, "the ballast shrinks", async || (disk.ballast() < ballast).then_some(())).await;
+    until_problem(node, "disk-full", true).await;
+    save(node, 1, "more").send().await.expect_error(503, "ERR_OVERLOADED", NEARLY_FULL);
+    of_key(node, "GET", 0).send().await.expect(200);
+    of_key(node, "DELETE", 0).send().await.expect(204);
+    disk.make_room();
+    until_status(204, "writes return", || save(node, 1, "more")).await;
+    until_problem(node, "disk-full", false).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make faults"]
+async fn three_disks_of_one_gib_are_filled_with_events_and_with_state_and_emptied_again() {
+    if let Some(why) = why_no_disks() {
+        return skip(&why);
+    }
+    let (mut cluster, _disks) = on_disks(&[1_024; 3]).await;
+    let spread = fill_and_purge_topic(&mut cluster, 1_024, 1_000).await;
+    let single = fill_and_purge_topic(&mut cluster, 1_024, 1).await;
+    let state = fill_and_delete_state(&mut cluster, 1_024).await;
+    cluster.settled().await;
+    let took = format!("a topic took {spread} MiB, one shard {single}, state {state}; no node ends; writes return");
+    report("three disks of 1 GiB are filled", "3 times", &took);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make faults"]
+async fn a_node_whose_smaller_disk_has_filled_gets_the_deletions_and_leads_again() {
+    if let Some(why) = why_no_disks() {
+        return skip(&why);
+    }
+    let (mut cluster, _disks) = on_disks(&[1_024, 1_024, 256]).await;
+    let node = cluster.node(0);
+    let value = noise();
+    for key in 0..400 * PER_MIB {
+        until_status(204, "two disks have room", || save(node, key, &value)).await;
+    }
+    for key in 0..400 * PER_MIB {
+        until_status(204, "a deletion", || of_key(node, "DELETE", key)).await;
+    }
+    cluster.settled().await;
+    assert_all_run(&mut cluster);
+}

@@ -1,0 +1,74 @@
+//! A small disk for the data directory of one node. It needs root.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use callboard_tests::lan::{missing, without_root};
+use callboard_tests::node::Setup;
+use callboard_tests::process::Process;
+
+/// The file of another program that uses the disk.
+const FILLER: &str = "filler";
+const PIECE: usize = 64 << 10;
+
+/// Why this machine cannot mount a [`Disk`].
+pub fn why_no_disks() -> Option<String> {
+    without_root().or_else(|| missing(&["unshare", "nsenter", "mount"]))
+}
+
+/// A separate disk for one node, in memory. It exists as long as the process that holds its mount namespace.
+pub struct Disk {
+    _holder: Process,
+    /// The node's data directory, as it is seen from outside.
+    data: PathBuf,
+}
+
+impl Disk {
+    pub fn mount(setup: Setup, size: &str) -> (Self, Setup) {
+        fs::create_dir_all(setup.data()).expect("make the data directory");
+        let (data, ready) = (setup.data().display().to_string(), setup.home().join("mounted"));
+        let script =
+            format!("mount -t tmpfs -o size={size} tmpfs {data} && touch {} && exec sleep infinity", ready.display());
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "--propagation", "private", "sh", "-c", &script]);
+        let mut holder = Process::start(&mut command, &setup.home().join("disk"));
+        while !ready.exists() {
+            assert!(holder.is_running(), "no disk: {}", holder.log());
+            std::thread::sleep(std::time::Duration::from_millis(5));
+        }
+        let root = format!("/proc/{}", holder.id());
+        let inside = Path::new(&root).join("root").join(data.trim_start_matches('/'));
+        let setup = setup.through(&["nsenter", &format!("--mount={root}/ns/mnt")]);
+        (Self { _holder: holder, data: inside }, setup)
+    }
+
+    /// The free bytes.
+    pub fn free(&self) -> u64 {
+        let disk = rustix::fs::statvfs(&self.data).expect("the disk is mounted");
+        disk.f_bavail * disk.f_frsize
+    }
+
+    /// The size of the node's ballast.
+    pub fn ballast(&self) -> u64 {
+        fs::metadata(self.data.join("emergency-ballast")).map_or(0, |file| file.len())
+    }
+
+    /// Uses all the space that is left.
+    pub fn fill(&self) {
+        self.leave(0);
+    }
+
+    /// Uses the space, and leaves at most this much.
+    pub fn leave(&self, spare: u64) {
+        let mut file = File::options().create(true).append(true).open(self.data.join(FILLER)).expect("make a file");
+        let piece = vec![0; PIECE];
+        while self.free() > spare && file.write_all(&piece).is_ok() {}
+    }
+
+    /// Undoes [`Self::fill`] and [`Self::leave`].
+    pub fn make_room(&self) {
+        fs::remove_file(self.data.join(FILLER)).expect("make room");
+    }
+}
