@@ -28,7 +28,7 @@ use callboard_tests::wait::TIMEOUT;
 use crate::dose::{ROUNDS, dose};
 use crate::ledger::{KIND, Ledger, LedgerCheck, NodeLoad, acknowledged, check, fresh, work_for_a_while};
 use crate::scene::report;
-use crate::wal::end_of_records;
+use crate::wal::{end_of_records, log_file};
 
 const WRITERS: usize = 16;
 
@@ -199,6 +199,8 @@ fn files(folder: &Path) -> Vec<PathBuf> {
 
 struct Round {
     told: u64,
+    /// The preallocated bytes after the last record of the write-ahead log, before the cut.
+    zeros: u64,
     bytes: u64,
     undone: usize,
     verdict: LedgerCheck,
@@ -212,11 +214,13 @@ async fn round(node: &mut Node, shim: &mut Shim, ledgers: &mut Vec<Ledger>) -> R
     node.kill();
     *ledgers = load.stop().await;
     let told = acknowledged(ledgers) - before;
+    let log = log_file(&node.data());
+    let zeros = fs::metadata(&log).expect("a file").len().saturating_sub(end_of_records(&log));
     let (bytes, undone) = shim.cut(&node.data());
     shim.begin(&node.data());
     node.restart_ready().await;
     let verdict = check(node, ledgers).await;
-    Round { told, bytes, undone, verdict }
+    Round { told, zeros, bytes, undone, verdict }
 }
 
 async fn start(setup: Setup, app: &App) -> (Node, Shim) {
@@ -241,7 +245,7 @@ async fn after_a_power_cut_every_acknowledged_transaction_is_there_whole() {
         }
         let round = round(&mut node, &mut shim, &mut ledgers).await;
         assert!(round.told > 0, "no transaction was acknowledged in round {n}");
-        assert!(round.verdict.is_clean(), "round {n}: {:#?}", round.verdict);
+        assert!(round.verdict.is_clean(), "round {n}, with {} zeros in the log: {:#?}", round.zeros, round.verdict);
         let (told, bytes, undone) = (round.told, round.bytes, round.undone);
         println!(
             "round {n}/{rounds}: {told} transactions acknowledged; {bytes} bytes and {undone} entries cut; all there"
@@ -256,7 +260,8 @@ async fn after_a_power_cut_every_acknowledged_transaction_is_there_whole() {
 }
 
 /// Checks that the same procedure finds a real loss. The node is prepared in order, stopped, and only then runs without
-/// syncs. So it starts again, and lacks only what was acknowledged since then.
+/// syncs. So it starts again, and lacks only what was acknowledged since then. Such a log has no zeros; the mutant
+/// `log-sync` shows the same with them.
 #[tokio::test(flavor = "multi_thread")]
 async fn without_syncing_a_power_cut_loses_acknowledged_transactions() {
     let app = App::hosting(&[KIND]).await;
