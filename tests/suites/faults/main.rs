@@ -7,7 +7,7 @@
 //!   one node     kill  turn_commits  power  many  lost_end (in a cluster, too)
 //!   a cluster    founder  owner  pause  network  parted  firewall  apps  moves  locks  clock  disk  health  registry  ingress
 //!   small disks  full_disk
-//!   pub/sub      events
+//!   pub/sub      events  event_fates
 //!   with keys    retries
 //!   for an hour  hour
 //!   checks       register (the actor)  history (its callers)  alarms (reminders)  ledger (one node)
@@ -18,6 +18,7 @@ mod apps;
 mod clock;
 mod disk;
 mod dose;
+mod event_fates;
 mod events;
 mod firewall;
 mod founder;

@@ -106,8 +106,10 @@ impl TurnRunner {
             || hosts.has_flag_elsewhere(&turn.actor)
             || turn.needs_gate()
             || self.scheduler.gates.of(&turn.actor).is_some();
-        // With a gate: whether the turn's writes are on their way to the log.
-        let commits = has_gate.then(Arc::<AtomicBool>::default);
+        // With a gate: whether the turn's writes are on their way to the log. Those of an earlier turn of the same event
+        // count, too, so an event begins with `true`, until the gate has found no mark.
+        let commits = has_gate.then(|| Arc::new(AtomicBool::new(turn.event.is_some())));
+        let of_event = commits.clone().filter(|_| turn.event.is_some());
         let gate = commits.clone();
         // The turn goes on if the caller leaves.
         let mut caller = WaitingCaller(Some(turn.clone()));
@@ -130,7 +132,13 @@ impl TurnRunner {
                 // The next owner runs the call again.
                 false => Err(Error::Cut(self.scheduler.partition())),
             },
-            Some(limit) = elapsed(limit) => Err(Error::App(AppError::TimedOut(CallTimeout(limit).to_string()))),
+            Some(limit) = elapsed(limit) => {
+                // This must not count as a failed attempt. The event could be parked, and have its effect again later.
+                if of_event.is_some_and(|commits| commits.load(Ordering::SeqCst)) {
+                    return Err(Error::Unknown("the time-out has ended during the commit".into()));
+                }
+                Err(Error::App(AppError::TimedOut(CallTimeout(limit).to_string())))
+            }
         }
     }
 
@@ -146,6 +154,8 @@ impl TurnRunner {
     ) -> Result<Response<Bytes>, Error> {
         // The hosts that have quarantined the actor.
         let mut avoided = Vec::new();
+        // The caller's time-out goes on if the turn begins again.
+        let began = clock::monotonic();
         loop {
             let started = self.scheduler.started(start.turn);
             start.host = self.choose_host(turn, &start, &avoided);
@@ -154,12 +164,13 @@ impl TurnRunner {
                 return Err(Error::Quarantined);
             }
             let mut gated = None;
-            if commits.is_some() {
-                gated = Box::pin(self.commits.enter(turn, &start)).await?;
+            if let Some(commits) = commits {
+                gated = Box::pin(self.commits.enter(turn, &start, began)).await?;
                 if let Some(repeat) = gated.take_if(|gated| gated.is_repeat()) {
                     let done = Ok(Response::default());
                     return Box::pin(repeat.finish(started, TurnEnd::NotDispatched, done, CONFIRM)).await;
                 }
+                commits.store(false, Ordering::SeqCst);
             }
             let dispatched = tokio::select! {
                 biased;
@@ -168,7 +179,7 @@ impl TurnRunner {
             };
             if let (Some(gated), Some(commits)) = (gated, commits) {
                 if let Some((answer, DispatchEnd::Ended(end))) = dispatched {
-                    commits.store(answer.is_ok() && !self.drain.is_overdue(), Ordering::Relaxed);
+                    commits.store(answer.is_ok() && !self.drain.is_overdue(), Ordering::SeqCst);
                     return Box::pin(gated.finish(started, end, answer, CONFIRM)).await;
                 }
                 Box::pin(gated.abandon()).await;

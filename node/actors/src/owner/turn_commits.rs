@@ -79,9 +79,14 @@ impl TurnCommits {
     /// later.
     ///
     /// The error means that the activation must end. The turn has had no effect, so it may be tried again.
-    pub async fn enter(self: &Arc<Self>, turn: &ActorTurn, start: &TurnStart) -> Result<Option<Box<GatedTurn>>, Error> {
+    pub async fn enter(
+        self: &Arc<Self>,
+        turn: &ActorTurn,
+        start: &TurnStart,
+        began: Instant,
+    ) -> Result<Option<Box<GatedTurn>>, Error> {
         let (actor, gates) = (&turn.actor, &self.scheduler.gates);
-        let answers_by = turn.answer_within.map(|limit| (clock::monotonic().saturating_add(limit), limit));
+        let answers_by = turn.answer_within.map(|limit| (began.saturating_add(limit), limit));
         let gate = match gates.of(actor).filter(|gate| gate.token.activation == start.activation) {
             Some(gate) if gate.scope == GateScope::AllTurns || turn.needs_gate() => gate,
             former => {
@@ -98,7 +103,9 @@ impl TurnCommits {
         };
         let event = match &turn.event {
             None => HandledEvent::None,
-            Some(mark) if turn_events::has_seen(&gate, &self.reads, mark).await? => HandledEvent::Repeat,
+            Some(mark) if turn_events::has_seen(&gate, &self.reads, mark, self.tasks.problems()).await? => {
+                HandledEvent::Repeat
+            }
             Some(mark) => HandledEvent::First(mark.clone()),
         };
         let keyed = match &turn.key {

@@ -2,9 +2,10 @@
 //!
 //! The log checks both, too. But there a refusal fails all turns that share the commit.
 
+use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 use callboard_machine::partition::topic::{BacklogLimit, BacklogOverflow, EventRecord, TopicOp, TopicRejection};
 use callboard_machine::partition::{ActorOp, CommandRejection};
-use callboard_types::ShardKey;
+use callboard_types::{ActorKey, ShardKey};
 
 use super::gates::{ActivationGate, HeldRow};
 use super::reads::OwnerReads;
@@ -13,16 +14,53 @@ use crate::protocol::owner_error::Error;
 
 /// Whether an earlier turn of the actor has handled the event. The commit of that turn may still be on its way, so the
 /// gate is asked before the store.
-pub(super) async fn has_seen(gate: &ActivationGate, reads: &OwnerReads, mark: &EventMark) -> Result<bool, Error> {
-    let held = gate.held().get(&seen_row(mark)).and_then(|held| seen_position(&held.op));
-    let highest = match held {
-        Some(position) => Some(position),
-        None => {
-            let (actor, mark) = (gate.actor.clone(), mark.clone());
-            reads.scan(move |reader| reader.seen(&actor, &mark.shard, &mark.group)).await?
-        }
+///
+/// Another `consumerID` begins without marks. If the actor has had the event under another group, that is listed as a
+/// problem. The turn runs all the same, because the two groups may call different methods.
+pub(super) async fn has_seen(
+    gate: &ActivationGate,
+    reads: &OwnerReads,
+    mark: &EventMark,
+    problems: &NodeProblems,
+) -> Result<bool, Error> {
+    let stamp = mark.position;
+    if let Some(highest) = gate.held().get(&seen_row(mark)).and_then(|held| seen_position(&held.op)) {
+        return Ok(stamp <= highest);
+    }
+    let mut others = held_marks(gate, &mark.shard);
+    let actor = gate.actor.clone();
+    let EventMark { shard, group, .. } = mark.clone();
+    let read = reads.scan(move |reader| {
+        let own = reader.seen(&actor, &shard, &group)?;
+        Ok((own, if own.is_none() { reader.marks(&actor, &shard)? } else { Vec::new() }))
+    });
+    let (highest, stored) = read.await?;
+    others.extend(stored);
+    if others.iter().any(|(name, highest)| stamp <= *highest && expression_of(name) == expression_of(&mark.group)) {
+        problems.record(repeated_events(&gate.actor, &mark.shard), 1);
+    }
+    Ok(highest.is_some_and(|highest| stamp <= highest))
+}
+
+/// The marks of a shard that wait in the gate, by name.
+fn held_marks(gate: &ActivationGate, of: &ShardKey) -> Vec<(String, u64)> {
+    let named = |op: &ActorOp| {
+        let ActorOp::Topic { shard, op: TopicOp::Seen { group, .. } } = op else { return None };
+        seen_position(op).filter(|_| shard == of).map(|stamp| (group.clone(), stamp))
     };
-    Ok(highest.is_some_and(|highest| mark.position <= highest))
+    gate.held().values().filter_map(|held| named(&held.op)).collect()
+}
+
+/// The name of a mark ends with a NUL and the hash of the subscription's `actorId`.
+fn expression_of(name: &str) -> &str {
+    name.rsplit_once('\0').map_or(name, |(_, hash)| hash)
+}
+
+fn repeated_events(actor: &ActorKey, ShardKey { topic, .. }: &ShardKey) -> Problem {
+    let kind = &actor.actor_type;
+    let what = format!("actors of the type {kind} have got events of the topic {topic} under two consumer groups");
+    let advice = "if both groups call the same method, check the state of the actors, and keep one consumerID";
+    Problem::new(ProblemKind::EventsRepeated, what, advice).about(format!("{}/{topic}/{kind}", topic.namespace))
 }
 
 /// A later mark of the same shard and group replaces an earlier one.

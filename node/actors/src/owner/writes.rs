@@ -8,7 +8,6 @@ use callboard_base::clock;
 use callboard_base::tasks::Tasks;
 use callboard_engine::actor::mailbox::{TurnEnd, WriteOutcome};
 use callboard_engine::cluster::clocks::{DOUBT, LogClockLead};
-use callboard_machine::partition::idempotency::KeyOp;
 use callboard_machine::partition::topic::TopicOp;
 use callboard_machine::partition::{self, ActorCommand, ActorOp, BatchCommand, PartitionCommand, PartitionResponse};
 use callboard_raft::{OwnerLease, PartitionReplica, ProposeError};

@@ -74,6 +74,10 @@ kinds! {
     BackupKeysDiffer = "backup-keys-differ", critical: false;
     /// Events were removed before every consumer group had handled them.
     EventsDropped = "events-dropped", critical: false;
+    /// Events wait for a consumer group that has no subscriber. They are deleted with the group after seven days.
+    GroupAbsent = "group-absent", critical: false;
+    /// Actors get the same events under two consumer groups.
+    EventsRepeated = "events-repeated", critical: false;
     /// A consumer group has given up events, which wait for an operator.
     EventsParked = "events-parked", critical: false;
     /// Reminders, jobs or their firings were given up.

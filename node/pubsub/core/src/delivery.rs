@@ -64,6 +64,15 @@ impl DropReason {
             Self::NoHandler => false,
         }
     }
+
+    /// Whether the event is parked if it becomes no dead letter. A missing handler is mostly a mistake, and no decision
+    /// about the event. Rules may be meant as a filter: parking what they leave out would fill the topic.
+    pub fn is_parked(self) -> bool {
+        match self {
+            Self::NotFound | Self::NoHandler => true,
+            Self::Answer | Self::NoRoute | Self::Expired => false,
+        }
+    }
 }
 
 /// One event of a batch.

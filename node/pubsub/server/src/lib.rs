@@ -4,6 +4,7 @@
 //!   broker         publishes, and delivers the events of the partitions that this node owns
 //!   subscriber     the subscriptions of this node's app, and the deliveries to it
 //!   actor_turns    turns an event into a call of an actor
+//!   dropped        lists lost events among the problems of the node
 //! ```
 
 // The future of a publish nests router, owner and log, which is deeper than the default allows.
@@ -11,4 +12,5 @@
 
 pub mod actor_turns;
 pub mod broker;
+mod dropped;
 pub mod subscriber;

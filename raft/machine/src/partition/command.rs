@@ -172,6 +172,8 @@ impl ActorOp {
             ROW + name.len() + spec.data.as_ref().map_or(0, Bytes::len)
         } else if let Self::Topic { op: TopicOp::Publish { events, .. }, .. } = self {
             events.iter().map(|event| event.size()).sum()
+        } else if let Self::Key(KeyOp::Use { key, answer, .. }) = self {
+            ROW + key.id.len() + answer.as_ref().map_or(0, |answer| answer.len())
         } else {
             0
         };

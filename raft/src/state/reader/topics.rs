@@ -168,6 +168,23 @@ impl PartitionReader {
         mark.map(|mark| decode_value(&mark.value)).transpose()
     }
 
+    /// The first 16 marks that the actor has for a shard, each with its group. Expired ones may be among them.
+    ///
+    /// # Errors
+    ///
+    /// The store cannot be read, or a row is damaged.
+    pub fn marks(&self, actor: &ActorKey, shard: &ShardKey) -> Result<Vec<(String, u64)>, Error> {
+        const MOST: usize = 16;
+        let keys = mark_key(shard, "")..mark_key(shard, &char::MAX.to_string());
+        let range = keyspace::actor_keys_range(self.state.row_prefix(), &marks_place(actor), &keys);
+        let mut marks = Vec::new();
+        for (key, row) in self.db.scan(StateTable::State, range, MOST)? {
+            let (_, _, key) = keyspace::parse_actor_state(&key)?;
+            marks.push((key.strip_prefix(&keys.start).unwrap_or(&key).to_owned(), decode(&row)?));
+        }
+        Ok(marks)
+    }
+
     /// The shards that have a row with this key. It seeks from shard to shard, so their events cost nothing.
     fn row_of_each_shard<R: TopicRow>(
         &self,

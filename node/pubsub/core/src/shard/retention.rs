@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use callboard_machine::partition::topic::{GroupRecord, ShardProgress, StoredEvent, TopicOp};
+use callboard_machine::partition::topic::{GroupRecord, MARK_LIFE, ShardProgress, StoredEvent, TopicOp};
 use callboard_types::Timestamp;
 
 /// A group that has not registered for this long is forgotten.
@@ -33,7 +33,7 @@ pub struct RetentionFacts<'a> {
     pub running: &'a BTreeSet<String>,
     /// All kept events before this position have [expired](expired_before).
     pub expired_before: u64,
-    /// For how long this owner has had the shard in memory.
+    /// For how long this owner has had the shard in memory, while no group lost its subscribers.
     pub watched_for: Duration,
     /// The wall clock.
     pub now: Timestamp,
@@ -46,6 +46,8 @@ pub struct RetentionPlan {
     pub ops: Vec<TopicOp>,
     /// Groups to remove from the registry. Each shard then removes their cursors.
     pub forgotten: Vec<GroupRecord>,
+    /// For each group whose cursor `ops` removes: the number of its waiting and parked events.
+    pub lost: Vec<(String, u64)>,
 }
 
 /// The position after the expired events at the start of `events`, if there are any.
@@ -53,6 +55,11 @@ pub fn expired_before(events: &[StoredEvent], now: Timestamp) -> Option<u64> {
     let has_expired = |end: Timestamp| end.saturating_add(EXPIRED_FOR) <= now;
     let expired = events.iter().take_while(|stored| stored.event.expires_at.is_some_and(has_expired));
     expired.last().map(|stored| stored.position.saturating_add(1))
+}
+
+/// Whether the mark that an actor may have for this event can have expired. A day covers the difference of clocks.
+pub fn outlives_marks(stored: &StoredEvent, now: Timestamp) -> bool {
+    now.saturating_since(stored.published_at) >= MARK_LIFE - Duration::from_secs(24 * 3_600)
 }
 
 impl RetentionFacts<'_> {
@@ -65,8 +72,9 @@ impl RetentionFacts<'_> {
 
         let joining = wanted.iter().copied().filter(|group| !groups.contains_key(*group));
         let mut ops: Vec<TopicOp> = joining.map(|group| TopicOp::Join { group: group.clone() }).collect();
-        let leaving = groups.keys().filter(|group| !wanted.contains(group) && may_forget(group));
-        ops.extend(leaving.map(|group| TopicOp::Leave { group: group.clone() }));
+        let leaving = groups.iter().filter(|(group, _)| !wanted.contains(group) && may_forget(group));
+        let lost: Vec<_> = leaving.map(|(group, left)| (group.clone(), left.lag(head.next) + left.parked)).collect();
+        ops.extend(lost.iter().map(|(group, _)| TopicOp::Leave { group: group.clone() }));
 
         let slowest = groups.values().map(|progress| progress.cursor).min().unwrap_or(head.first);
         if slowest > head.first {
@@ -80,7 +88,7 @@ impl RetentionFacts<'_> {
 
         let is_old = |record: &&GroupRecord| self.now.saturating_since(record.seen_at) >= GROUP_LIFE;
         let forgotten = covering.iter().copied().filter(is_old).filter(|record| may_forget(&record.group));
-        RetentionPlan { ops, forgotten: forgotten.cloned().collect() }
+        RetentionPlan { ops, forgotten: forgotten.cloned().collect(), lost }
     }
 }
 
@@ -142,6 +150,9 @@ mod tests {
         assert_eq!(plan(&cursors, &["old"], &[], 0, 0), RetentionPlan::default());
         assert_eq!(plan(&cursors, &["old"], &["old", "unknown"], 0, 1), RetentionPlan::default());
         let ops = vec![TopicOp::Leave { group: "unknown".into() }];
-        assert_eq!(plan(&cursors, &["old"], &[], 0, 1), RetentionPlan { ops, forgotten: vec![record("old")] });
+        assert_eq!(
+            plan(&cursors, &["old"], &[], 0, 1),
+            RetentionPlan { ops, forgotten: vec![record("old")], lost: vec![("unknown".into(), 18)] }
+        );
     }
 }

@@ -22,7 +22,7 @@ pub struct BrokerCounts {
     pub dead_letters: u64,
     /// Events that were parked.
     pub parked: u64,
-    /// Events that a limit, their expiry or a purge has removed before all groups had them.
+    /// Events that a limit, their expiry, a purge or the end of an absent group has removed before all groups had them.
     pub dropped: u64,
 }
 

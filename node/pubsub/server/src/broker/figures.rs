@@ -3,11 +3,15 @@
 use std::collections::BTreeMap;
 
 use callboard_admin::topics::{ConsumerGroupLine, TopicLine, TopicList};
+use callboard_base::problems::{Problem, ProblemKind};
 use callboard_machine::partition::topic::{GroupRecord, ShardProgress};
 use callboard_pubsub_core::shard::directory::SubscriberDirectory;
 use callboard_raft::PartitionReader;
 use callboard_types::{ShardKey, Timestamp, TopicKey};
 use chrono::{DateTime, SecondsFormat};
+
+/// A group without a subscriber is a problem when an event has waited this long.
+const ABSENT_AFTER_SECS: i64 = 3_600;
 
 /// RFC 3339 of a fixed length, so these texts sort like their times.
 pub(super) fn time_text(time: Timestamp) -> String {
@@ -68,6 +72,24 @@ pub(super) fn bounded(lines: Vec<TopicLine>, directory: &SubscriberDirectory, li
         "_".clone_into(&mut line.topic);
     }
     summed(topics, directory)
+}
+
+/// The groups that will lose events unless they come back.
+pub(super) fn absent_groups(list: &TopicList, now: Timestamp) -> Vec<Problem> {
+    let long_ago = time_text(Timestamp::from_secs(now.as_secs() - ABSENT_AFTER_SECS));
+    let is_absent = |group: &&ConsumerGroupLine| {
+        group.subscribers == 0 && group.oldest_at.as_ref().is_some_and(|oldest| *oldest <= long_ago)
+    };
+    let mut problems = Vec::new();
+    for TopicLine { namespace, pubsub, topic, groups, .. } in &list.topics {
+        for ConsumerGroupLine { group, .. } in groups.iter().filter(is_absent) {
+            let what = format!("events of the topic {topic} wait for the group {group}, which has no subscriber");
+            let advice = "start its app, or run `callboard topics remove-group`; after seven days it loses its events";
+            let subject = format!("{namespace}/{pubsub}/{topic}/{group}");
+            problems.push(Problem::new(ProblemKind::GroupAbsent, what, advice).about(subject));
+        }
+    }
+    problems
 }
 
 fn sum_of(topic: &TopicKey, lines: Vec<TopicLine>, directory: &SubscriberDirectory) -> TopicLine {

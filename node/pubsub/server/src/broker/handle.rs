@@ -7,6 +7,7 @@ use callboard_actors::owner::{EpochService, OwnedEpoch, OwnerService};
 use callboard_actors::{Actors, Error};
 use callboard_admin::topics::{EventContent, EventPage, TopicChange, TopicList};
 use callboard_base::clock;
+use callboard_base::problems::Problem;
 use callboard_base::tasks::Tasks;
 use callboard_machine::partition::idempotency::IdempotencyKey;
 use callboard_machine::partition::topic::{EventRecord, TopicOp};
@@ -192,6 +193,13 @@ impl Broker {
         let lines: Vec<_> = self.0.figures.lock().values().cloned().collect();
         let directory = self.0.directory.borrow().clone();
         figures::bounded(lines, &directory, NAMED_TOPICS)
+    }
+
+    /// The groups without a subscriber whose events have waited for an hour in the shards that this node owns.
+    pub fn absent_groups(&self) -> Vec<Problem> {
+        let lines: Vec<_> = self.0.figures.lock().values().cloned().collect();
+        let directory = self.0.directory.borrow().clone();
+        figures::absent_groups(&figures::summed(lines, &directory), clock::wall())
     }
 
     /// What has happened in the shards of this node.

@@ -18,6 +18,7 @@ use super::context::BrokerContext;
 use super::operators;
 use super::runner::{RunnerEnd, ShardRunner};
 use super::shard_log::{AGAIN_AFTER, ShardLog};
+use crate::dropped::{self, DropCause};
 
 /// The most shards of one read.
 const SHARDS_AT_ONCE: usize = 256;
@@ -94,6 +95,21 @@ impl PartitionBroker {
         }
     }
 
+    /// An entry that appends and drops at once has met the limit. A purge or an expiry appends nothing.
+    fn list_overflow(&self, shard: &ShardKey, before: ShardHead, after: ShardHead) {
+        if after.dropped > before.dropped
+            && after.next > before.next
+            && let Some(context) = self.context.upgrade()
+        {
+            dropped::record(
+                context.tasks.problems(),
+                &shard.topic,
+                DropCause::Overflow,
+                after.dropped - before.dropped,
+            );
+        }
+    }
+
     fn forget_figures(&self, log: &ShardLog) {
         log.context.figures.lock().remove(&(log.shard.clone(), self.epoch.epoch()));
     }
@@ -128,7 +144,7 @@ impl EpochService for PartitionBroker {
             {
                 let mut shards = self.shards.lock();
                 if let Some(sender) = shards.heads.get(shard) {
-                    sender.send_replace(*head);
+                    self.list_overflow(shard, sender.send_replace(*head), *head);
                 } else {
                     shards.add(shard.clone(), *head);
                     self.has_waiting.notify_one();

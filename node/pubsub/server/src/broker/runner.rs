@@ -72,6 +72,7 @@ pub(super) struct ShardRunner {
     recording: RecordPhase,
     /// Of the deliveries whose outcomes are gathered.
     jobs: Vec<RunningJob>,
+    /// When the task began, or a group last lost its subscribers.
     began: Instant,
     /// When the last round of the upkeep has ended. `None`: one runs.
     kept_up_at: Option<Instant>,
@@ -132,7 +133,12 @@ impl ShardRunner {
     }
 
     fn on_directory(&mut self, directory: &mut watch::Receiver<Arc<SubscriberDirectory>>) {
-        self.offers = directory.borrow_and_update().groups_of(&self.log.shard.topic);
+        let offers = directory.borrow_and_update().groups_of(&self.log.shard.topic);
+        // If the wall clock jumps ahead, a group that has just left must not look as if it had been away for days.
+        if self.offers.keys().any(|group| !offers.contains_key(group)) {
+            self.began = clock::monotonic();
+        }
+        self.offers = offers;
         for (group, window) in &mut self.windows {
             window.set_offers(self.offers.get(group).cloned().unwrap_or_default());
         }

@@ -4,11 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_actors::owner::{Error, OwnedEpoch};
+use callboard_base::clock;
 use callboard_machine::partition::ActorOp;
 use callboard_machine::partition::topic::{BacklogLimit, EventBatch, EventRecord, ShardProgress, StoredEvent, TopicOp};
 use callboard_pubsub_core::shard::directory::SubscriberOffer;
 use callboard_pubsub_core::shard::outcome::{DeliveredEvent, DeliveryOutcome, DeliveryRequest};
 use callboard_pubsub_core::shard::publish::outgoing;
+use callboard_pubsub_core::shard::retention::outlives_marks;
 use callboard_pubsub_core::shard::window::{
     EventFailure, EventFate, GroupOutcomes, GroupWindow, PlannedDelivery, READ_AT_ONCE,
 };
@@ -26,6 +28,7 @@ const FRESH_EVENTS: u64 = 8;
 const OPS_AT_ONCE: usize = 200;
 /// How many dead letters of one shard are committed at a time.
 const DEAD_LETTERS_AT_ONCE: usize = 16;
+const TOO_OLD: &str = "the event is older than 29 days, so its actor may have forgotten that it has handled it";
 
 /// One shard in one epoch.
 pub(super) struct ShardLog {
@@ -83,8 +86,13 @@ impl ShardLog {
         let (mut events, mut is_kept, mut batch) = (Vec::new(), Vec::new(), EventBatch::default());
         for &(position, attempt) in &planned.events {
             let Ok(record) = self.event(position, &mut batch).await else { return Vec::new() };
+            // A delivery to an actor has one event.
+            let is_for_actor = planned.actor_id.is_some() && is_kept.is_empty();
+            if is_for_actor && record.as_ref().is_some_and(|stored| outlives_marks(stored, clock::wall())) {
+                return vec![DeliveryOutcome::Failed { reason: TOO_OLD.to_owned(), dead_letter: None }];
+            }
             is_kept.push(record.is_some());
-            events.extend(record.map(|record| DeliveredEvent { position, attempt, event: outgoing(record) }));
+            events.extend(record.map(|record| DeliveredEvent { position, attempt, event: outgoing(record.event) }));
         }
         drop(batch);
         let mut answers = Vec::new();
@@ -150,7 +158,7 @@ impl ShardLog {
     async fn move_event(&self, group: &str, position: u64, to: &ShardKey, limit: BacklogLimit) -> Result<(), Error> {
         let Some(record) = self.event(position, &mut EventBatch::default()).await? else { return Ok(()) };
         let acknowledge = TopicOp::Acknowledge { group: group.to_owned(), positions: vec![position] };
-        let publish = TopicOp::Publish { events: vec![EventRecord { expires_at: None, ..record }], limit };
+        let publish = TopicOp::Publish { events: vec![EventRecord { expires_at: None, ..record.event }], limit };
         let ops = vec![
             ActorOp::Topic { shard: self.shard.clone(), op: acknowledge },
             ActorOp::Topic { shard: to.clone(), op: publish },
@@ -161,13 +169,13 @@ impl ShardLog {
     }
 
     /// `None`: the event is not kept any more.
-    async fn event(&self, position: u64, batch: &mut EventBatch) -> Result<Option<EventRecord>, Error> {
+    async fn event(&self, position: u64, batch: &mut EventBatch) -> Result<Option<StoredEvent>, Error> {
         if let Some(stored) = self.cached(position, batch) {
-            return Ok(Some(stored.event));
+            return Ok(Some(stored));
         }
         let shard = self.shard.clone();
         let found = self.epoch.read(move |reader| reader.events(&shard, position, 1)).await?;
-        Ok(EventBatch(found).take(position).map(|stored| stored.event))
+        Ok(EventBatch(found).take(position))
     }
 
     /// An event never changes, so this needs no lease. `batch` keeps the rest of its row for the next call.

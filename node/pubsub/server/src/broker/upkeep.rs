@@ -14,6 +14,7 @@ use callboard_types::ShardKey;
 
 use super::figures;
 use super::shard_log::ShardLog;
+use crate::dropped::{self, DropCause};
 
 /// The most reads of expired events in one round. Their purge changes the shard, so the next round follows soon.
 const EXPIRED_READS: usize = 64;
@@ -61,6 +62,10 @@ impl ShardUpkeep {
         let plan = facts.plan();
         if !plan.ops.is_empty() {
             log.commit(plan.ops).await?;
+        }
+        for (group, count) in plan.lost {
+            log.context.counts.lock().dropped += count;
+            dropped::record(log.context.tasks.problems(), topic, DropCause::GroupRemoved(&group), count);
         }
         for GroupRecord { topic: name, group, .. } in plan.forgotten {
             tracing::warn!(

@@ -10,6 +10,7 @@ use callboard_actors::Actors;
 use callboard_base::clock;
 use callboard_base::http::server::{OpenCount, OpenCounter};
 use callboard_base::metrics::deliveries::DeliveryCounts;
+use callboard_base::problems::NodeProblems;
 use callboard_base::telemetry::repeated::RepeatedLine;
 use callboard_engine::policy::resiliency::retry::RetryPolicy;
 use callboard_pubsub_core::component::PubsubComponent;
@@ -27,6 +28,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::calls::{EventCall, PendingEvent, RoutedEvent};
 use super::streams::TopicStream;
+use crate::dropped::{self, DropCause};
 
 /// How many calls of one subscription are at work at once, as with Dapr's component for Redis.
 const CONCURRENCY: u32 = 10;
@@ -37,6 +39,7 @@ const MAX_CONCURRENCY: u32 = 10_000;
 /// What all handlers of a node share.
 pub struct SubscriberParts {
     pub namespace: String,
+    pub problems: NodeProblems,
     pub app: AppChannel,
     pub actors: Actors,
     pub resources: Arc<LiveResources>,
@@ -234,6 +237,13 @@ impl TopicHandler {
                     let reason = format!("{why}, and the dead letter topic cannot take the event");
                     tracing::warn!(%shard, position, "an event is given up: {reason}");
                     return DeliveryOutcome::Failed { reason, dead_letter };
+                }
+                if !is_letter && why.is_parked() {
+                    tracing::warn!(%shard, position, "an event is given up: {why}");
+                    return DeliveryOutcome::Failed { reason: why.to_string(), dead_letter };
+                }
+                if !is_letter && why == DropReason::NoRoute {
+                    dropped::record(&self.parts.problems, &shard.topic, DropCause::NoRoute(&self.offer.group), 1);
                 }
                 tracing::warn!(%shard, position, ?dead_letter, "an event is dropped: {why}");
                 return DeliveryOutcome::Dropped { reason: why.to_string(), dead_letter };

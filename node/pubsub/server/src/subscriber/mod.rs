@@ -144,6 +144,7 @@ impl Subscriber {
         let asks = app.is_initialized() && config.app.as_ref().is_some_and(|app| app.read_subscriptions);
         let parts = SubscriberParts {
             namespace: config.namespace.clone(),
+            problems: tasks.problems().clone(),
             app,
             actors,
             resources,

@@ -22,7 +22,7 @@ use super::row::{
 use crate::limits::{self, MAX_GROUPS};
 
 /// A mark is kept this long after its last change. An event comes again only until its acknowledgement is committed.
-const MARK_LIFE: Duration = Duration::from_secs(30 * 24 * 3_600);
+pub const MARK_LIFE: Duration = Duration::from_secs(30 * 24 * 3_600);
 
 /// Whether an operation is accepted, or the error of the disk.
 type OpVerdict<T> = Result<Result<(), TopicRejection>, <T as PartitionRows>::Error>;

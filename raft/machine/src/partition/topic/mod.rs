@@ -23,6 +23,7 @@ mod row;
 mod model_test;
 
 pub use codec::TopicRow;
+pub use draft::MARK_LIFE;
 pub(super) use draft::{TopicDraft, restored_shard};
 pub use op::{BacklogLimit, BacklogOverflow, EventRecord, TopicOp, TopicRejection};
 pub use row::{

@@ -1,0 +1,40 @@
+//! Lists events that are gone although neither the app, an operator nor their expiry has decided that.
+
+use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
+use callboard_types::TopicKey;
+
+/// Why events are gone.
+#[derive(Clone, Copy)]
+pub(crate) enum DropCause<'a> {
+    /// `whenFull: dropOldest`.
+    Overflow,
+    /// No rule of this group's subscription matches, and it has no dead letter topic.
+    NoRoute(&'a str),
+    /// This group was away for too long.
+    GroupRemoved(&'a str),
+}
+
+/// Adds `count` events to the problem of this topic and cause.
+pub(crate) fn record(problems: &NodeProblems, topic: &TopicKey, cause: DropCause<'_>, count: u64) {
+    let (subject, what, advice) = match cause {
+        DropCause::Overflow => (
+            "full".to_owned(),
+            format!("the topic {topic} was full, and has dropped events that were still needed"),
+            "start or add subscribers, raise maxEvents and maxBytes, or set `whenFull: refuse`",
+        ),
+        DropCause::NoRoute(group) => (
+            format!("{group}/no-route"),
+            format!("the group {group} has dropped events of the topic {topic}, because no rule matches them"),
+            "give the subscription a default route or a deadLetterTopic",
+        ),
+        DropCause::GroupRemoved(group) => (
+            format!("{group}/removed"),
+            format!("the group {group} was away for seven days, and has lost its events of the topic {topic}"),
+            "if the group still needs them, publish them again",
+        ),
+    };
+    let subject = format!("{}/{topic}/{subject}", topic.namespace);
+    if count > 0 {
+        problems.record(Problem::new(ProblemKind::EventsDropped, what, advice).about(subject), count);
+    }
+}
