@@ -15,6 +15,7 @@
 //! | when an expired value is invisible | [`partition::visible`] |
 //! | cluster, nodes, placement table, replica ids, types | `meta::apply` |
 //! | the registry's transactions | `registry::apply` |
+//! | revisions never go back | [`revision`] |
 //! | how large anything may be | [`limits`] |
 //! | whether an owner may still act under the epoch that it claimed | [`lease`] |
 //! | whether the ends of several logs are a consistent cut | [`cut`] |
@@ -31,3 +32,4 @@ pub mod limits;
 pub mod meta;
 pub mod partition;
 pub mod registry;
+pub mod revision;

@@ -38,7 +38,9 @@ pub fn change_to_disk(shard: &ShardKey, op: &TopicOp) -> disk::TopicChange {
         TopicOp::Discard { group, position } => Op::Discard(at(group, *position)),
         TopicOp::Trim { before } => Op::TrimBefore(*before),
         TopicOp::Purge { before } => Op::PurgeBefore(*before),
-        TopicOp::Seen { group, position } => Op::Seen(at(group, Some(*position))),
+        TopicOp::Seen { group, position, revision } => {
+            Op::Seen(disk::SeenEvent { group: group.clone(), position: *position, revision: *revision })
+        }
         TopicOp::Register { topic, group, since } => Op::Register(disk::ConsumerGroup {
             topic: topic.clone(),
             group: group.clone(),
@@ -78,7 +80,7 @@ pub fn change_from_disk(change: disk::TopicChange) -> Result<ActorOp, Invalid> {
         Op::Discard(of) => TopicOp::Discard { group: of.group, position: of.position },
         Op::TrimBefore(before) => TopicOp::Trim { before },
         Op::PurgeBefore(before) => TopicOp::Purge { before },
-        Op::Seen(of) => TopicOp::Seen { group: of.group, position: need("position", of.position)? },
+        Op::Seen(disk::SeenEvent { group, position, revision }) => TopicOp::Seen { group, position, revision },
         Op::Register(disk::ConsumerGroup { topic, group, since }) => {
             TopicOp::Register { topic, group, since: since.map(Timestamp::from_micros) }
         }
@@ -146,7 +148,7 @@ mod tests {
             (TopicOp::Discard { group: g(), position: None }, b"\x62\x03\x0a\x01g"),
             (TopicOp::Trim { before: 0 }, b"\x68\x00"),
             (TopicOp::Purge { before: 4 }, b"\x70\x04"),
-            (TopicOp::Seen { group: g(), position: 5 }, b"\x7a\x05\x0a\x01g\x10\x05"),
+            (TopicOp::Seen { group: g(), position: 5, revision: 6 }, b"\x7a\x07\x0a\x01g\x10\x05\x18\x06"),
             (
                 TopicOp::Register { topic: t(), group: g(), since: Some(Timestamp(6)) },
                 b"\x82\x01\x08\x0a\x01t\x12\x01g\x18\x06",

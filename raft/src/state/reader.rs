@@ -19,7 +19,7 @@ use callboard_storage::{CacheLookup, Error, KeyValue, StateDb, StateTable, keysp
 use callboard_types::{ActorKey, Timestamp};
 
 use super::group_state::GroupState;
-use super::partition_tables::state_value;
+use super::partition_tables::{PartitionHeader, state_value};
 use super::state_machine::LiveHeader;
 use crate::convert::{Storable, corrupt};
 
@@ -118,6 +118,16 @@ impl PartitionReader {
     /// None: the clock is in memory.
     pub fn clock(&self) -> Result<Timestamp, Error> {
         Ok(self.live.clock())
+    }
+
+    /// The revision of the last applied entry.
+    ///
+    /// # Errors
+    ///
+    /// The store cannot be read, or a row is damaged.
+    pub fn revision(&self) -> Result<u64, Error> {
+        let header = PartitionHeader::read(&*self.db.view()?, self.state.row_prefix())?;
+        Ok(header.revision_offset.saturating_add(self.state.applied_index().unwrap_or(0)))
     }
 
     /// A visible value: not expired at `max(now, clock())`.

@@ -36,7 +36,13 @@ async fn a_reader_finds_shards_events_groups_and_marks_and_a_backup_sees_a_trim(
     run(&partition, epoch, &orders, vec![publish(200), TopicOp::Join { group: group() }]).await;
     let park = TopicOp::Park { group: group(), position: 7, attempts: 3, reason: "500".to_owned() };
     let acknowledge = TopicOp::Acknowledge { group: group(), positions: (0..150).chain([160]).collect() };
-    run(&partition, epoch, &orders, vec![park, acknowledge, TopicOp::Seen { group: group(), position: 160 }]).await;
+    run(
+        &partition,
+        epoch,
+        &orders,
+        vec![park, acknowledge, TopicOp::Seen { group: group(), position: 160, revision: 0 }],
+    )
+    .await;
     let begin = groups.prepare_cut(Duration::from_secs(3_600)).await[0].1.index;
     run(&partition, epoch, &orders, vec![TopicOp::Trim { before: 200 }]).await;
 
@@ -60,7 +66,10 @@ async fn a_reader_finds_shards_events_groups_and_marks_and_a_backup_sees_a_trim(
     let progress = reader.shard(&orders).unwrap().groups.remove("g").unwrap();
     assert_eq!((progress.cursor, progress.lag(200), progress.parked), (150, 49, 1));
     assert_eq!([7, 8].map(|from| reader.parked(&orders, "g", from, 9).unwrap().len()), [1, 0]);
-    assert_eq!(["tom", "felix"].map(|id| reader.seen(&actor(id), &orders, "g").unwrap()), [Some(160), None]);
+    assert_eq!(
+        ["tom", "felix"].map(|id| reader.seen(&actor(id), &orders, "g").unwrap().map(|stamp| stamp.position)),
+        [Some(160), None]
+    );
     let record = reader.groups("default", "pubsub").unwrap().remove(0);
     assert_eq!(reader.all_groups().unwrap(), [(orders.topic.clone(), record)]);
 

@@ -14,6 +14,7 @@ mod grpc;
 mod import;
 mod moves;
 mod mtls;
+mod numbers;
 mod operate;
 mod orphans;
 mod reads;

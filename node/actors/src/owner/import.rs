@@ -272,11 +272,11 @@ mod tests {
         answered(call).await.expect("a call");
 
         let actors = ["tom", "felix", "anna"].map(replacing).to_vec();
-        let load = PartitionLoad { revision_floor: 1 << 40, overwrite: true, actors };
+        let load = PartitionLoad { revision_floor: 1 << 52, overwrite: true, actors };
         let outcome = answered(stage.owner.requests.load(&load)).await.expect("a batch");
         assert_eq!((outcome.left, outcome.of_actors.state.written), (vec![1], 2));
         let revisions = ["tom", "felix", "anna"].map(|id| stage.stored(id, "food").map(|value| value.revision));
-        assert_eq!(revisions, [Some(1 << 40), None, Some(1 << 40)]);
+        assert_eq!(revisions, [Some(1 << 52), None, Some(1 << 52)]);
         assert_eq!(stage.stored("tom", "mood"), None);
         assert!(!stage.owner.scheduler.has_activation(&cat("tom")), "its turn has ended");
         stage.end().await;

@@ -3,7 +3,9 @@
 //! The log checks both, too. But there a refusal fails all turns that share the commit.
 
 use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
-use callboard_machine::partition::topic::{BacklogLimit, BacklogOverflow, EventRecord, TopicOp, TopicRejection};
+use callboard_machine::partition::topic::{
+    BacklogLimit, BacklogOverflow, EventRecord, EventStamp, TopicOp, TopicRejection,
+};
 use callboard_machine::partition::{ActorOp, CommandRejection};
 use callboard_types::{ActorKey, ShardKey};
 
@@ -23,8 +25,8 @@ pub(super) async fn has_seen(
     mark: &EventMark,
     problems: &NodeProblems,
 ) -> Result<bool, Error> {
-    let stamp = mark.position;
-    if let Some(highest) = gate.held().get(&seen_row(mark)).and_then(|held| seen_position(&held.op)) {
+    let stamp = EventStamp { revision: mark.revision, position: mark.position };
+    if let Some(highest) = gate.held().get(&seen_row(mark)).and_then(|held| seen_stamp(&held.op)) {
         return Ok(stamp <= highest);
     }
     let mut others = held_marks(gate, &mark.shard);
@@ -43,10 +45,10 @@ pub(super) async fn has_seen(
 }
 
 /// The marks of a shard that wait in the gate, by name.
-fn held_marks(gate: &ActivationGate, of: &ShardKey) -> Vec<(String, u64)> {
+fn held_marks(gate: &ActivationGate, of: &ShardKey) -> Vec<(String, EventStamp)> {
     let named = |op: &ActorOp| {
         let ActorOp::Topic { shard, op: TopicOp::Seen { group, .. } } = op else { return None };
-        seen_position(op).filter(|_| shard == of).map(|stamp| (group.clone(), stamp))
+        seen_stamp(op).filter(|_| shard == of).map(|stamp| (group.clone(), stamp))
     };
     gate.held().values().filter_map(|held| named(&held.op)).collect()
 }
@@ -70,12 +72,13 @@ pub(super) fn seen_row(mark: &EventMark) -> HeldRow {
 
 /// The operation that commits the mark.
 pub(super) fn seen_op(mark: &EventMark) -> ActorOp {
-    let op = TopicOp::Seen { group: mark.group.clone(), position: mark.position };
+    let op = TopicOp::Seen { group: mark.group.clone(), position: mark.position, revision: mark.revision };
     ActorOp::Topic { shard: mark.shard.clone(), op }
 }
 
-fn seen_position(op: &ActorOp) -> Option<u64> {
-    if let ActorOp::Topic { op: TopicOp::Seen { position, .. }, .. } = op { Some(*position) } else { None }
+fn seen_stamp(op: &ActorOp) -> Option<EventStamp> {
+    let ActorOp::Topic { op: TopicOp::Seen { position, revision, .. }, .. } = op else { return None };
+    Some(EventStamp { revision: *revision, position: *position })
 }
 
 /// Refuses events for which the shard has no room now. Otherwise it lifts a limit that refuses, so that the commit

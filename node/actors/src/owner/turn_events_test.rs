@@ -15,12 +15,17 @@ fn shard(topic: &str) -> ShardKey {
 }
 
 fn event(stage: &Stage, position: u64) -> Call {
-    stage.turn("felix", Some(EventMark { shard: shard("meals"), group: "cats".to_owned(), position }))
+    stage.turn("felix", Some(EventMark { shard: shard("meals"), group: "cats".to_owned(), position, revision: 1 }))
 }
 
 /// The highest position that is on disk for felix.
 fn seen(stage: &Stage) -> Option<u64> {
-    stage.replica.reader().seen(&cat("felix"), &shard("meals"), "cats").expect("the store is read")
+    stage
+        .replica
+        .reader()
+        .seen(&cat("felix"), &shard("meals"), "cats")
+        .expect("the store is read")
+        .map(|stamp| stamp.position)
 }
 
 /// A write of the activation of felix whose turn runs.

@@ -113,7 +113,7 @@ impl Clone for LeftBehind {
     }
 }
 
-/// Names one event of a topic, for one consumer group. An actor keeps only the highest position of each shard and
+/// Names one event of a topic, for one consumer group. An actor keeps only the highest stamp of each shard and
 /// group, so it must get those events in their order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EventMark {
@@ -123,6 +123,8 @@ pub struct EventMark {
     pub group: String,
     /// The number of the event in its shard.
     pub position: u64,
+    /// The revision of the entry that has appended it. With the position, this is its stamp.
+    pub revision: u64,
 }
 
 /// Identifies one tick of a timer. The node that keeps the timer does not deliver the tick if the timer no longer

@@ -176,12 +176,13 @@ fn encode_mark(mark: &EventMark) -> wire::TurnEvent {
         shard: mark.shard.number,
         group: mark.group.clone(),
         position: mark.position,
+        revision: mark.revision,
     }
 }
 
 fn decode_mark(event: wire::TurnEvent) -> EventMark {
     let shard = TopicKey::new(event.namespace, event.pubsub, event.topic).shard(event.shard);
-    EventMark { shard, group: event.group, position: event.position }
+    EventMark { shard, group: event.group, position: event.position, revision: event.revision }
 }
 
 fn encode_key(key: &IdempotencyKey) -> wire::TurnKey {

@@ -100,11 +100,10 @@ fn no_revision_of_configuration_values_is_given_out_again() {
 
 /// Otherwise a restore soon after the recovery would give out the same revisions.
 #[test]
-fn a_recovery_after_a_restore_raises_revisions_only_to_the_clock() {
+fn a_recovery_raises_revisions_only_to_the_clock() {
     let mut registry = MemoryRegistry::default();
     let clock = NOW.unsigned_abs() * 1_000_000;
-    run(&mut registry, &floor_request(clock - 60_000_000, NOW - 60));
-    registry.settings.recovery_generation = 1;
+    registry.settings.recovery_generation = clock;
     let request = of_client(Method::POST, "/v1/default/kie/kv", &json!({"key": "k", "value": "v"}));
     // A domain's revision is one more than its count of changes.
     assert_eq!(run(&mut registry, &request)["update_revision"], json!(clock + 2));

@@ -18,7 +18,7 @@ pub struct RegistrySettings {
     pub methods_double_encoded: bool,
     /// Cluster id and recovery generation. They make the revisions of two histories different.
     pub history: String,
-    /// How often the cluster was recovered after it had lost a majority.
+    /// When the cluster was last recovered after it had lost a majority, in microseconds since 1970. 0: never.
     pub recovery_generation: u64,
     /// Of this binary, as `callboard --version` prints it.
     pub version: String,

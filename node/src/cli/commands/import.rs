@@ -230,6 +230,9 @@ impl LatestCopies {
 impl ImportTarget<'_> {
     /// Sends the rows of all partitions that no earlier run has sent.
     async fn import(&mut self, partitions: Vec<PartitionReader>) -> anyhow::Result<()> {
+        let revisions: Result<Vec<u64>, _> = partitions.iter().map(PartitionReader::revision).collect();
+        let highest = revisions.context("read the copy of the store")?.into_iter().max();
+        self.client.raise_revisions(highest.unwrap_or_default()).await?;
         let (mut round, mut line, count) = (ImportRound::default(), ProgressLine::new(), partitions.len());
         for (done, reader) in partitions.into_iter().enumerate() {
             for batch in batches(reader, self.began) {

@@ -67,6 +67,10 @@ pub struct RowLoader {
     last: Option<ActorKey>,
     /// How many steps were taken or left out. A step is a row, or the deletion of an actor.
     steps: u64,
+    /// The highest revision that the source is known to have given out.
+    highest: u64,
+    /// The cluster's revisions were raised above this one.
+    raised: Option<u64>,
     /// What the cluster knows of the progress.
     mark: Option<RestoreMark>,
     totals: LoadTotals,
@@ -83,6 +87,8 @@ impl RowLoader {
             held_rows: 0,
             last: None,
             steps: 0,
+            highest: 0,
+            raised: None,
             mark: None,
             totals: LoadTotals::default(),
         }
@@ -182,6 +188,7 @@ impl RowLoader {
                 }
                 BackupRecord::Registry { key, value, .. } => self.add_to_registry(&key, &value).await?,
                 BackupRecord::State { actor, key, value } => {
+                    self.highest = self.highest.max(value.revision);
                     self.add(&actor, ActorOp::Upsert { key, value: value.value, expires_at: value.expires_at }).await?;
                 }
                 BackupRecord::Reminder { actor, name, reminder } => {
@@ -226,6 +233,10 @@ impl RowLoader {
 
     /// Sends all steps that were counted, and then tells the cluster their number.
     async fn flush(&mut self) -> anyhow::Result<()> {
+        if self.raised < Some(self.highest) {
+            self.client.raise_revisions(self.highest).await?;
+            self.raised = Some(self.highest);
+        }
         let rows = std::mem::take(&mut self.registry.1);
         if !rows.is_empty() {
             self.client.ask("PUT", "restore/registry", rows.into()).await?.ok().context("restore the registry")?;

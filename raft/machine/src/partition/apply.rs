@@ -10,7 +10,7 @@
 //! - A command that is answered neither `Claimed` nor `Done` changes no row but the record of the actor's last write.
 //!   That record keeps a rejection too, so that a repeat of the write gets the same rejection. In a batch, this holds
 //!   for each of its commands.
-//! - Revisions rise with each entry: a batch can raise their offset from the log index, and nothing lowers it.
+//! - Revisions rise with each entry: a claim or a batch raises their offset from the log index, and nothing lowers it.
 //! - Only a claim lowers the stored clock. It then has the effect [`PartitionEffect::ClockLowered`].
 //!
 //! Deliberately absent: a limit for how far a command may move the clock forward. The machine has no clock to compare
@@ -29,6 +29,7 @@ use super::command::{
 };
 use super::draft::{CommandDraft, CommandWrites};
 use super::table::{LastWrite, PartitionOwnership, PartitionRows};
+use crate::revision::revision_floor;
 
 /// Applies the entry at log `index`: writes go to `tables`, the response and the effects are returned.
 ///
@@ -41,7 +42,7 @@ pub fn apply<T: PartitionRows>(
     command: &PartitionCommand,
 ) -> Result<ApplyOutcome, T::Error> {
     match command {
-        PartitionCommand::Claim(claim) => apply_claim(tables, claim),
+        PartitionCommand::Claim(claim) => apply_claim(tables, index, claim),
         PartitionCommand::Actor(command) => apply_actor(tables, index, command),
         PartitionCommand::Batch(batch) => apply_batch(tables, index, batch),
         PartitionCommand::Noop { epoch } => {
@@ -54,10 +55,7 @@ fn apply_batch<T: PartitionRows>(tables: &mut T, index: u64, batch: &BatchComman
     if let Some(refusal) = fenced(tables, batch.epoch)? {
         return Ok(ApplyOutcome::quiet(refusal));
     }
-    let offset = batch.revision_floor.saturating_sub(index);
-    if offset > tables.revision_offset() {
-        tables.set_revision_offset(offset)?;
-    }
+    raise_revisions(tables, index, batch.revision_floor)?;
     let mut all = ApplyOutcome::quiet(PartitionResponse::Done);
     for command in &batch.commands {
         let ApplyOutcome { response, effects } = apply_actor(tables, index, command)?;
@@ -69,7 +67,18 @@ fn apply_batch<T: PartitionRows>(tables: &mut T, index: u64, batch: &BatchComman
     Ok(all)
 }
 
-fn apply_claim<T: PartitionRows>(tables: &mut T, claim: &ClaimCommand) -> Result<ApplyOutcome, T::Error> {
+/// Gives the entry at `index` at least the revision `floor`.
+fn raise_revisions<T: PartitionRows>(tables: &mut T, index: u64, floor: u64) -> Result<(), T::Error> {
+    let offset = floor.saturating_sub(index);
+    if offset > tables.revision_offset() {
+        tables.set_revision_offset(offset)?;
+    }
+    Ok(())
+}
+
+fn apply_claim<T: PartitionRows>(tables: &mut T, index: u64, claim: &ClaimCommand) -> Result<ApplyOutcome, T::Error> {
+    let floor = revision_floor(index.saturating_add(tables.revision_offset()), tables.clock()?, claim.now);
+    raise_revisions(tables, index, floor)?;
     let epoch = current_epoch(tables)?.next();
     tables.set_ownership(PartitionOwnership { epoch, node: claim.node, replica: claim.replica, nonce: claim.nonce })?;
     let mut effects = vec![PartitionEffect::Claimed { claim: claim.clone(), epoch }];

@@ -73,7 +73,9 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
         index: u64,
         command: &'a ActorCommand,
     ) -> Result<Result<CommandWrites, CommandRejection>, T::Error> {
-        let mut draft = CommandDraft { tables, index, command, changes: CommandWrites::default() };
+        let topics = TopicDraft::new(index.saturating_add(tables.revision_offset()));
+        let changes = CommandWrites { topics, ..CommandWrites::default() };
+        let mut draft = CommandDraft { tables, index, command, changes };
         for (position, op) in command.ops.iter().enumerate() {
             let position = u32::try_from(position).unwrap_or(u32::MAX);
             if let Err(rejection) = draft.take(position, op)? {
@@ -271,7 +273,7 @@ impl CommandWrites {
         }
         let mut effects = write_reminders(tables, actor, self.reminders)?;
         effects.extend(restored);
-        self.topics.write(tables, index, actor, &mut effects)?;
+        self.topics.write(tables, actor, &mut effects)?;
         Ok(effects)
     }
 }

@@ -96,7 +96,8 @@ fn log() -> impl Strategy<Value = Vec<ModelStep>> {
 struct Model {
     epoch: u64,
     clock: i64,
-    /// (value, expiry, index)
+    revision_offset: u64,
+    /// (value, expiry, revision)
     state: HashMap<(ActorKey, String), (Bytes, Option<Timestamp>, u64)>,
     reminders: HashMap<(ActorKey, String), StoredReminder>,
     /// (epoch, activation, number, response)
@@ -110,6 +111,8 @@ impl Model {
         match command {
             PartitionCommand::Claim(claim) => {
                 self.epoch += 1;
+                let skipping = self.revision_offset + claim.now.0.abs_diff(self.clock);
+                self.revision_offset = skipping.max(claim.now.0.unsigned_abs().saturating_sub(index));
                 let too_far = self.clock > claim.now.0 + claim.max_clock_offset_micros as i64;
                 self.clock = if too_far { claim.now.0 } else { self.clock.max(claim.now.0) };
                 PartitionResponse::Claimed { epoch: Epoch(self.epoch) }
@@ -160,7 +163,7 @@ impl Model {
         let of = |name: &String| (command.actor.clone(), name.clone());
         match op {
             ActorOp::Upsert { key, value, expires_at } => {
-                self.state.insert(of(key), (value.clone(), *expires_at, index));
+                self.state.insert(of(key), (value.clone(), *expires_at, index + self.revision_offset));
             }
             ActorOp::Delete { key } => {
                 self.state.remove(&of(key));
@@ -240,6 +243,7 @@ impl Model {
         Self {
             epoch: ownership.map_or(0, |ownership| ownership.epoch.0),
             clock: clock.0,
+            revision_offset: tables.revision_offset(),
             state: tables
                 .state_rows()
                 .map(|(a, key, row)| (own(a, key), (row.value.clone(), row.expires_at, row.revision)))

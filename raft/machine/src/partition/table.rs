@@ -156,7 +156,7 @@ pub trait PartitionRows {
     /// The store cannot be written.
     fn set_clock(&mut self, clock: Timestamp) -> Result<(), Self::Error>;
 
-    /// What is added to a log index to get the revision of a value. It is 0 until the first restore.
+    /// What is added to a log index to get the revision of a value. See [`crate::revision`].
     fn revision_offset(&self) -> u64;
     /// Replaces the offset of revisions.
     ///

@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use callboard_machine::partition::topic::{
-    EventBatch, GROUPS_KEY, GroupProgress, GroupRecord, HEAD_KEY, JOINED_KEY, ParkedRecord, ShardHead, ShardProgress,
-    StoredEvent, TopicRow, batch_end, event_key, keys_of_event, mark_key, parked_key, parked_keys, progress_key,
+    EventBatch, EventStamp, GROUPS_KEY, GroupProgress, GroupRecord, HEAD_KEY, JOINED_KEY, ParkedRecord, ShardHead,
+    ShardProgress, StoredEvent, TopicRow, batch_end, event_key, keys_of_event, mark_key, parked_key, parked_keys,
+    progress_key,
 };
 use callboard_storage::{CacheLookup, Error, StateTable, StateView, keyspace};
 use callboard_types::{ActorKey, SHARDS_NAMESPACE, ShardKey, Timestamp, TopicKey, marks_place};
@@ -158,12 +159,12 @@ impl PartitionReader {
         Ok(all)
     }
 
-    /// The highest position of a shard for which the actor has committed a turn of this group.
+    /// The highest stamp of a shard for which the actor has committed a turn of this group.
     ///
     /// # Errors
     ///
     /// The store cannot be read, or the row is damaged.
-    pub fn seen(&self, actor: &ActorKey, shard: &ShardKey, group: &str) -> Result<Option<u64>, Error> {
+    pub fn seen(&self, actor: &ActorKey, shard: &ShardKey, group: &str) -> Result<Option<EventStamp>, Error> {
         let mark = self.state(&marks_place(actor), &mark_key(shard, group), Timestamp::MIN)?;
         mark.map(|mark| decode_value(&mark.value)).transpose()
     }
@@ -173,7 +174,7 @@ impl PartitionReader {
     /// # Errors
     ///
     /// The store cannot be read, or a row is damaged.
-    pub fn marks(&self, actor: &ActorKey, shard: &ShardKey) -> Result<Vec<(String, u64)>, Error> {
+    pub fn marks(&self, actor: &ActorKey, shard: &ShardKey) -> Result<Vec<(String, EventStamp)>, Error> {
         const MOST: usize = 16;
         let keys = mark_key(shard, "")..mark_key(shard, &char::MAX.to_string());
         let range = keyspace::actor_keys_range(self.state.row_prefix(), &marks_place(actor), &keys);

@@ -19,8 +19,9 @@ use callboard_machine::limits::MAX_COMMAND_BYTES;
 use callboard_machine::meta::{MetaCommand, MetaResponse, PROTOCOL_2, PROTOCOL_3};
 use callboard_machine::partition::ActorOp;
 use callboard_machine::partition::topic::HEAD_KEY;
+use callboard_machine::revision::{MAX_FLOOR, floor_after};
 use callboard_registry_core::{RegistryRequest, restore};
-use callboard_types::{ActorKey, SHARDS_NAMESPACE, ShardKey, Timestamp, is_of_topics};
+use callboard_types::{ActorKey, SHARDS_NAMESPACE, ShardKey, is_of_topics};
 use http::{Request, Response};
 
 use super::QueryParameters;
@@ -28,9 +29,6 @@ use crate::context::NodeContext;
 use crate::filtered_scan::{before, behind_namespace};
 use crate::operations::actors::errors::IMPORT;
 
-/// Revisions stay below 2^53, because clients in JavaScript read them as numbers. This leaves room for 2^48 writes, and
-/// the clock reaches it in the year 2246.
-const MAX_FLOOR: u64 = (1 << 53) - (1 << 48);
 /// The most bytes of a body that has no rows.
 const MAX_SMALL_BODY: u64 = 16 << 10;
 
@@ -104,9 +102,10 @@ pub async fn target(node: &Arc<NodeContext>) -> Result<Response<Body>, ApiError>
 pub async fn floor(node: &Arc<NodeContext>, request: Request<Body>) -> Result<Response<Body>, ApiError> {
     let body = body_of(request, MAX_SMALL_BODY).await?;
     let known: u64 = serde_json::from_slice(&body).map_err(ApiError::bad_request)?;
-    let floor = revision_floor(known, clock::wall());
-    let floor = floor.ok_or_else(|| ApiError::bad_request("a revision of the backup, or a clock, is too high"))?;
-    check_upgrade(node).await?;
+    if known > MAX_FLOOR {
+        return Err(ApiError::bad_request(format_args!("the source has the revision {known}, which is too high")));
+    }
+    let floor = floor_after(known, clock::wall());
     node.actors.raise_revisions(floor).await.map_err(try_later)?;
     ask_registry(node, restore::floor_request(floor, clock::wall().as_secs())).await
 }
@@ -121,16 +120,6 @@ pub async fn mark(node: &Arc<NodeContext>, request: Request<Body>) -> Result<Res
     let body = body_of(request, MAX_SMALL_BODY).await?;
     check_upgrade(node).await?;
     ask_registry(node, restore::mark_request(body, clock::wall().as_secs())).await
-}
-
-/// A revision above all that the cluster of a backup can have given out, also after that backup. `known`: the highest
-/// number that the backup proves. `None`: the result would be above [`MAX_FLOOR`].
-///
-/// Revisions begin at 1, or at the clock of the last restore in microseconds, and rise by one with each entry of a log.
-/// No log takes a million entries a second. So they never reach the clock.
-fn revision_floor(known: u64, now: Timestamp) -> Option<u64> {
-    let floor = known.max(u64::try_from(now.as_micros()).unwrap_or_default()).saturating_add(1);
-    (floor <= MAX_FLOOR).then_some(floor)
 }
 
 fn overwrites(query: &QueryParameters) -> Result<bool, ApiError> {
@@ -208,19 +197,4 @@ async fn ask_registry(node: &NodeContext, request: RegistryRequest) -> Result<Re
 
 fn try_later(why: impl std::fmt::Display) -> ApiError {
     ApiError::new(ApiCode::Unavailable, why.to_string()).retry_after(Duration::from_secs(1))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_floor_is_above_the_backup_and_above_all_that_its_cluster_has_written_since() {
-        let (restored, now) = (Timestamp::from_secs(1_700_000_000), Timestamp::from_secs(1_700_000_060));
-        let first = revision_floor(7, restored).unwrap();
-        // The cluster has made a backup, and has then taken 100,000 writes a second in one partition.
-        assert!(revision_floor(first + 5, now).unwrap() > first + 5 + 60 * 100_000);
-        assert_eq!(revision_floor(first + 5, Timestamp::from_secs(0)), Some(first + 6), "this clock is wrong");
-        assert_eq!(revision_floor(u64::MAX, now), None);
-    }
 }

@@ -36,6 +36,8 @@ pub struct DeliveryRequest {
 pub struct DeliveredEvent {
     /// Its number in the shard. It is the same in every attempt.
     pub position: u64,
+    /// The revision of the entry that has appended it.
+    pub revision: u64,
     /// The number of this attempt, from 1.
     pub attempt: u32,
     /// As it was published.

@@ -79,8 +79,9 @@ async fn answer(receiver: ReceiverSlot, request: wire::DeliverEvents) -> Result<
 }
 
 fn encode_request(DeliveryRequest { shard, group, actor_id, events }: DeliveryRequest) -> wire::DeliverEvents {
-    let encode = |DeliveredEvent { position, attempt, event }: DeliveredEvent| wire::EventAttempt {
+    let encode = |DeliveredEvent { position, revision, attempt, event }: DeliveredEvent| wire::EventAttempt {
         position,
+        revision,
         attempt,
         payload: event.payload,
         key: event.key,
@@ -99,11 +100,12 @@ fn encode_request(DeliveryRequest { shard, group, actor_id, events }: DeliveryRe
 }
 
 fn decode_request(request: wire::DeliverEvents) -> DeliveryRequest {
-    let decode = |wire::EventAttempt { position, attempt, payload, key, expires_at, metadata }: wire::EventAttempt| {
-        let metadata = metadata.into_iter().map(|entry| (entry.name, entry.value)).collect();
-        let event = OutgoingEvent { payload, metadata, key, expires_at: expires_at.map(Timestamp::from_micros) };
-        DeliveredEvent { position, attempt, event }
-    };
+    let decode =
+        |wire::EventAttempt { position, revision, attempt, payload, key, expires_at, metadata }: wire::EventAttempt| {
+            let metadata = metadata.into_iter().map(|entry| (entry.name, entry.value)).collect();
+            let event = OutgoingEvent { payload, metadata, key, expires_at: expires_at.map(Timestamp::from_micros) };
+            DeliveredEvent { position, revision, attempt, event }
+        };
     let shard = TopicKey::new(request.namespace, request.pubsub, request.topic).shard(request.shard);
     let events = request.events.into_iter().map(decode).collect();
     DeliveryRequest { shard, group: request.group, actor_id: request.actor_id, events }
@@ -145,11 +147,12 @@ mod tests {
         let (key, expires_at) = (Some(String::new()), Some(Timestamp(5)));
         let event = OutgoingEvent { payload: "data".into(), metadata, key, expires_at };
         let shard = TopicKey::new("prod", "p", "t").shard(3);
-        let events = vec![DeliveredEvent { position: 7, attempt: 2, event: event.clone() }];
+        let events = vec![DeliveredEvent { position: 7, revision: 9, attempt: 2, event: event.clone() }];
         let request = DeliveryRequest { shard: shard.clone(), group: "g".into(), actor_id: Some("id".into()), events };
         let found = decode_request(encode_request(request));
         assert_eq!((found.shard, found.group.as_str(), found.actor_id.as_deref()), (shard, "g", Some("id")));
         assert_eq!((found.events[0].position, found.events[0].attempt, &found.events[0].event), (7, 2, &event));
+        assert_eq!(found.events[0].revision, 9);
     }
 
     #[test]

@@ -92,7 +92,12 @@ impl ShardLog {
                 return vec![DeliveryOutcome::Failed { reason: TOO_OLD.to_owned(), dead_letter: None }];
             }
             is_kept.push(record.is_some());
-            events.extend(record.map(|record| DeliveredEvent { position, attempt, event: outgoing(record.event) }));
+            events.extend(record.map(|StoredEvent { revision, event, .. }| DeliveredEvent {
+                position,
+                revision,
+                attempt,
+                event: outgoing(event),
+            }));
         }
         drop(batch);
         let mut answers = Vec::new();

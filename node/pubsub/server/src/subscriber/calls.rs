@@ -46,6 +46,7 @@ pub struct PendingEvent {
     pub shard: ShardKey,
     /// A random number for `pubsub.in-memory`.
     pub position: u64,
+    pub revision: u64,
     /// From 1.
     pub attempt: u32,
     pub event: OutgoingEvent,
@@ -151,7 +152,12 @@ impl EventCall<'_> {
     ) -> AppVerdict {
         let (shard, position) = (event.pending.shard.clone(), event.pending.position);
         let group = target.name_of_marks(self.group);
-        let mark = (!self.component.is_local).then_some(EventMark { shard, group, position });
+        let mark = (!self.component.is_local).then_some(EventMark {
+            shard,
+            group,
+            position,
+            revision: event.pending.revision,
+        });
         let body = event.envelope.json().clone();
         // Boxed, because the future of a turn is large.
         match Box::pin(actor_turns::deliver(self.actors, target, &event.target, mark, trace, body, limit)).await {

@@ -232,7 +232,7 @@ impl Subscriber {
         for (served, queue) in self.queues_of(component, topic) {
             for event in &events {
                 let (shard, event) = (shard.clone(), event.clone());
-                let pending = PendingEvent { shard, position: rand::random(), attempt: 1, event };
+                let pending = PendingEvent { shard, position: rand::random(), revision: 0, attempt: 1, event };
                 // Publishers do not wait for an app that is away.
                 if !queue.push(pending, served.is_healthy).await && served.is_healthy {
                     return Err(Error::QueueFull(served.handler.subscription.topic.clone()));
@@ -476,7 +476,13 @@ impl Subscriber {
             if let Some(claim) = claim {
                 claims.push(claim);
                 let shard = request.shard.clone();
-                events.push(PendingEvent { shard, position: one.position, attempt: one.attempt, event: one.event });
+                events.push(PendingEvent {
+                    shard,
+                    position: one.position,
+                    revision: one.revision,
+                    attempt: one.attempt,
+                    event: one.event,
+                });
             }
         }
         self.run_claimed(handler, claims, events).await;

@@ -41,9 +41,10 @@ pub fn edit<T>(
     }
     let before = draft.get(&tenant.domain_summary())?.unwrap_or_default();
     let quota = call.settings.quotas.key_values;
-    // Clients may know higher revisions from before a restore or a recovery.
+    // Clients may know higher revisions from before a restore or a recovery. Both floors are the clock in
+    // microseconds, as in `callboard_machine::revision`.
     let floor = draft.peek(&revision_floor_key())?.unwrap_or_default();
-    let changes = before.changes.max(lowest_count(floor, call.settings.recovery_generation, call.request.now));
+    let changes = before.changes.max(floor).max(call.settings.recovery_generation);
     let summary = DomainSummary { changes, ..before };
     let mut editor = DomainEditor { draft, tenant, now: call.request.now, quota, summary };
     let result = work(&mut editor)?;
@@ -52,16 +53,6 @@ pub fn edit<T>(
         draft.put(&tenant.domain_summary(), &after);
     }
     Ok(result)
-}
-
-/// The count of changes from which a domain goes on. `floor` is that of the last restore, or 0. `now` is in seconds.
-///
-/// The next restore takes its floor from the clock in microseconds. So no count may run ahead of that clock.
-fn lowest_count(floor: u64, recovery_generation: u64, now: i64) -> u64 {
-    if floor > 0 && recovery_generation > 0 {
-        return floor.max(u64::try_from(now).unwrap_or_default().saturating_mul(1_000_000));
-    }
-    floor.max(recovery_generation << 32)
 }
 
 /// Writes the counters of a domain whose values a restore has stored. Its revision is then one that no client knows.

@@ -67,6 +67,12 @@ impl ImportClient {
         Ok(())
     }
 
+    /// Makes all later ETags and tokens higher than those of a source whose highest known revision is `known`.
+    pub async fn raise_revisions(&self, known: u64) -> anyhow::Result<()> {
+        let answer = self.ask("PUT", "restore/floor", known.to_string().into()).await?;
+        answer.ok().map(drop).context("raise the revisions")
+    }
+
     async fn load_one(&self, one: &LoadedActor, overwrite: bool) -> anyhow::Result<ImportedRows> {
         parsed(self.ask("POST", &format!("import?overwrite={overwrite}"), one.encode()).await?)
     }

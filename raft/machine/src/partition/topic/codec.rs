@@ -9,9 +9,13 @@ use bytes::Bytes;
 use callboard_types::Timestamp;
 
 use super::op::EventRecord;
-use super::row::{EventBatch, FailedAttempts, GroupProgress, GroupRecord, ParkedRecord, ShardHead, StoredEvent};
+use super::row::{
+    EventBatch, EventStamp, FailedAttempts, GroupProgress, GroupRecord, ParkedRecord, ShardHead, StoredEvent,
+};
 
 const VERSION: u8 = 1;
+/// This bit of a position says that a revision follows. Early backups have events and marks without one.
+const HAS_REVISION: u64 = 1 << 63;
 
 /// A row of a shard, or a field of one.
 pub trait TopicRow: Sized {
@@ -74,11 +78,48 @@ macro_rules! records {
 records! {
     ShardHead { first, next, first_offset, next_offset, parked, parked_bytes, dropped }
     EventRecord { key, metadata, expires_at, data }
-    StoredEvent { position, offset, published_at, only_group, event }
     ParkedRecord { attempts, parked_at, reason, stored }
     FailedAttempts { attempts, next_at }
     GroupProgress { cursor, acknowledged, attempts, parked, parked_bytes }
     GroupRecord { topic, group, since, seen_at }
+}
+
+impl TopicRow for EventStamp {
+    fn write_fields(&self, out: &mut Vec<u8>) {
+        if self.revision == 0 {
+            return self.position.write_fields(out);
+        }
+        (self.position | HAS_REVISION).write_fields(out);
+        self.revision.write_fields(out);
+    }
+
+    fn read_fields(rest: &mut Bytes) -> Option<Self> {
+        let first = u64::read_fields(rest)?;
+        let revision = if first & HAS_REVISION == 0 { 0 } else { u64::read_fields(rest)? };
+        Some(Self { revision, position: first & !HAS_REVISION })
+    }
+}
+
+impl TopicRow for StoredEvent {
+    fn write_fields(&self, out: &mut Vec<u8>) {
+        EventStamp { revision: self.revision, position: self.position }.write_fields(out);
+        self.offset.write_fields(out);
+        self.published_at.write_fields(out);
+        self.only_group.write_fields(out);
+        self.event.write_fields(out);
+    }
+
+    fn read_fields(rest: &mut Bytes) -> Option<Self> {
+        let EventStamp { revision, position } = EventStamp::read_fields(rest)?;
+        Some(Self {
+            position,
+            revision,
+            offset: TopicRow::read_fields(rest)?,
+            published_at: TopicRow::read_fields(rest)?,
+            only_group: TopicRow::read_fields(rest)?,
+            event: TopicRow::read_fields(rest)?,
+        })
+    }
 }
 
 /// No command has 4 GiB, so a length always fits.
@@ -231,9 +272,12 @@ mod tests {
             metadata: vec![("a".to_owned(), "b".to_owned())],
             expires_at: Some(Timestamp(9)),
         };
-        let stored = StoredEvent { position: 1, offset: 2, published_at: Timestamp(3), only_group: None, event };
+        let stored =
+            StoredEvent { position: 1, revision: 0, offset: 2, published_at: Timestamp(3), only_group: None, event };
         let of_event = "1L 2L 3L 00 01 1W 6b 1W 1W 61 1W 62 01 9L 1W 64";
         check(&stored, &format!("01 {of_event}"));
+        check(&StoredEvent { revision: 9, ..stored.clone() }, &format!("01 8000000000000001 9L {}", &of_event[3..]));
+        check(&EventStamp { revision: 0, position: 1 }, "01 1L");
         let parked = ParkedRecord { stored, attempts: 4, parked_at: Timestamp(5), reason: "r".to_owned() };
         check(&parked, &format!("01 4W 5L 1W 72 {of_event}"));
         let attempts = BTreeMap::from([(1, FailedAttempts { attempts: 4, next_at: Timestamp(5) })]);

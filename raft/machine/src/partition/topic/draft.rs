@@ -16,8 +16,8 @@ use super::super::table::{PartitionRows, StateValue, visible};
 use super::codec::TopicRow;
 use super::op::{BacklogLimit, BacklogOverflow, EventRecord, TopicOp, TopicRejection};
 use super::row::{
-    EventBatch, FailedAttempts, GROUPS_KEY, GroupProgress, GroupRecord, HEAD_KEY, JOINED_KEY, ParkedRecord, ShardHead,
-    StoredEvent, batch_end, event_key, keys_of_event, mark_key, parked_key, parked_keys, progress_key,
+    EventBatch, EventStamp, FailedAttempts, GROUPS_KEY, GroupProgress, GroupRecord, HEAD_KEY, JOINED_KEY, ParkedRecord,
+    ShardHead, StoredEvent, batch_end, event_key, keys_of_event, mark_key, parked_key, parked_keys, progress_key,
 };
 use crate::limits::{self, MAX_GROUPS};
 
@@ -30,6 +30,8 @@ type OpVerdict<T> = Result<Result<(), TopicRejection>, <T as PartitionRows>::Err
 /// The changes of all shards and marks of one command.
 #[derive(Default)]
 pub(crate) struct TopicDraft {
+    /// That of the command's entry.
+    revision: u64,
     shards: BTreeMap<ShardKey, ShardWrites>,
     /// The marks of the command's actor, by key.
     marks: BTreeMap<String, StateValue>,
@@ -56,9 +58,14 @@ struct ShardEdit<'a, T> {
     tables: &'a T,
     writes: &'a mut ShardWrites,
     now: Timestamp,
+    revision: u64,
 }
 
 impl TopicDraft {
+    pub(crate) fn new(revision: u64) -> Self {
+        Self { revision, ..Self::default() }
+    }
+
     /// Takes one operation of the command. After a rejection the draft must be dropped.
     pub(crate) fn take<T: PartitionRows>(
         &mut self,
@@ -67,10 +74,11 @@ impl TopicDraft {
         shard: &ShardKey,
         op: &TopicOp,
     ) -> Result<Result<(), TopicRejection>, T::Error> {
-        if let TopicOp::Seen { group, position } = op {
-            return self.see(tables, command, mark_key(shard, group), *position);
+        if let TopicOp::Seen { group, position, revision } = op {
+            let stamp = EventStamp { revision: *revision, position: *position };
+            return self.see(tables, command, mark_key(shard, group), stamp);
         }
-        let mut edit = ShardEdit::open(tables, &mut self.shards, shard, command.now)?;
+        let mut edit = ShardEdit::open(tables, &mut self.shards, shard, command.now, self.revision)?;
         match op {
             TopicOp::Publish { events, limit } => return edit.publish(&shard.topic.name, events, *limit),
             TopicOp::Join { group } => return edit.join(group),
@@ -94,13 +102,19 @@ impl TopicDraft {
     }
 
     /// The rule "an actor commits at most one turn for an event".
-    fn see<T: PartitionRows>(&mut self, tables: &T, command: &ActorCommand, key: String, at: u64) -> OpVerdict<T> {
+    fn see<T: PartitionRows>(
+        &mut self,
+        tables: &T,
+        command: &ActorCommand,
+        key: String,
+        at: EventStamp,
+    ) -> OpVerdict<T> {
         let clock = command.now.max(tables.clock()?);
         let row = match self.marks.get(&key) {
             Some(changed) => Some(changed.clone()),
             None => tables.state(&marks_place(&command.actor), &key)?,
         };
-        let mark = row.filter(|row| visible(row, clock)).and_then(|row| u64::from_row(&row.value));
+        let mark = row.filter(|row| visible(row, clock)).and_then(|row| EventStamp::from_row(&row.value));
         if mark.is_some_and(|mark| at <= mark) {
             return Ok(Err(TopicRejection::AlreadySeen));
         }
@@ -113,11 +127,10 @@ impl TopicDraft {
     pub(crate) fn write<T: PartitionRows>(
         self,
         tables: &mut T,
-        index: u64,
         actor: &ActorKey,
         effects: &mut Vec<PartitionEffect>,
     ) -> Result<(), T::Error> {
-        let revision = index.saturating_add(tables.revision_offset());
+        let revision = self.revision;
         for (key, mark) in self.marks {
             tables.put_state(&marks_place(actor), &key, StateValue { revision, ..mark })?;
         }
@@ -166,6 +179,7 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         shards: &'a mut BTreeMap<ShardKey, ShardWrites>,
         shard: &ShardKey,
         now: Timestamp,
+        revision: u64,
     ) -> Result<Self, T::Error> {
         let writes = match shards.entry(shard.clone()) {
             Entry::Occupied(writes) => writes.into_mut(),
@@ -183,7 +197,7 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
                 })
             }
         };
-        Ok(Self { tables, writes, now })
+        Ok(Self { tables, writes, now, revision })
     }
 
     /// The rule "a shard keeps no more than its limit".
@@ -221,7 +235,14 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
             head.next = position.saturating_add(1);
             head.next_offset = offset.saturating_add(size_of_event(event));
             let (event, only_group) = (event.clone(), only_group.map(str::to_owned));
-            batch.push(StoredEvent { position, offset, published_at: self.now, only_group, event });
+            batch.push(StoredEvent {
+                position,
+                revision: self.revision,
+                offset,
+                published_at: self.now,
+                only_group,
+                event,
+            });
             if position == batch_end(position) {
                 self.put_events(std::mem::take(&mut batch));
             }

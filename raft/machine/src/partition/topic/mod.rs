@@ -27,6 +27,7 @@ pub use draft::MARK_LIFE;
 pub(super) use draft::{TopicDraft, restored_shard};
 pub use op::{BacklogLimit, BacklogOverflow, EventRecord, TopicOp, TopicRejection};
 pub use row::{
-    EventBatch, FailedAttempts, GROUPS_KEY, GroupProgress, GroupRecord, HEAD_KEY, JOINED_KEY, ParkedRecord, ShardHead,
-    ShardProgress, StoredEvent, batch_end, event_key, keys_of_event, mark_key, parked_key, parked_keys, progress_key,
+    EventBatch, EventStamp, FailedAttempts, GROUPS_KEY, GroupProgress, GroupRecord, HEAD_KEY, JOINED_KEY, ParkedRecord,
+    ShardHead, ShardProgress, StoredEvent, batch_end, event_key, keys_of_event, mark_key, parked_key, parked_keys,
+    progress_key,
 };

@@ -314,9 +314,29 @@ fn a_full_backlog_rejects_the_state_of_its_command_too_or_drops_the_oldest() {
 }
 
 #[test]
+fn an_actor_takes_the_events_of_a_shard_whose_log_has_lost_its_end() {
+    let publish_and_see = |log: &mut SamplePartition, position| {
+        let limit = BacklogLimit { events: 9, bytes: 1 << 20, overflow: BacklogOverflow::Refuse };
+        log.run(on(&shard(), vec![TopicOp::Publish { events: vec![EventRecord::default()], limit }]));
+        let revision = row::<EventBatch>(log, &shard().place(), &event_key(position)).unwrap().0[0].revision;
+        on(&shard(), vec![TopicOp::Seen { group: "g".to_owned(), position, revision }])
+    };
+    let mut of_actor = SamplePartition::claimed(1);
+    let mut lost = SamplePartition::claimed(1);
+    for position in 0..3 {
+        assert_eq!(of_actor.run(publish_and_see(&mut lost, position)).response, PartitionResponse::Done);
+    }
+    let mut recovered = SamplePartition::claimed(0);
+    recovered.apply(&crate::partition::samples::claim(1, 1_000));
+    let seen = publish_and_see(&mut recovered, 0);
+    assert_eq!(of_actor.run(seen.clone()).response, PartitionResponse::Done);
+    assert_eq!(of_actor.run(seen).response, rejected(TopicRejection::AlreadySeen));
+}
+
+#[test]
 fn an_actor_commits_one_turn_for_an_event_even_if_it_is_deleted() {
     let turn = |group: &str, position, value| {
-        let seen = on(&shard(), vec![TopicOp::Seen { group: group.to_owned(), position }]);
+        let seen = on(&shard(), vec![TopicOp::Seen { group: group.to_owned(), position, revision: 0 }]);
         owners(1, [vec![upsert("count", value)], seen].concat())
     };
     let (mut partition, seen) = (SamplePartition::claimed(1), rejected(TopicRejection::AlreadySeen));

@@ -125,6 +125,8 @@ pub enum TopicOp {
         group: String,
         /// The event.
         position: u64,
+        /// With the position, its [`EventStamp`](super::EventStamp).
+        revision: u64,
     },
     /// Records a consumer group, or that it still runs. The shard is `ShardKey::of_groups`.
     Register {
@@ -153,7 +155,7 @@ pub enum TopicRejection {
         /// The name of the topic.
         topic: String,
     },
-    /// The mark of the actor is at or above the position of a `Seen`.
+    /// The mark of the actor is at or above the stamp of a `Seen`.
     #[error("the actor has had its turn for this event already")]
     AlreadySeen,
     /// A component or a shard has [`MAX_GROUPS`](crate::limits::MAX_GROUPS) consumer groups.

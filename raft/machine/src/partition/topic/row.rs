@@ -59,7 +59,7 @@ pub fn parked_keys(group: &str) -> Range<String> {
     format!("p{:04x}{group}", group.len())..format!("p{:04x}{group}g", group.len())
 }
 
-/// The key of an actor's mark within its `marks_place`. The row is the highest position that the actor has seen.
+/// The key of an actor's mark within its `marks_place`. The row is the highest [`EventStamp`] that it has seen.
 pub fn mark_key(shard: &ShardKey, group: &str) -> String {
     format!("{}\0{}\0{}\0{group}", shard.topic.pubsub, shard.topic.name, shard.number)
 }
@@ -100,11 +100,23 @@ impl ShardHead {
     }
 }
 
+/// Orders the events of a shard for the marks of actors. A shard whose log has lost its end gives out positions again,
+/// but no revision ([`crate::revision`]). So its later events still have higher stamps than the lost ones.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct EventStamp {
+    /// See [`StoredEvent::revision`].
+    pub revision: u64,
+    /// See [`StoredEvent::position`].
+    pub position: u64,
+}
+
 /// An event in its shard.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct StoredEvent {
     /// Its number in the shard, from 0 and without gaps.
     pub position: u64,
+    /// The revision of the entry that has appended it; 0 in early backups. A restore does not change it.
+    pub revision: u64,
     /// The size of all earlier events of the shard, in bytes.
     pub offset: u64,
     /// Wall clock of the proposer.
