@@ -82,6 +82,7 @@ records! { disk {
     DroppedFiring: "dropped firing",
     Ownership: "ownership",
     Clock: "clock",
+    RestoreHold: "hold of a restore",
     DroppedCount: "dropped count",
     LastWrite: "last write",
     ClusterRow: "cluster row",

@@ -60,6 +60,7 @@ const META_ROW: u8 = 9;
 const OUTCOME: u8 = 10;
 const OUTCOME_ORDER: u8 = 11;
 const LATER_WRITE: u8 = 12;
+const RESTORE_HOLD: u8 = 13;
 
 const NODE_POINTER: u8 = 1;
 const NODE_NEXT_PREFIX: u8 = 2;
@@ -314,6 +315,11 @@ pub fn ownership(row_prefix: u64) -> Bytes {
 /// The highest proposer clock seen.
 pub fn clock(row_prefix: u64) -> Bytes {
     under_prefix(row_prefix).u8(CLOCK).finish()
+}
+
+/// What the latest restore holds in the partition.
+pub fn restore_hold(row_prefix: u64) -> Bytes {
+    under_prefix(row_prefix).u8(RESTORE_HOLD).finish()
 }
 
 /// The position of the last snapshot that was taken or received.

@@ -12,8 +12,9 @@ use callboard_machine::partition::check_op;
 use callboard_network::peer::PeerRefusal;
 use callboard_proto::calls as wire;
 use callboard_types::PartitionId;
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::join_all;
 
+use crate::protocol::LoadTerms;
 use crate::protocol::load::{self, BatchOutcome, LoadedActor, PartitionLoad};
 use crate::protocol::owner_error::Error as OwnerError;
 use crate::router::{ActorRouter, RouteTarget};
@@ -39,14 +40,14 @@ struct PlannedBatch {
 }
 
 impl BatchLoader {
-    pub async fn load(&self, actors: Vec<LoadedActor>, overwrite: bool) -> BatchOutcome {
+    pub async fn load(&self, actors: Vec<LoadedActor>, terms: LoadTerms) -> BatchOutcome {
         let mut partitions: BTreeMap<PartitionId, Vec<PlannedBatch>> = BTreeMap::new();
         for (at, one) in actors.into_iter().enumerate() {
             add_to_batches(partitions.entry(self.router.partition_of(&one.actor)).or_default(), at, one);
         }
         let mut loads = Vec::new();
         for (partition, batches) in partitions {
-            loads.push(self.load_partition(partition, batches, overwrite));
+            loads.push(self.load_partition(partition, batches, terms));
         }
         let mut all = BatchOutcome::default();
         for outcome in join_all(loads).await {
@@ -57,14 +58,13 @@ impl BatchLoader {
         all
     }
 
-    /// Raises the revisions of all partitions to `revision_floor`.
-    pub async fn raise(&self, revision_floor: u64) -> Result<(), OwnerError> {
-        let load = PartitionLoad { revision_floor, ..PartitionLoad::default() };
-        let mut raises = Vec::new();
+    /// Sends a load without actors to every partition. One that fails does not keep it from the others.
+    pub async fn broadcast(&self, load: PartitionLoad) -> Result<(), OwnerError> {
+        let mut sent = Vec::new();
         for partition in 0..self.router.partitions {
-            raises.push(self.send(PartitionId(partition), &load));
+            sent.push(self.send(PartitionId(partition), &load));
         }
-        try_join_all(raises).await.map(drop)
+        join_all(sent).await.into_iter().try_for_each(|outcome| outcome.map(drop))
     }
 
     /// After an error, the later batches are left, too.
@@ -72,12 +72,12 @@ impl BatchLoader {
         &self,
         partition: PartitionId,
         batches: Vec<PlannedBatch>,
-        overwrite: bool,
+        terms: LoadTerms,
     ) -> BatchOutcome {
         let (mut all, mut has_failed) = (BatchOutcome::default(), false);
         for PlannedBatch { actors, positions, .. } in batches {
             if !has_failed {
-                let load = PartitionLoad { revision_floor: 0, overwrite, actors };
+                let load = PartitionLoad { terms, actors, ..PartitionLoad::default() };
                 match self.send(partition, &load).await {
                     Ok(outcome) => {
                         all.of_actors += outcome.of_actors;

@@ -494,7 +494,9 @@ fn failure_of(error: &OwnerError, request: &ActorRequest) -> RouteFailure {
 /// The error of a write of which an earlier attempt got no answer. That attempt may have taken effect, even if the next
 /// owner refuses the write. Only the log's own answer is certain.
 fn after_lost_answer(error: OwnerError) -> OwnerError {
-    if matches!(error, OwnerError::Unknown(_) | OwnerError::Rejected(_)) {
+    // A restore refuses a write before the log looks for its first answer.
+    let is_held = matches!(error, OwnerError::Rejected(callboard_machine::partition::CommandRejection::Restoring));
+    if matches!(error, OwnerError::Unknown(_) | OwnerError::Rejected(_)) && !is_held {
         return error;
     }
     OwnerError::Unknown(format!("the first attempt got no answer; the last one: {error}").into())

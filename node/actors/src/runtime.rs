@@ -16,7 +16,7 @@ use callboard_engine::reminder::missed::MissedFirings;
 use callboard_engine::reminder::timer::{Error as TimerError, TimerRequest};
 use callboard_engine::reminder::{ReminderPlan, ReminderRequest};
 use callboard_machine::meta::MetaState;
-use callboard_machine::partition::{ActorOp, DroppedFiring, ReminderSpec, StateValue, StoredReminder};
+use callboard_machine::partition::{ActorOp, DroppedFiring, ReminderSpec, RestoreHold, StateValue, StoredReminder};
 use callboard_network::discovery::LocalNodes;
 use callboard_network::meta::MetaClient;
 use callboard_network::node_client::NodeClient;
@@ -46,10 +46,10 @@ use crate::owner_cache::OwnerCache;
 use crate::ownership_proof::{OwnershipProof, OwnershipProver};
 use crate::partition_owners::PartitionOwners;
 use crate::protocol::handover::TypeKey;
-use crate::protocol::load::{BatchOutcome, LoadedActor};
+use crate::protocol::load::{BatchOutcome, LoadedActor, PartitionLoad};
 use crate::protocol::owner_error::Error as OwnerError;
 use crate::protocol::scan::{ActorFilter, PartitionScan, ReminderRow, RowList, ScanPosition};
-use crate::protocol::{ActorRequest, ImportedRows, ServiceRequest, TURN_WAIT};
+use crate::protocol::{ActorRequest, ImportedRows, LoadTerms, ServiceRequest, TURN_WAIT};
 use crate::router::ActorRouter;
 use crate::stop_flags::StopFlags;
 use crate::timers::TimerRunner;
@@ -371,15 +371,15 @@ impl Actors {
     ///
     /// As for [`delete`](Self::delete). Also [`Error::Owner`] if the disk is nearly full, or the actor would have too
     /// many reminders.
-    pub async fn import(&self, actor: &ActorKey, ops: Vec<ActorOp>, overwrite: bool) -> Result<ImportedRows, Error> {
+    pub async fn import(&self, actor: &ActorKey, ops: Vec<ActorOp>, terms: LoadTerms) -> Result<ImportedRows, Error> {
         let begins_by = clock::monotonic().saturating_add(TURN_WAIT);
-        self.inner.router.call_owner(actor, ActorRequest::Import { ops, overwrite, begins_by }).await
+        self.inner.router.call_owner(actor, ActorRequest::Import { ops, terms, begins_by }).await
     }
 
     /// Imports the rows of many actors at once. Those that are active, or that fail, are left for
     /// [`import`](Self::import). The cluster must have finished the upgrade to protocol 2.
-    pub async fn load(&self, actors: Vec<LoadedActor>, overwrite: bool) -> BatchOutcome {
-        self.loader().load(actors, overwrite).await
+    pub async fn load(&self, actors: Vec<LoadedActor>, terms: LoadTerms) -> BatchOutcome {
+        self.loader().load(actors, terms).await
     }
 
     /// Makes every later ETag and token of a lock at least `floor`. The cluster must have finished the upgrade to
@@ -389,7 +389,16 @@ impl Actors {
     ///
     /// [`Error::Owner`] if the owner of any partition does not commit that in time.
     pub async fn raise_revisions(&self, floor: u64) -> Result<(), Error> {
-        Ok(self.loader().raise(floor).await?)
+        Ok(self.loader().broadcast(PartitionLoad { revision_floor: floor, ..PartitionLoad::default() }).await?)
+    }
+
+    /// Begins or ends the hold of a restore in all partitions.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Owner`] if a partition has no owner, or has the hold of a later run. Others may have taken this one.
+    pub async fn set_hold(&self, hold: RestoreHold) -> Result<(), Error> {
+        Ok(self.loader().broadcast(PartitionLoad { hold: Some(hold), ..PartitionLoad::default() }).await?)
     }
 
     fn loader(&self) -> BatchLoader {

@@ -2,13 +2,19 @@
 //!
 //! | request | body | answer |
 //! |---|---|---|
-//! | `POST import/batch?overwrite=` | rows of many actors | counts, and the actors that need a request of their own |
-//! | `POST import?overwrite=` | rows of one actor | counts |
+//! | `POST import/batch?overwrite=&run=` | rows of many actors | counts, and the actors that need a request of their own |
+//! | `POST import?overwrite=&run=` | rows of one actor | counts |
 //! | `POST import/type` | [`ImportedType`] | 204 |
-//! | `POST restore/target` | | [`RestoreTarget`] |
-//! | `PUT restore/floor` | a number | 204: later revisions are above it, and above the node's clock in microseconds |
-//! | `PUT restore/registry` | rows of one table of the registry | 204 |
-//! | `PUT restore/mark` | [`RestoreMark`], or nothing to remove it | 204 |
+//! | `PUT import/floor` | a number | 204: later revisions are above it, and above the node's clock in microseconds |
+//! | `POST restore/target` | | `RestoreTarget` |
+//! | `POST restore/begin` | `RestoreRequest` | `RestoreMark`, with the `run` for the later requests. The data is held |
+//! | `PUT restore/registry?run=` | rows of one table of the registry | 204 |
+//! | `PUT restore/progress?run=&steps=` | | 204 |
+//! | `POST restore/complete?run=` | | 204: the data is served again |
+//! | `POST restore/abandon` | | `RestoreMark`, with the restore that was open. The data is served again |
+//!
+//! An import has no `run`. A refusal has status 400. The types of restores are in `callboard_registry_core::restore_mark`,
+//! because the registry stores them.
 
 use serde::{Deserialize, Serialize};
 
@@ -22,36 +28,4 @@ pub struct ImportedType {
     pub actor_type: String,
     /// The id of the app.
     pub app: String,
-}
-
-/// What a restore must know about the cluster before it writes.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RestoreTarget {
-    /// The id of the cluster.
-    pub cluster: String,
-    /// One kind of data that the cluster has, in words for the user. `None`: it is empty.
-    pub data: Option<String>,
-    /// A restore of a whole backup has begun, and has not ended.
-    pub mark: Option<RestoreMark>,
-    /// A topic of the cluster has had an event.
-    #[serde(default)]
-    pub has_topics: bool,
-}
-
-/// How far the restore of a whole backup is. The cluster keeps it, so that any machine can continue.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct RestoreMark {
-    /// The id of the cluster that the backup is of.
-    pub origin: String,
-    /// The moment that is restored, in microseconds since the Unix epoch.
-    pub time: i64,
-    /// `--at`, in the same unit.
-    pub at: Option<i64>,
-    /// `--without-reminders`.
-    pub without_reminders: bool,
-    /// Names the sequence of steps. Two runs with the same name take the same steps in the same order.
-    pub sequence: String,
-    /// How many of these steps the cluster has committed.
-    pub steps: u64,
 }

@@ -103,11 +103,25 @@ impl BackupStore {
         let chosen = catalog::choose(&backups, &choice);
         let (id, chain) = chosen.map_err(|why| Error::NoChoice(format!("{}: {why}", self.url())))?;
         let time = chain.end.cut.min(choice.at.unwrap_or(Timestamp::MAX));
-        let last = self.trusted_manifest(id, &chain.end).await?;
+        Ok(RestorePoint { notes: notes_about_others(&backups, id), ..self.point(id, &chain.end, time).await? })
+    }
+
+    /// The point with this [name](RestorePoint::name) and time. `None`: the URL does not have its backup.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::choose`].
+    pub async fn find(&self, name: &str, time: Timestamp) -> Result<Option<RestorePoint>, Error> {
+        let Some(end) = name.rsplit('/').next().and_then(ManifestName::parse) else { return Ok(None) };
+        let Some(id) = self.ids().await?.into_iter().find(|id| end.path(id) == name) else { return Ok(None) };
+        self.point(&id, &end, time).await.map(Some)
+    }
+
+    async fn point(&self, id: &BackupId, end: &ManifestName, time: Timestamp) -> Result<RestorePoint, Error> {
+        let last = self.trusted_manifest(id, end).await?;
         let summary = last.backup.clone();
-        let objects = self.objects_up_to(id, &chain.end, last, time).await?;
-        let notes = notes_about_others(&backups, id);
-        Ok(RestorePoint { summary, time, name: chain.end.path(id), notes, number: chain.end.number, objects })
+        let objects = self.objects_up_to(id, end, last, time).await?;
+        Ok(RestorePoint { summary, time, name: end.path(id), notes: Vec::new(), number: end.number, objects })
     }
 
     /// Reads every line of every object. `progress` gets the stored bytes that are read so far.

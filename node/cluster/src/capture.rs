@@ -22,8 +22,10 @@ use callboard_network::node_client::{LinkError, NodeClient};
 use callboard_network::peer::{PeerFailure, PeerHandlers, PeerRequest};
 use callboard_proto::calls as wire;
 use callboard_raft::Groups;
+use callboard_registry_core::restore::holds_all;
+use callboard_registry_server::ServiceRegistry;
 use callboard_types::{NodeId, PartitionId, Timestamp};
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, FutureExt, join_all};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -48,6 +50,8 @@ pub struct ClusterSource {
     links: Arc<dyn NodeClient>,
     meta: watch::Receiver<Arc<MetaState>>,
     view: watch::Receiver<Arc<ClusterView>>,
+    /// Whether a restore holds all data.
+    is_restoring: Arc<dyn Fn() -> BoxFuture<'static, bool> + Send + Sync>,
     /// The recovery generation with which this node has started. Its copy of the meta state may be behind that.
     generation: u64,
     /// The leaders of the last cut. They are asked first, because they have applied all of it.
@@ -66,6 +70,10 @@ impl BackupSource for ClusterSource {
                 return Err(SourceError::Unavailable("this node does not know its cluster yet".to_owned()));
             };
             if let Some((ends, at)) = self.try_cut(&state, limit).await? {
+                // Half of a restore must not become the latest backup.
+                if (self.is_restoring)().await {
+                    return Err(SourceError::Refused("no backup is made until the restore has ended".to_owned()));
+                }
                 return Ok(ClusterCut {
                     cluster: cluster.to_string(),
                     cluster_name: settings.name.clone(),
@@ -119,9 +127,24 @@ impl BackupSource for ClusterSource {
 }
 
 impl ClusterSource {
-    pub(crate) fn new(joined: &JoinedNode, view: watch::Receiver<Arc<ClusterView>>) -> Self {
+    pub(crate) fn new(
+        joined: &JoinedNode,
+        view: watch::Receiver<Arc<ClusterView>>,
+        registry: Arc<ServiceRegistry>,
+    ) -> Self {
         let generation = joined.local.peers.identity().recovery_generation;
-        Self { links: joined.links.clone(), meta: joined.meta.watch(), view, generation, leaders: Arc::default() }
+        let is_restoring = Arc::new(move || {
+            let registry = registry.clone();
+            async move { registry.read_rows(holds_all).await == Some(true) }.boxed()
+        });
+        Self {
+            links: joined.links.clone(),
+            meta: joined.meta.watch(),
+            view,
+            is_restoring,
+            generation,
+            leaders: Arc::default(),
+        }
     }
 
     /// One attempt of a cut. `None`: it is void.

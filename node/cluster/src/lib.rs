@@ -11,6 +11,7 @@
 //!   replica_count   changes the number of copies
 //!   member          phase 3, the running member: actors, gossip, and the jobs below
 //!     handlers        the requests of other nodes
+//!     restore_watch   lists a restore that has not ended as a problem
 //!     capture         cuts, rows and changes for backups
 //!     gossip_sync     what this node publishes by gossip, and what follows from what others publish
 //!     subscribers     which nodes serve which subscriptions to topics
@@ -79,6 +80,7 @@ pub mod recovery;
 mod registration;
 pub mod replica_count;
 mod reports;
+mod restore_watch;
 mod second_cluster;
 mod shared_folder;
 pub mod shared_store;

@@ -212,7 +212,7 @@ impl ClusterMember {
             departure: NodeDeparture::new(joined.clone(), surveyor.clone(), leadership.clone()),
             recovery: recovery_coordinator(&joined, &gossip, reports.clone(), participant),
             data_check: data_check(&joined, &gossip, reports.clone()),
-            backup_source: ClusterSource::new(&joined, gossip.view()),
+            backup_source: ClusterSource::new(&joined, gossip.view(), registry.clone()),
             surveyor,
             joined: joined.clone(),
             gossip: gossip.clone(),
@@ -276,6 +276,7 @@ impl ClusterMember {
         }
         tasks.spawn(TaskKind::Service, "operator-tokens", self.operator_tokens.clone().follow());
         tasks.spawn(TaskKind::Service, "protocol", crate::upgrade::follow(joined.clone()));
+        tasks.spawn(TaskKind::Service, "restore", crate::restore_watch::follow(self.registry.clone(), tasks.clone()));
         if let Some(backup) = self.backup.clone() {
             let duty = backup.run(joined.clone(), self.questions.clone(), self.backup_source.clone());
             tasks.spawn(TaskKind::Service, "backup", duty);

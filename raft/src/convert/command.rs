@@ -3,8 +3,8 @@
 use callboard_machine::partition::idempotency::{IdempotencyKey, KeyOp, KeyRefusal};
 use callboard_machine::partition::topic::TopicRejection;
 use callboard_machine::partition::{
-    ActorCommand, ActorOp, BatchCommand, ClaimCommand, CommandRejection, PartitionCommand, PartitionResponse,
-    ReminderSpec,
+    ActorCommand, ActorOp, BatchCommand, ClaimCommand, CommandRejection, HoldScope, PartitionCommand,
+    PartitionResponse, ReminderSpec, RestoreHold,
 };
 use callboard_proto::disk;
 use callboard_types::{Activation, ActorKey, Epoch, FailurePolicy, NodeId, ReplicaId, Timestamp, WriteNumber};
@@ -13,6 +13,7 @@ use super::{FromDisk, Invalid, ReadAs, ToDisk, need, stores, topic};
 
 stores! {
     ActorCommand => ActorCommand,
+    RestoreHold => RestoreHold,
 }
 
 pub fn micros(at: Option<Timestamp>) -> Option<i64> {
@@ -50,6 +51,8 @@ impl ToDisk<disk::PartitionCommand> for PartitionCommand {
             PartitionCommand::Batch(batch) => Stored::Batch(disk::Batch {
                 epoch: batch.epoch.0,
                 revision_floor: batch.revision_floor,
+                hold: batch.hold.as_ref().map(RestoreHold::to_disk),
+                run: batch.run,
                 commands: batch.commands.iter().map(ActorCommand::to_disk).collect(),
             }),
             PartitionCommand::Noop { epoch } => Stored::Noop(disk::Noop { epoch: epoch.0 }),
@@ -73,10 +76,39 @@ impl FromDisk<disk::PartitionCommand> for PartitionCommand {
             Stored::Batch(batch) => PartitionCommand::Batch(BatchCommand {
                 epoch: Epoch(batch.epoch),
                 revision_floor: batch.revision_floor,
+                hold: batch.hold.map(RestoreHold::from_disk).transpose()?,
+                run: batch.run,
                 commands: batch.commands.into_iter().map(ActorCommand::from_disk).collect::<Result<_, _>>()?,
             }),
             Stored::Noop(noop) => PartitionCommand::Noop { epoch: Epoch(noop.epoch) },
         })
+    }
+}
+
+impl ToDisk<disk::RestoreHold> for RestoreHold {
+    fn to_disk(&self) -> disk::RestoreHold {
+        let released = disk::RestoreHold { run: self.run, ..disk::RestoreHold::default() };
+        match self.scope.clone() {
+            HoldScope::Released => released,
+            HoldScope::Whole => disk::RestoreHold { is_whole: true, ..released },
+            HoldScope::Actors { namespace, types, ids } => {
+                disk::RestoreHold { namespace, types: Vec::from_iter(types), ids: Vec::from_iter(ids), ..released }
+            }
+        }
+    }
+}
+
+impl FromDisk<disk::RestoreHold> for RestoreHold {
+    fn from_disk(hold: disk::RestoreHold) -> Result<Self, Invalid> {
+        let disk::RestoreHold { run, is_whole, namespace, types, ids } = hold;
+        let scope = if is_whole {
+            HoldScope::Whole
+        } else if types.is_empty() {
+            HoldScope::Released
+        } else {
+            HoldScope::Actors { namespace, types: types.into_iter().collect(), ids: ids.into_iter().collect() }
+        };
+        Ok(Self { run, scope })
     }
 }
 
@@ -256,6 +288,7 @@ impl ToDisk<disk::Response> for PartitionResponse {
             PartitionResponse::Rejected(CommandRejection::ReminderExists { name }) => {
                 Stored::ReminderExists(disk::ReminderExists { name: name.clone() })
             }
+            PartitionResponse::Rejected(CommandRejection::Restoring) => Stored::Restoring(disk::Restoring {}),
             PartitionResponse::Rejected(CommandRejection::StaleWrite { given, last }) => {
                 Stored::StaleWrite(disk::StaleWrite { given: *given, last: *last })
             }
@@ -284,6 +317,7 @@ impl FromDisk<disk::Response> for PartitionResponse {
             Stored::ReminderExists(exists) => {
                 PartitionResponse::Rejected(CommandRejection::ReminderExists { name: exists.name })
             }
+            Stored::Restoring(disk::Restoring {}) => PartitionResponse::Rejected(CommandRejection::Restoring),
             Stored::StaleWrite(stale) => {
                 PartitionResponse::Rejected(CommandRejection::StaleWrite { given: stale.given, last: stale.last })
             }
@@ -310,7 +344,7 @@ mod tests {
     fn a_batch_keeps_its_bytes() {
         let (epoch, actor, ops) = (Epoch(4), ActorKey::new("n", "t", "i"), vec![ActorOp::DeleteActor]);
         let commands = vec![ActorCommand { epoch, actor, write: None, now: Timestamp(8), ops }];
-        let batch = PartitionCommand::Batch(BatchCommand { epoch, revision_floor: 9, commands });
+        let batch = PartitionCommand::Batch(BatchCommand { epoch, revision_floor: 9, hold: None, run: None, commands });
         let stored: disk::PartitionCommand = batch.to_disk();
         let bytes =
             b"\x22\x19\x08\x04\x10\x09\x1a\x13\x08\x04\x12\x09\x0a\x01n\x12\x01t\x1a\x01i\x20\x08\x2a\x02\x3a\x00";

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_machine::partition::{ClaimCommand, PartitionCommand, PartitionResponse};
+use callboard_machine::partition::{ClaimCommand, PartitionCommand, PartitionResponse, RestoreHold};
 use callboard_storage::StateDb;
 use callboard_types::{GroupId, NodeId, PartitionId, ReplicaId, Timestamp};
 use tokio::sync::watch;
@@ -126,6 +126,11 @@ impl PartitionReplica {
     /// [`OwnerLease`].
     pub fn reader(&self) -> PartitionReader {
         PartitionReader::new(self.db.clone(), self.source.replica.state.clone(), self.source.live.clone())
+    }
+
+    /// What the latest restore holds.
+    pub fn hold(&self) -> Arc<RestoreHold> {
+        self.source.live.hold()
     }
 
     /// Index of the last applied entry; 0 before the first one.

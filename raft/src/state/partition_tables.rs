@@ -6,10 +6,11 @@
 //! snapshot.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use callboard_machine::partition::{
-    DroppedFiring, LastWrite, PartitionOwnership, PartitionRows, StateValue, StoredReminder,
+    DroppedFiring, LastWrite, PartitionOwnership, PartitionRows, RestoreHold, StateValue, StoredReminder,
 };
 use callboard_storage::codec::StoredValue;
 use callboard_storage::keyspace::{self, RowCounter};
@@ -25,12 +26,13 @@ use crate::convert::{ClockRecord, DroppedCount, Storable};
 const WRITE_GENERATION: u64 = 1 << 20;
 
 /// The rows of which a partition has only one each.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PartitionHeader {
     pub ownership: Option<PartitionOwnership>,
     pub clock: Timestamp,
     pub dropped: u64,
     pub revision_offset: u64,
+    pub hold: Arc<RestoreHold>,
 }
 
 impl PartitionHeader {
@@ -43,7 +45,9 @@ impl PartitionHeader {
         let dropped = dropped.map(|row| DroppedCount::decode(&row)).transpose()?;
         let offset = row(keyspace::counter(row_prefix, RowCounter::RevisionOffset))?;
         let offset = offset.map(|row| StoredValue::decode(&row)).transpose()?;
+        let hold = row(keyspace::restore_hold(row_prefix))?.map(|row| RestoreHold::decode(&row)).transpose()?;
         Ok(Self {
+            hold: Arc::new(hold.unwrap_or_default()),
             ownership,
             revision_offset: offset.map_or(0, |offset| offset.revision),
             clock: clock.map_or(Timestamp::default(), |clock| clock.0),
@@ -116,6 +120,16 @@ impl PartitionRows for PartitionTables<'_> {
     fn set_clock(&mut self, clock: Timestamp) -> Result<(), Error> {
         self.rows.put(StateTable::System, keyspace::clock(self.row_prefix), ClockRecord(clock).encode());
         self.header.clock = clock;
+        Ok(())
+    }
+
+    fn hold(&self) -> &RestoreHold {
+        &self.header.hold
+    }
+
+    fn set_hold(&mut self, hold: RestoreHold) -> Result<(), Error> {
+        self.rows.put(StateTable::System, keyspace::restore_hold(self.row_prefix), hold.encode());
+        self.header.hold = Arc::new(hold);
         Ok(())
     }
 

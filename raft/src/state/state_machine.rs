@@ -9,10 +9,11 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use bytes::Bytes;
 use callboard_machine::meta::{MetaCommand, MetaKey, MetaState};
-use callboard_machine::partition::{self, PartitionEffect, PartitionOwnership};
+use callboard_machine::partition::{self, PartitionEffect, PartitionOwnership, RestoreHold};
 use callboard_machine::registry::{self, RegistryCommand};
 use callboard_storage::{Error, StateTable, StateView, keyspace};
 use callboard_types::{Epoch, PartitionId, Timestamp};
+use parking_lot::RwLock;
 use tokio::sync::watch;
 
 use super::meta_publisher::MetaPublisher;
@@ -34,18 +35,24 @@ pub trait ApplyObserver: Send + Sync + 'static {
 /// The part of a partition's header that other tasks may read without reading rows. It changes when a batch is stored.
 pub struct LiveHeader {
     clock: AtomicI64,
+    hold: RwLock<Arc<RestoreHold>>,
     ownership: watch::Sender<Option<PartitionOwnership>>,
 }
 
 impl LiveHeader {
     /// The header of a partition that was never claimed. [`StateMachine::load`] fills it.
     pub fn new() -> Arc<Self> {
-        Arc::new(Self { clock: AtomicI64::new(0), ownership: watch::Sender::new(None) })
+        Arc::new(Self { clock: AtomicI64::new(0), hold: RwLock::default(), ownership: watch::Sender::new(None) })
     }
 
     /// The highest proposer clock applied.
     pub fn clock(&self) -> Timestamp {
         Timestamp::from_micros(self.clock.load(Ordering::Acquire))
+    }
+
+    /// What the latest restore holds.
+    pub fn hold(&self) -> Arc<RestoreHold> {
+        self.hold.read().clone()
     }
 
     /// The epoch of the last applied claim.
@@ -60,6 +67,7 @@ impl LiveHeader {
 
     fn publish(&self, header: &PartitionHeader) {
         self.clock.store(header.clock.as_micros(), Ordering::Release);
+        self.hold.write().clone_from(&header.hold);
         self.ownership.send_if_modified(|owner| {
             let changed = *owner != header.ownership;
             *owner = header.ownership;

@@ -21,10 +21,10 @@ use callboard_types::{ActorKey, Timestamp, keys_place};
 
 use super::reads::OwnerReads;
 use super::turn::TurnRunner;
-use super::writes::{OwnerWrites, StateWrite};
+use super::writes::OwnerWrites;
 use crate::protocol::load::{BatchOutcome, LoadedActor, PartitionLoad};
 use crate::protocol::owner_error::Error;
-use crate::protocol::{ImportCounts, ImportedRows};
+use crate::protocol::{ImportCounts, ImportedRows, LoadTerms};
 
 /// How many times one request compares the rows. If the actor changes each time, the caller gets the error and may try
 /// again.
@@ -54,25 +54,26 @@ impl OwnerImport<'_> {
         &self,
         actor: &ActorKey,
         ops: &[ActorOp],
-        overwrite: bool,
+        terms: LoadTerms,
         begins_by: Instant,
     ) -> Result<ImportedRows, Error> {
         let mut tries = 0;
         loop {
             tries += 1;
-            let plan = self.plan(actor, ops, overwrite).await?;
+            let plan = self.plan(actor, ops, terms.overwrite).await?;
             if plan.ops.is_empty() {
                 return Ok(plan.imported);
             }
             self.writes.check_disk(&plan.ops)?;
             let needs_turn = needs_turn(actor, &plan.ops);
             let kind = if replaces_actor(&plan.ops) { RequestKind::Restore } else { RequestKind::Exclusive };
-            let write = StateWrite { author: None, ops: plan.ops, now: clock::wall() };
-            let written = if needs_turn {
-                self.turns.exclusive_as(kind, actor, begins_by, || write).await
-            } else {
-                self.writes.commit(actor, write).await
-            };
+            partition::check_actor(actor).and_then(|()| partition::check_ops(&plan.ops))?;
+            let actors = vec![LoadedActor { actor: actor.clone(), ops: plan.ops }];
+            let load = PartitionLoad { terms, actors, ..PartitionLoad::default() };
+            let writes = self.writes.clone();
+            let commit = async move { writes.commit_batch(load, Vec::new()).await };
+            let written =
+                if needs_turn { self.turns.exclusive_as(kind, actor, begins_by, commit).await } else { commit.await };
             match written {
                 Ok(()) => return Ok(plan.imported),
                 Err(Error::Rejected(CommandRejection::Unexpected { .. } | CommandRejection::ReminderExists { .. }))
@@ -88,6 +89,9 @@ impl OwnerImport<'_> {
         let (mut outcome, mut turns, mut taken) = (BatchOutcome::default(), Vec::new(), Vec::new());
         for (at, one) in load.actors.iter().enumerate() {
             self.writes.check_disk(&one.ops)?;
+            if !self.writes.hold().admits(load.terms.run, &one.actor) {
+                return Err(CommandRejection::Restoring.into());
+            }
             if needs_turn(&one.actor, &one.ops) {
                 let Some(turn) = self.turns.turn_of_inactive(&one.actor).await else {
                     outcome.left.push(at);
@@ -97,7 +101,7 @@ impl OwnerImport<'_> {
             }
             taken.push((at, one.clone()));
         }
-        let (overwrite, limit, now) = (load.overwrite, self.max_reminders, clock::wall());
+        let (overwrite, limit, now) = (load.terms.overwrite, self.max_reminders, clock::wall());
         let plan_all = move |reader: &PartitionReader| {
             let plan = |(at, one): (usize, LoadedActor)| {
                 let actor = one.actor.clone();
@@ -117,12 +121,17 @@ impl OwnerImport<'_> {
                 writes.push(LoadedActor { actor, ops });
             }
         }
-        let has_work = !writes.is_empty() || load.revision_floor > 0;
-        if has_work && !self.writes.commit_batch(writes, load.revision_floor, turns).await? {
-            // A row has changed since the comparison.
-            return Ok(BatchOutcome::leaving(load.actors.len()));
+        if writes.is_empty() && load.revision_floor == 0 && load.hold.is_none() {
+            return Ok(outcome);
         }
-        Ok(outcome)
+        let planned = PartitionLoad { actors: writes, hold: load.hold.clone(), ..*load };
+        match self.writes.commit_batch(planned, turns).await {
+            // A row has changed since the comparison.
+            Err(Error::Rejected(why)) if why != CommandRejection::Restoring => {
+                Ok(BatchOutcome::leaving(load.actors.len()))
+            }
+            committed => committed.map(|()| outcome),
+        }
     }
 
     async fn plan(&self, actor: &ActorKey, ops: &[ActorOp], overwrite: bool) -> Result<ImportPlan, Error> {
@@ -240,7 +249,10 @@ mod tests {
     use bytes::Bytes;
 
     use super::super::stage_test::{Stage, TIMEOUT, answered, cat, upsert};
+    use super::super::writes::StateWrite;
     use super::*;
+
+    const OVERWRITE: LoadTerms = LoadTerms { overwrite: true, run: None };
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_value_that_has_expired_on_its_way_replaces_no_other() {
@@ -250,7 +262,7 @@ mod tests {
         let expires_at = Some(Timestamp::from_secs(1));
         let rows = [ActorOp::Upsert { key: "food".to_owned(), value: Bytes::new(), expires_at }];
         let begins_by = clock::monotonic().saturating_add(TIMEOUT);
-        let imported = answered(stage.owner.requests.import().run(&cat("felix"), &rows, true, begins_by))
+        let imported = answered(stage.owner.requests.import().run(&cat("felix"), &rows, OVERWRITE, begins_by))
             .await
             .expect("an import");
         assert_eq!(imported, ImportedRows::default());
@@ -272,7 +284,7 @@ mod tests {
         answered(call).await.expect("a call");
 
         let actors = ["tom", "felix", "anna"].map(replacing).to_vec();
-        let load = PartitionLoad { revision_floor: 1 << 52, overwrite: true, actors };
+        let load = PartitionLoad { revision_floor: 1 << 52, hold: None, terms: OVERWRITE, actors };
         let outcome = answered(stage.owner.requests.load(&load)).await.expect("a batch");
         assert_eq!((outcome.left, outcome.of_actors.state.written), (vec![1], 2));
         let revisions = ["tom", "felix", "anna"].map(|id| stage.stored(id, "food").map(|value| value.revision));
@@ -291,7 +303,7 @@ mod tests {
         let mut restore = Box::pin(async move {
             let LoadedActor { actor, ops } = replacing("felix");
             let import = owner.requests.import();
-            import.run(&actor, &ops, true, begins_by).await
+            import.run(&actor, &ops, OVERWRITE, begins_by).await
         });
         stage.not_asked_by(&mut restore).await;
         running.answer();

@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_machine::partition::{PartitionCommand, PartitionResponse, StateValue, StoredReminder};
+use callboard_machine::partition::{CommandRejection, PartitionCommand, PartitionResponse, StateValue, StoredReminder};
 use callboard_raft::{ActorQuery, ActorRow, OwnerLease, PartitionReader, PartitionReplica, ProposeError, StateRow};
 use callboard_sidecar::config::ReadMode;
 use callboard_storage::CacheLookup;
@@ -84,6 +84,9 @@ impl OwnerReads {
 
     /// One page of a list that covers all actors of the partition. No actor is activated.
     pub async fn list(&self, scan: &PartitionScan) -> Result<ScanPage, Error> {
+        if matches!(&scan.list, RowList::State { of: Some(actor), .. } if self.partition.hold().covers(actor)) {
+            return Err(CommandRejection::Restoring.into());
+        }
         let scan = scan.clone();
         self.scan(move |reader| page(reader, &scan, clock::wall())).await
     }

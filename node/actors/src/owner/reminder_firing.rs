@@ -24,7 +24,7 @@ use callboard_engine::actor::mailbox::RequestKind;
 use callboard_engine::reminder::due::{ReminderFiring, ReminderId};
 use callboard_engine::reminder::missed::{FiringStep, MissedFirings, OverdueFiring};
 use callboard_engine::reminder::{AfterFailure, StoredSchedule, after_failure, callback_body, job};
-use callboard_machine::partition::{ActorOp, StoredReminder};
+use callboard_machine::partition::{ActorOp, HoldScope, StoredReminder};
 use callboard_raft::{OwnerLease, PartitionReplica};
 use callboard_sidecar::app::call::{AppCall, OCCURRENCE, PERMANENT};
 use callboard_sidecar::app::{Error as AppError, jobs, path};
@@ -93,6 +93,14 @@ impl ReminderRunner {
         let share = self.context.reminder_shares.of(&firing.id.actor.actor_type);
         let common = &self.context.reminder_turns;
         let Some(permit) = share.permit(common, &firing.id.actor.actor_type).await else { return };
+        let hold = self.partition.hold();
+        if hold.covers(&firing.id.actor) {
+            if hold.scope == HoldScope::Whole {
+                // The permit makes the other firings wait, so that they do not slow the restore down.
+                tokio::time::sleep(AGAIN_AFTER).await;
+            }
+            return self.again(&firing);
+        }
         let reminder = match self.partition.reader().reminder(&firing.id.actor, &firing.id.name) {
             Ok(Some(reminder))
                 if reminder.reminder_version == firing.reminder_version && reminder.occurrence == firing.occurrence =>

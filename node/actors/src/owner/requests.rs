@@ -7,8 +7,8 @@ use std::time::Duration;
 use callboard_base::clock;
 use callboard_base::telemetry::span::{self, Span};
 use callboard_engine::reminder::{ReminderPlan, StoredSchedule};
-use callboard_machine::partition::{ActorOp, ReminderSpec};
-use callboard_types::{ActorKey, NodeId, Timestamp};
+use callboard_machine::partition::{ActorOp, CommandRejection, ReminderSpec};
+use callboard_types::{ActorKey, NodeId, SHARDS_NAMESPACE, Timestamp};
 
 use super::context::OwnerContext;
 use super::host_catalog::HostCatalog;
@@ -64,6 +64,9 @@ impl OwnerRequests {
 
     /// Rare requests are boxed: otherwise each call would copy a future that has room for them.
     pub async fn answer(&self, actor: &ActorKey, request: &ActorRequest) -> Result<ActorResponse, Error> {
+        if self.is_held(actor, request) {
+            return Err(CommandRejection::Restoring.into());
+        }
         match request {
             ActorRequest::Turn(turn) => {
                 let (turn, mut span) = traced(turn);
@@ -102,10 +105,28 @@ impl OwnerRequests {
                 Box::pin(self.turns.exclusive(actor, *begins_by, write)).await?;
                 Ok(ActorResponse::Done)
             }
-            ActorRequest::Import { ops, overwrite, begins_by } => {
-                Ok(ActorResponse::Imported(Box::pin(self.import().run(actor, ops, *overwrite, *begins_by)).await?))
+            ActorRequest::Import { ops, terms, begins_by } => {
+                Ok(ActorResponse::Imported(Box::pin(self.import().run(actor, ops, *terms, *begins_by)).await?))
             }
             ActorRequest::Service(request) => Box::pin(self.services.answer(request)).await.map(ActorResponse::Service),
+        }
+    }
+
+    /// Whether a restore keeps the request from its actor. The log checks each write again.
+    fn is_held(&self, actor: &ActorKey, request: &ActorRequest) -> bool {
+        let hold = self.writes.hold();
+        match request {
+            ActorRequest::Commit { ops, .. } => hold.refuses(actor, ops),
+            ActorRequest::Import { terms, .. } => !hold.admits(terms.run, actor),
+            // A node that starts reads its consumer groups.
+            ActorRequest::State { .. } => hold.covers(actor) && &*actor.namespace != SHARDS_NAMESPACE,
+            ActorRequest::Turn(_)
+            | ActorRequest::LastSave { .. }
+            | ActorRequest::Reminder { .. }
+            | ActorRequest::Reminders { .. }
+            | ActorRequest::Delete { .. }
+            | ActorRequest::Edit { .. } => hold.covers(actor),
+            ActorRequest::Service(_) => false,
         }
     }
 

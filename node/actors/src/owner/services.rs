@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_base::clock;
-use callboard_machine::partition::{ActorOp, PartitionEffect};
+use callboard_machine::partition::{ActorOp, HoldScope, PartitionEffect};
 use callboard_raft::{OwnerLease, PartitionReader};
 use callboard_types::{ActorKey, Epoch, PartitionId};
 use futures_util::future::BoxFuture;
@@ -114,9 +114,12 @@ impl OwnedEpoch {
     ///
     /// # Errors
     ///
-    /// [`Error::NotServing`] if the node stops, or hands the partition over. [`Self::takes_work`] waits for the end of
-    /// that.
+    /// [`Error::NotServing`] if the node stops or hands the partition over, or if a restore holds all data.
+    /// [`Self::takes_work`] waits for the end of that.
     pub fn begin_work(&self) -> Result<RunningJob, Error> {
+        if self.writes.hold().scope == HoldScope::Whole {
+            return Err(Error::NotServing(self.partition()));
+        }
         RunningJob::of_service(&self.scheduler)
     }
 

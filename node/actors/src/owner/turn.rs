@@ -17,6 +17,7 @@ use callboard_base::shares::FairShares;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_engine::Instant;
 use callboard_engine::actor::mailbox::{CallId, RequestKind, RestartReason, TurnEnd, TurnKind, TurnRefusal, TurnStart};
+use callboard_machine::partition::CommandRejection;
 use callboard_machine::partition::idempotency::KeyRefusal;
 use callboard_raft::OwnerLease;
 use callboard_sidecar::app::Error as AppError;
@@ -218,6 +219,10 @@ impl TurnRunner {
         gated: Option<&GatedTurn>,
     ) -> (Result<Response<Bytes>, Error>, DispatchEnd) {
         let not_dispatched = DispatchEnd::Ended(TurnEnd::NotDispatched);
+        // A restore may have begun while the call has waited.
+        if self.writes.hold().covers(&turn.actor) {
+            return (Err(CommandRejection::Restoring.into()), not_dispatched);
+        }
         if turn.wanted.as_ref().is_some_and(|wanted| !wanted()) {
             return (Err(Error::Unwanted), not_dispatched);
         }
@@ -298,7 +303,10 @@ impl TurnRunner {
         deadline: Instant,
         write: impl FnOnce() -> StateWrite + Send + 'static,
     ) -> Result<(), Error> {
-        self.exclusive_as(RequestKind::Exclusive, actor, deadline, write).await
+        let writes = self.writes.clone();
+        let written = actor.clone();
+        let commit = async move { writes.commit(&written, write()).await };
+        self.exclusive_as(RequestKind::Exclusive, actor, deadline, commit).await
     }
 
     /// A turn for a write from outside the app, if the actor has no activation and gets the turn at once. No activation
@@ -325,7 +333,7 @@ impl TurnRunner {
         kind: RequestKind,
         actor: &ActorKey,
         deadline: Instant,
-        write: impl FnOnce() -> StateWrite + Send + 'static,
+        commit: impl Future<Output = Result<(), Error>> + Send + 'static,
     ) -> Result<(), Error> {
         let turn = turn_without_call(kind, actor, deadline);
         let config = self.hosts.catalog().type_config(actor).unwrap_or_default();
@@ -341,7 +349,7 @@ impl TurnRunner {
                 scheduler.close_at(host, &actor, token, OngoingTurns::Finish).await;
                 writes.end_writes(&actor, start.activation).await;
             }
-            let result = writes.commit(&actor, write()).await;
+            let result = commit.await;
             started.finish(TurnEnd::Done);
             let _ = reply.send(result);
         });

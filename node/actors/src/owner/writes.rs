@@ -9,7 +9,9 @@ use callboard_base::tasks::Tasks;
 use callboard_engine::actor::mailbox::{TurnEnd, WriteOutcome};
 use callboard_engine::cluster::clocks::{DOUBT, LogClockLead};
 use callboard_machine::partition::topic::TopicOp;
-use callboard_machine::partition::{self, ActorCommand, ActorOp, BatchCommand, PartitionCommand, PartitionResponse};
+use callboard_machine::partition::{
+    self, ActorCommand, ActorOp, BatchCommand, PartitionCommand, PartitionResponse, RestoreHold,
+};
 use callboard_raft::{OwnerLease, PartitionReplica, ProposeError};
 use callboard_sidecar::os::disk_room::{DiskRoom, TopicPressure};
 use callboard_types::{Activation, ActorKey, GroupId, ShardKey, Timestamp};
@@ -18,7 +20,7 @@ use tokio::sync::Notify;
 use super::context::OwnerContext;
 use super::scheduler::{StartedTurn, TurnScheduler};
 use crate::protocol::WriteAuthor;
-use crate::protocol::load::LoadedActor;
+use crate::protocol::load::{LoadedActor, PartitionLoad};
 use crate::protocol::owner_error::Error;
 
 /// The pause before a command that did not enter the log is proposed again.
@@ -97,6 +99,11 @@ impl OwnerWrites {
         if self.disk.is_full() && ops.iter().any(copies) { Err(Error::DiskFull) } else { Ok(()) }
     }
 
+    /// What the latest restore holds.
+    pub fn hold(&self) -> Arc<RestoreHold> {
+        self.partition.hold()
+    }
+
     /// Waits until values that expire can be written, and returns how far the clock of the log is then ahead of the
     /// wall clock. After the wall clock was set back, they would have expired as soon as they are written.
     ///
@@ -172,27 +179,24 @@ impl OwnerWrites {
         }
     }
 
-    /// Commits writes of many actors as one entry, and raises the revisions to `revision_floor`. Returns whether every
-    /// write has taken effect. `turns` end when the outcome is known, even if the caller has left.
-    pub async fn commit_batch(
-        &self,
-        actors: Vec<LoadedActor>,
-        revision_floor: u64,
-        turns: Vec<StartedTurn>,
-    ) -> Result<bool, Error> {
+    /// Commits a load as one entry. The error is `Rejected` if any of its writes has not taken effect. `turns` end when
+    /// the outcome is known, even if the caller has left.
+    pub async fn commit_batch(&self, load: PartitionLoad, turns: Vec<StartedTurn>) -> Result<(), Error> {
+        let PartitionLoad { revision_floor, hold, terms, actors } = load;
         self.lease.check()?;
         let _pending = self.disk.expect(actors.iter().map(|one| added_bytes(&one.ops)).sum());
         let (epoch, now, partition) = (self.lease.epoch(), clock::wall(), self.partition.clone());
         let command = |LoadedActor { actor, ops }| ActorCommand { epoch, actor, write: None, now, ops };
-        let batch = BatchCommand { epoch, revision_floor, commands: actors.into_iter().map(command).collect() };
+        let commands = actors.into_iter().map(command).collect();
+        let batch = BatchCommand { epoch, revision_floor, hold, run: terms.run, commands };
         let commit = async move {
             let response = partition.propose(PartitionCommand::Batch(batch)).await;
             turns.into_iter().for_each(|turn| turn.finish(TurnEnd::Done));
             response
         };
         match self.tasks.carry("batch", commit).await {
-            Ok(PartitionResponse::Done) => Ok(true),
-            Ok(PartitionResponse::Rejected(_)) => Ok(false),
+            Ok(PartitionResponse::Done) => Ok(()),
+            Ok(PartitionResponse::Rejected(rejection)) => Err(rejection.into()),
             Ok(PartitionResponse::Fenced { .. }) | Err(ProposeError::NotReady { .. }) => {
                 Err(Error::NotServing(self.partition.id()))
             }

@@ -25,8 +25,8 @@ use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, Uri};
 
 use super::handover::{DrainOutcome, HandoverNotice, StoreHandover};
 use super::{
-    ActorRequest, ActorResponse, ActorTurn, CrowdedHost, EventMark, ImportCounts, ImportedRows, ServiceRequest,
-    TickRef, WriteAuthor,
+    ActorRequest, ActorResponse, ActorTurn, CrowdedHost, EventMark, ImportCounts, ImportedRows, LoadTerms,
+    ServiceRequest, TickRef, WriteAuthor,
 };
 
 /// Why a message cannot be decoded.
@@ -234,10 +234,11 @@ pub fn encode_actor_request(actor: &ActorKey, request: &ActorRequest) -> wire::A
             timeout_ms: timeout(*begins_by),
             command: encode_ops(actor, Timestamp::from_secs(0), ops),
         }),
-        ActorRequest::Import { ops, overwrite, begins_by } => WireRequest::Import(wire::Import {
+        ActorRequest::Import { ops, terms, begins_by } => WireRequest::Import(wire::Import {
             timeout_ms: timeout(*begins_by),
             command: encode_ops(actor, Timestamp::from_secs(0), ops),
-            overwrite: *overwrite,
+            overwrite: terms.overwrite,
+            run: terms.run,
         }),
         ActorRequest::Service(request) => WireRequest::Service(wire::ServiceCall {
             service: request.service.to_string(),
@@ -320,7 +321,7 @@ pub fn decode_actor_request(
         }
         WireRequest::Import(import) => ActorRequest::Import {
             ops: decode_ops(&actor, &import.command)?.ops,
-            overwrite: import.overwrite,
+            terms: LoadTerms { overwrite: import.overwrite, run: import.run },
             begins_by: begins_by(import.timeout_ms),
         },
         WireRequest::Service(call) => ActorRequest::Service(Box::new(ServiceRequest {

@@ -38,6 +38,7 @@ pub fn encode(error: &Error, owner: Option<NodeId>) -> ActorError {
         Error::App(error) => return ActorError { owner, ..encode_app_error(error) },
         Error::Unknown(why) => (Code::OutcomeUnknown, why.to_string(), 0, 0),
         Error::Fenced => plain(Code::Fenced),
+        Error::Rejected(CommandRejection::Restoring) => plain(Code::Restoring),
         Error::Rejected(CommandRejection::ReminderExists { name }) => (Code::ReminderExists, name.clone(), 0, 0),
         Error::Rejected(CommandRejection::StaleWrite { given, last }) => {
             (Code::StaleWrite, String::new(), *given, *last)
@@ -89,6 +90,7 @@ pub fn decode(error: ActorError) -> (Error, Option<NodeId>) {
         Code::AppInvalid => Error::App(AppError::Invalid(text)),
         Code::AppTooLarge => Error::App(AppError::TooLarge { limit: number }),
         Code::Fenced => Error::Fenced,
+        Code::Restoring => Error::Rejected(CommandRejection::Restoring),
         Code::ReminderExists => Error::Rejected(CommandRejection::ReminderExists { name: text }),
         Code::StaleWrite => Error::Rejected(CommandRejection::StaleWrite { given: number, last: error.other }),
         Code::Unexpected => {
@@ -158,6 +160,7 @@ pub fn decode_host_error(error: ActorError) -> HostError {
         | Code::OutcomeUnknown
         | Code::ReminderExists
         | Code::StaleWrite
+        | Code::Restoring
         | Code::Unexpected
         | Code::KeyRefused
         | Code::TopicBudgetFull

@@ -2,15 +2,15 @@
 
 use bytes::Bytes;
 use callboard_engine::placement::bucket;
-use callboard_machine::partition::{ActorCommand, ActorOp};
+use callboard_machine::partition::{ActorCommand, ActorOp, RestoreHold};
 use callboard_proto::calls as wire;
 use callboard_raft::Storable;
 use callboard_types::{ActorKey, PartitionId, Timestamp};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
-use super::ImportedRows;
 use super::convert::{InvalidMessage, decode_imported, encode_imported, encode_ops, malformed, need};
+use super::{ImportedRows, LoadTerms};
 
 /// Rows of one actor or bucket. They are committed together.
 #[derive(Debug, Clone, PartialEq)]
@@ -95,20 +95,24 @@ impl BatchOutcome {
 pub(crate) struct PartitionLoad {
     /// Values that the partition writes from now on have at least this revision.
     pub revision_floor: u64,
-    /// Whether the rows replace those of the same names.
-    pub overwrite: bool,
+    /// Replaces the hold of the partition.
+    pub hold: Option<RestoreHold>,
+    pub terms: LoadTerms,
     pub actors: Vec<LoadedActor>,
 }
 
 pub(crate) fn encode_load(partition: PartitionId, load: &PartitionLoad) -> wire::Load {
     let commands = load.actors.iter().map(LoadedActor::encode).collect();
-    wire::Load { partition: partition.0, revision_floor: load.revision_floor, overwrite: load.overwrite, commands }
+    let LoadTerms { overwrite, run } = load.terms;
+    let hold = load.hold.as_ref().map(RestoreHold::encode);
+    wire::Load { partition: partition.0, revision_floor: load.revision_floor, overwrite, run, hold, commands }
 }
 
 pub(crate) fn decode_load(message: wire::Load) -> Result<(PartitionId, PartitionLoad), InvalidMessage> {
-    let wire::Load { partition, revision_floor, overwrite, commands } = message;
+    let wire::Load { partition, revision_floor, overwrite, run, hold, commands } = message;
+    let hold = hold.map(|record| RestoreHold::decode(&record)).transpose().map_err(malformed("hold"))?;
     let actors = commands.iter().map(|record| LoadedActor::decode(record)).collect::<Result<_, _>>()?;
-    Ok((PartitionId(partition), PartitionLoad { revision_floor, overwrite, actors }))
+    Ok((PartitionId(partition), PartitionLoad { revision_floor, hold, terms: LoadTerms { overwrite, run }, actors }))
 }
 
 pub(crate) fn encode_outcome(outcome: BatchOutcome) -> wire::Loaded {

@@ -95,8 +95,8 @@ pub enum ActorRequest {
         /// The rows, as `Upsert` and `PutReminder`. After a `DeleteActor` in the first place, they replace all that
         /// the actor has; an owner of protocol 1 does not know that. Other operations are ignored.
         ops: Vec<ActorOp>,
-        /// Whether the rows replace those that the actor has.
-        overwrite: bool,
+        /// Who sends the rows, and what they replace.
+        terms: LoadTerms,
         /// Until when the request may wait for its turn.
         begins_by: Instant,
     },
@@ -230,6 +230,15 @@ typed_responses! {
     Vec<(String, StoredReminder)>: ActorResponse::Reminders(reminders) => reminders,
     ImportedRows: ActorResponse::Imported(rows) => rows,
     Bytes: ActorResponse::Service(body) => body,
+}
+
+/// Who sends rows from outside, and what they replace.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct LoadTerms {
+    /// Whether the rows replace those of the same names.
+    pub overwrite: bool,
+    /// The run of the restore that sends them. `None`: an import does.
+    pub run: Option<u64>,
 }
 
 /// How many rows of an import were written or left out.

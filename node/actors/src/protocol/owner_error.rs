@@ -77,6 +77,7 @@ impl Error {
             Error::NotServing(_) | Error::Cut(_) => ErrorClass::Redirected,
             Error::NoHost | Error::NoTurn(..) | Error::TooManyReminders(_) | Error::DiskFull => ErrorClass::Busy,
             Error::Quarantined => ErrorClass::Busy,
+            Error::Rejected(CommandRejection::Restoring) => ErrorClass::Busy,
             Error::Refused(refusal) => refusal.class(),
             Error::App(error) => error.class(),
             Error::TopicBudgetFull(_) => ErrorClass::Busy,

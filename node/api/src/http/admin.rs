@@ -69,6 +69,7 @@ mod ingress;
 mod kie;
 mod operate;
 mod registry;
+mod restore;
 mod schedules;
 mod settings;
 mod stats;
@@ -104,6 +105,9 @@ pub async fn handle(node: &Arc<NodeContext>, path: AdminPath, request: Request<B
     };
     let role = request.extensions().get().copied();
     let answer = match (request.method(), path.segments().as_slice()) {
+        (&Method::GET, ["actors" | "state" | "reminders" | "jobs"]) if restore::holds_lists(node) => {
+            Err(restore::held())
+        }
         (&Method::GET, ["actors"]) => actors(node, &query).await,
         (&Method::GET, ["state"]) => state(node, &query, role).await,
         (&Method::GET, ["reminders"]) => reminders(node, &query).await,
@@ -168,10 +172,13 @@ pub async fn handle(node: &Arc<NodeContext>, path: AdminPath, request: Request<B
         (&Method::POST, ["import"]) => Box::pin(import::import(node, &query, request)).await,
         (&Method::POST, ["import", "batch"]) => Box::pin(import::batch(node, &query, request)).await,
         (&Method::POST, ["import", "type"]) => Box::pin(import::actor_type(node, request)).await,
-        (&Method::POST, ["restore", "target"]) => Box::pin(import::target(node)).await,
-        (&Method::PUT, ["restore", "floor"]) => Box::pin(import::floor(node, request)).await,
-        (&Method::PUT, ["restore", "registry"]) => Box::pin(import::registry_rows(node, request)).await,
-        (&Method::PUT, ["restore", "mark"]) => Box::pin(import::mark(node, request)).await,
+        (&Method::PUT, ["import", "floor"]) => Box::pin(import::floor(node, request)).await,
+        (&Method::POST, ["restore", "target"]) => Box::pin(restore::target(node)).await,
+        (&Method::POST, ["restore", "begin"]) => Box::pin(restore::begin(node, request)).await,
+        (&Method::PUT, ["restore", "registry"]) => Box::pin(restore::registry_rows(node, &query, request)).await,
+        (&Method::PUT, ["restore", "progress"]) => Box::pin(restore::progress(node, &query)).await,
+        (&Method::POST, ["restore", "complete"]) => Box::pin(restore::complete(node, &query)).await,
+        (&Method::POST, ["restore", "abandon"]) => Box::pin(restore::abandon(node)).await,
         (&Method::POST, ["backup", "cut"]) => Box::pin(backup::cut(node)).await,
         (&Method::POST, ["backup", "rows"]) => Box::pin(backup::rows(node, request)).await,
         (&Method::POST, ["backup", "changes"]) => Box::pin(backup::changes(node, request)).await,

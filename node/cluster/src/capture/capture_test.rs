@@ -49,6 +49,7 @@ fn source(answer: impl Fn(u32, Bytes) -> Result<Vec<u8>, LinkError> + Send + Syn
     let (cluster, nodes) = (Some(ClusterId(1)), BTreeMap::from([(NodeId(1), older)]));
     let state = MetaState { cluster, settings: Some(settings), partitions, nodes, ..MetaState::default() };
     ClusterSource {
+        is_restoring: Arc::new(|| Box::pin(async { false })),
         links: Arc::new(ScriptedCaptureNodes(answer)),
         meta: watch::channel(Arc::new(state)).1,
         view: watch::channel(Arc::default()).1,

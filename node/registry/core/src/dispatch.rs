@@ -150,6 +150,10 @@ pub fn admit<'a>(
     }
     let call = Call { request, settings, tenant, path, access: CallerAccess::default() };
     let access = authorize(&call, draft)?;
+    if crate::restore::is_held(&call, draft) {
+        let answer = refusal(request, ErrorCode::Unavailable, "a restore of the registry has not ended");
+        return Err(Failure::Answer(Box::new(RegistryAnswer { status: StatusCode::SERVICE_UNAVAILABLE, ..answer })));
+    }
     Ok((Call { access, ..call }, *handler))
 }
 

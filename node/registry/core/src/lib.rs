@@ -51,6 +51,7 @@ pub mod memory;
 mod model;
 pub mod request;
 pub mod restore;
+pub mod restore_mark;
 mod settings;
 pub mod store;
 mod tenant;

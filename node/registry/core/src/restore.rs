@@ -1,7 +1,7 @@
 //! Stores the rows of a backup, and remembers how far a restore is. Only a node can send these requests.
 //!
-//! The registry serves meanwhile. So a row is stored only after those that it points to ([`is_stored_first`]), and some
-//! rows are not stored as they are:
+//! Clients wait meanwhile, but nodes do not. So a row is stored only after those that it points to
+//! ([`is_stored_first`]), and some rows are not stored as they are:
 //!
 //! - Nodes register themselves and their apps. Such instances in a backup belong to nodes of another cluster.
 //! - A service replaces one with the same name and version, and gets its instances.
@@ -19,6 +19,7 @@ use crate::keys::{RegistryTable, RowKey, revision_floor_key, texts};
 use crate::kie::edit::count_restored;
 use crate::model::MicroService;
 use crate::request::{RegistryRequest, Verb};
+use crate::restore_mark::{MarkChange, RestoreMark, RestoreRefusal};
 use crate::store::RowStore;
 use crate::tenant::Tenant;
 use crate::v4::center::is_center;
@@ -40,9 +41,9 @@ pub fn append_row(body: &mut Vec<u8>, key: &[u8], value: &[u8]) {
     }
 }
 
-/// Stores rows, in one commit. `now`: in seconds since the Unix epoch, as in the other requests.
-pub fn rows_request(body: Bytes, now: i64) -> RegistryRequest {
-    request(Verb::Put, &["restore", "rows"], &[], body, now)
+/// Stores rows of a run, in one commit. `now`: in seconds since the Unix epoch, as in the other requests.
+pub fn rows_request(run: u64, body: Bytes, now: i64) -> RegistryRequest {
+    request(Verb::Put, &["restore", "rows"], &[("run", &run.to_string())], body, now)
 }
 
 /// Makes the revisions of configuration values higher than `floor`, from the next change of each domain on.
@@ -50,14 +51,31 @@ pub fn floor_request(floor: u64, now: i64) -> RegistryRequest {
     request(Verb::Put, &["restore", "floor"], &[], floor.to_string().into(), now)
 }
 
-/// Stores a text that says how far a restore is. An empty one removes it.
-pub fn mark_request(mark: Bytes, now: i64) -> RegistryRequest {
-    request(Verb::Put, &["restore", "mark"], &[], mark, now)
+/// Changes the mark. The answer is the changed [`RestoreMark`] as JSON, or status 400 with a [`RestoreRefusal`] as text.
+pub fn mark_request(change: &MarkChange, now: i64) -> RegistryRequest {
+    request(Verb::Put, &["restore", "mark"], &[], serde_json::to_vec(change).unwrap_or_default().into(), now)
 }
 
-/// The text of the last [`mark_request`].
-pub fn mark(rows: &RowStore) -> Option<Vec<u8>> {
-    rows.get(mark_key().bytes()).map(|row| row.value().to_vec())
+/// The mark in these rows.
+pub fn mark(rows: &RowStore) -> RestoreMark {
+    rows.get(mark_key().bytes()).and_then(|row| read(row.value()).ok()).unwrap_or_default()
+}
+
+/// Whether the restore of a whole backup is open.
+pub fn holds_all(rows: &RowStore) -> bool {
+    rows.get(hold_key().bytes()).is_some()
+}
+
+/// Whether a restore keeps this call from the registry. Nodes still register, and instances still send heartbeats.
+pub(crate) fn is_held(call: &Call<'_>, draft: &Draft<'_>) -> bool {
+    if draft.revision(&hold_key()).is_none() {
+        return false;
+    }
+    if call.request.is_internal {
+        return matches!(*call.path, ["kie" | "bundles" | "deployments" | "environments", ..]);
+    }
+    let is_heartbeat = matches!(*call.path, ["heartbeats"] | ["microservices", _, "instances", _, "heartbeat"]);
+    !is_heartbeat && !matches!(*call.path, [] | ["health" | "version" | "token"])
 }
 
 /// Names what users have stored in the registry, if anything. Services and accounts do not count: nodes and apps
@@ -81,16 +99,30 @@ pub(crate) fn routes(path: &[&str]) -> Option<&'static [Route]> {
     })
 }
 
-fn mark_key() -> RowKey<Bytes> {
-    RowKey::new(RegistryTable::Restore, &["mark"])
+fn mark_key() -> RowKey<RestoreMark> {
+    RowKey::new(RegistryTable::Restore, &["run"])
+}
+
+/// This row exists while [`holds_all`] is true, so that a request need not read the mark.
+fn hold_key() -> RowKey<bool> {
+    RowKey::new(RegistryTable::Restore, &["hold"])
 }
 
 fn put_mark(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    match call.request.body.is_empty() {
-        true => draft.delete(&mark_key()),
-        false => draft.put_bytes(&mark_key(), call.request.body.clone()),
+    let stored = draft.get(&mark_key())?.unwrap_or_default();
+    let now = call.request.now.saturating_mul(1_000_000);
+    let mark = stored.changed(read(&call.request.body)?, now).map_err(|why| refused(&why))?;
+    draft.put(&mark_key(), &mark);
+    if mark.open.as_ref().is_some_and(|open| open.plan.is_whole()) {
+        draft.put(&hold_key(), &true);
+    } else {
+        draft.delete(&hold_key());
     }
-    Ok(RegistryAnswer::empty())
+    Ok(RegistryAnswer::json(&mark))
+}
+
+fn refused(why: &RestoreRefusal) -> Failure {
+    refuse(StatusCode::BAD_REQUEST, &why.to_string())
 }
 
 fn put_floor(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
@@ -101,6 +133,10 @@ fn put_floor(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 }
 
 fn put_rows(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
+    let mark = draft.get(&mark_key())?.unwrap_or_default();
+    if !call.request.query("run").and_then(|run| run.parse().ok()).is_some_and(|run| mark.is_loading(run)) {
+        return Err(refused(&RestoreRefusal::Replaced));
+    }
     let mut body = call.request.body.clone();
     while !body.is_empty() {
         let row = take_part(&mut body).filter(|key| !key.is_empty()).zip(take_part(&mut body));

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::memory::MemoryRegistry;
+use crate::restore_mark::RunStep;
 use crate::v4::center::{RegistryNode, registry_tenant, self_registration};
 use crate::v4::sidecar::{RegisteredStatus, SidecarApp};
 
@@ -22,16 +23,28 @@ fn of_client(method: Method, path: &str, body: &Value) -> RegistryRequest {
     RegistryRequest::new(&method, &uri, HeaderMap::new(), body.to_string().into(), NOW, 7)
 }
 
+/// Returns the number of the run.
+fn begin(registry: &mut MemoryRegistry) -> u64 {
+    let number = run(registry, &mark_request(&MarkChange::Begin(Box::default()), NOW))["run"].as_u64().unwrap();
+    run(registry, &mark_request(&MarkChange::Of(number, RunStep::Accept { keeps_topics: false }), NOW));
+    number
+}
+
 /// Sends the rows as the command does.
 fn restore(from: &MemoryRegistry, into: &mut MemoryRegistry) {
+    let number = begin(into);
     run(into, &floor_request(FLOOR, NOW));
     for is_first in [true, false] {
         for (key, (_, value)) in from.rows.rows.iter().filter(|(key, _)| is_stored_first(key) == is_first) {
             let mut body = Vec::new();
             append_row(&mut body, key, value);
-            run(into, &rows_request(body.into(), NOW));
+            run(into, &rows_request(number, body.into(), NOW));
         }
     }
+    for step in [RunStep::Complete, RunStep::Close] {
+        run(into, &mark_request(&MarkChange::Of(number, step), NOW));
+    }
+    assert_eq!(into.run(&rows_request(number, Bytes::new(), NOW)).0.status, StatusCode::BAD_REQUEST);
 }
 
 /// A node registers itself and its app `shop`. Returns the id of that service.
@@ -112,11 +125,25 @@ fn a_recovery_raises_revisions_only_to_the_clock() {
 #[test]
 fn the_mark_of_a_restore_is_not_restored() {
     let (mut old, mut new) = (MemoryRegistry::default(), MemoryRegistry::default());
-    run(&mut old, &mark_request("half".into(), NOW));
+    begin(&mut old);
+    begin(&mut old);
     restore(&old, &mut new);
-    assert_eq!((mark(&old.store), mark(&new.store)), (Some(b"half".to_vec()), None));
-    run(&mut old, &mark_request(Bytes::new(), NOW));
-    assert_eq!(mark(&old.store), None);
+    assert_eq!([&old, &new].map(|registry| holds_all(&registry.store)), [true, false]);
+}
+
+#[test]
+fn clients_wait_for_a_restore_and_nodes_do_not() {
+    let mut registry = MemoryRegistry::default();
+    begin(&mut registry);
+    start_node(&mut registry, "a", 1);
+    for request in [
+        of_client(Method::GET, "/v1/default/kie/kv", &json!({})),
+        of_client(Method::POST, "/v4/default/registry/microservices", &json!({})),
+        RegistryRequest::internal(Verb::Post, &["v1", "default", "kie", "kv"], "", "{}", NOW),
+        request(Verb::Post, &["bundles", "apis", "shop"], &[], Bytes::new(), NOW),
+    ] {
+        assert_eq!(registry.run(&request).0.status, StatusCode::SERVICE_UNAVAILABLE, "{:?}", request.path);
+    }
 }
 
 #[test]
@@ -126,8 +153,9 @@ fn a_client_cannot_restore_and_an_incomplete_row_is_refused() {
     assert_eq!(registry.run(&of_client).0.status, StatusCode::NOT_FOUND);
     let mut body = Vec::new();
     append_row(&mut body, b"\x14root\0", b"{}");
+    let number = begin(&mut registry);
     for length in 1..body.len() {
-        let (answer, changes) = registry.run(&rows_request(body[..length].to_vec().into(), NOW));
+        let (answer, changes) = registry.run(&rows_request(number, body[..length].to_vec().into(), NOW));
         assert_eq!((answer.status, changes.len()), (StatusCode::BAD_REQUEST, 0), "{length} bytes");
     }
 }

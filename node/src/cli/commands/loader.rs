@@ -17,7 +17,7 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, BufWriter, Seek, Write};
 
 use anyhow::{Context, ensure};
-use callboard_admin::restore::{ImportedType, RestoreMark};
+use callboard_admin::restore::ImportedType;
 use callboard_backup::BackupRecord;
 use callboard_engine::placement::bucket;
 use callboard_engine::reminder::job;
@@ -71,8 +71,8 @@ pub struct RowLoader {
     highest: u64,
     /// The cluster's revisions were raised above this one.
     raised: Option<u64>,
-    /// What the cluster knows of the progress.
-    mark: Option<RestoreMark>,
+    /// How many steps of a restore the cluster has counted.
+    marked_steps: u64,
     totals: LoadTotals,
 }
 
@@ -89,16 +89,16 @@ impl RowLoader {
             steps: 0,
             highest: 0,
             raised: None,
-            mark: None,
+            marked_steps: 0,
             totals: LoadTotals::default(),
         }
     }
 
-    /// Stores the mark in the cluster, now and after each request, and leaves out the steps that it counts already.
-    pub async fn keep_mark(&mut self, mark: RestoreMark) -> anyhow::Result<()> {
-        self.client.ask("PUT", "restore/mark", serde_json::to_vec(&mark)?.into()).await?.ok()?;
-        self.mark = Some(mark);
-        Ok(())
+    /// Loads for a run of a restore. It leaves out the first `steps`, and tells the cluster of the later ones.
+    pub fn of_restore(endpoint: ApiEndpoint, token: Option<&str>, run: u64, steps: u64) -> Self {
+        let mut loader = Self { marked_steps: steps, ..Self::new(endpoint, token, LoadMode::Replace) };
+        loader.client.run = Some(run);
+        loader
     }
 
     /// Takes a row. Sends a request if it has enough rows for one.
@@ -141,9 +141,6 @@ impl RowLoader {
                 progress(done as f64 / self.held_rows as f64);
             }
             self.flush().await?;
-        }
-        if self.mark.is_some() {
-            self.client.ask("PUT", "restore/mark", Vec::new().into()).await?.ok()?;
         }
         Ok(self.totals)
     }
@@ -202,7 +199,7 @@ impl RowLoader {
 
     /// Whether an earlier run has taken the next step.
     fn is_done(&self) -> bool {
-        self.mark.as_ref().is_some_and(|mark| self.steps < mark.steps)
+        self.steps < self.marked_steps
     }
 
     async fn register(&self, actor_type: &ImportedType) -> anyhow::Result<()> {
@@ -233,19 +230,23 @@ impl RowLoader {
 
     /// Sends all steps that were counted, and then tells the cluster their number.
     async fn flush(&mut self) -> anyhow::Result<()> {
-        if self.raised < Some(self.highest) {
+        // A restore has raised the revisions at its beginning.
+        if self.client.run.is_none() && self.raised < Some(self.highest) {
             self.client.raise_revisions(self.highest).await?;
             self.raised = Some(self.highest);
         }
         let rows = std::mem::take(&mut self.registry.1);
-        if !rows.is_empty() {
-            self.client.ask("PUT", "restore/registry", rows.into()).await?.ok().context("restore the registry")?;
+        if let Some(run) = self.client.run.filter(|_| !rows.is_empty()) {
+            let path = format!("restore/registry?run={run}");
+            self.client.ask("PUT", &path, rows.into()).await?.ok().context("restore the registry")?;
         }
         let actors = self.round.take();
         self.client.load(&actors, self.mode != LoadMode::Keep, &mut self.totals, |_| {}).await?;
-        match self.mark.clone().filter(|mark| mark.steps < self.steps) {
-            Some(mark) => self.keep_mark(RestoreMark { steps: self.steps, ..mark }).await,
-            None => Ok(()),
+        if let Some(run) = self.client.run.filter(|_| self.marked_steps < self.steps) {
+            let path = format!("restore/progress?run={run}&steps={}", self.steps);
+            self.client.ask("PUT", &path, Vec::new().into()).await?.ok()?;
+            self.marked_steps = self.steps;
         }
+        Ok(())
     }
 }

@@ -2,8 +2,9 @@
 //!
 //! 1. Ask the cluster what it has. A whole backup needs an empty one, `--overwrite`, or the mark of the same restore.
 //! 2. Read and check the whole backup. Until here nothing is written.
-//! 3. Raise the revisions, so that no ETag and no token of a lock is given out a second time.
+//! 3. Begin a run. The cluster holds what the restore covers, checks again what it has, and raises its revisions.
 //! 4. Give the rows to the loader, which keeps a mark of its progress in the cluster.
+//! 5. Complete the run. The cluster serves the data.
 //!
 //! The fencing tokens of activations need no such step: each contains the id of its cluster.
 
@@ -11,33 +12,39 @@ use std::collections::BTreeSet;
 use std::io::Write;
 use std::sync::Arc;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use bytes::Bytes;
-use callboard_admin::restore::{RestoreMark, RestoreTarget};
 use callboard_backup::{
     BackupChoice, BackupRecord, BackupStore, ClusterChoice, FoldedRows, RecordName, RestorePoint, time_text,
 };
 use callboard_engine::placement::bucket;
+use callboard_registry_core::restore_mark::{
+    OpenRestore, RestoreMark, RestorePhase, RestorePlan, RestoreRequest, RestoreTarget,
+};
 use callboard_types::{Timestamp, is_of_topics, target_namespace};
 use chrono::DateTime;
 use clap::Args;
 use parking_lot::Mutex;
 
 use super::backups::{BackupPlaceArgs, size};
-use super::loader::{ImportClient, LoadMode, LoadTotals, RowLoader, parsed};
+use super::loader::{ImportClient, LoadTotals, RowLoader, parsed};
 use super::progress_line::ProgressLine;
 use super::{ClientContext, NodeSelector, printable};
 
 /// The progress is shown again after this many rows.
 const SHOWN_EVERY: usize = 256;
-/// Ends the sequence of a restore that leaves out the rows of pub/sub.
-const WITHOUT_TOPICS: &str = " without topics";
+const INCOMPLETE: &str = "the restore is not complete. While `callboard status` names it, its data answers 503. Run \
+                          the same command again, or `callboard restore --abandon`";
 const NO_SUCH_ACTOR: &str = "the backup has no such actor at that moment; no actor was changed";
 
 #[derive(Debug, Args)]
+#[command(mut_arg("url", |url| url.required(false).required_unless_present("abandon")))]
 pub struct RestoreArgs {
     #[command(flatten)]
-    place: BackupPlaceArgs,
+    place: Option<BackupPlaceArgs>,
+    /// Give up the restore that runs or was interrupted; the cluster then serves the part that it has
+    #[arg(long, conflicts_with_all = ["url", "key_file", "at", "type", "overwrite"])]
+    abandon: bool,
     /// Restore this moment, such as 2026-03-01T14:30:00Z; without this the latest one
     #[arg(long, value_name = "TIME", value_parser = moment)]
     at: Option<Timestamp>,
@@ -70,17 +77,6 @@ struct RestoredRows {
     without_topics: bool,
 }
 
-/// What a restore may do with the cluster.
-#[derive(Debug, PartialEq, Eq)]
-enum RestoreStart {
-    /// It leaves out this many steps, which an interrupted run has taken.
-    After(u64),
-    /// The cluster has this kind of data.
-    HasData(String),
-    /// The cluster has a part of another restore, of this moment.
-    HasOther(Timestamp),
-}
-
 /// The values of `--type` and `--id` of which no row has come yet.
 struct UnseenNames {
     types: BTreeSet<String>,
@@ -88,53 +84,43 @@ struct UnseenNames {
 }
 
 pub async fn run(context: ClientContext<'_>, args: RestoreArgs, out: &mut impl Write) -> anyhow::Result<u8> {
-    let RestoreArgs { place, at, rows: mut wanted, overwrite, node } = args;
+    let RestoreArgs { place, abandon, at, rows: wanted, overwrite, node } = args;
     let context = context.at(node);
-    let (store, endpoint) = (place.open(context.env)?, context.endpoint()?);
+    let store = place.filter(|_| !abandon).map(|place| place.open(context.env)).transpose()?;
+    let endpoint = context.endpoint()?;
     let client = ImportClient::new(endpoint.clone(), context.token());
-    let mut target = ask_target(&client).await?;
-    let keeps_own_topics = wanted.is_whole() && keeps_topics(&target, overwrite);
-    wanted.without_topics |= keeps_own_topics;
-    if overwrite {
-        target.mark = None;
+    let Some(store) = store else { return give_up(&client, out).await };
+    let target: RestoreTarget = parsed(client.ask("POST", "restore/target", Bytes::new()).await?)?;
+    let point = choose(&store, at, &wanted, overwrite, &target).await?;
+    let mut request = RestoreRequest {
+        plan: wanted.plan(&point, at, target.open.as_ref()),
+        sequence: env!("CARGO_PKG_VERSION").to_owned(),
+        overwrite,
+        highest: point.summary.highest.max(u64::try_from(point.summary.last_cut.as_micros()).unwrap_or_default()),
+    };
+    match &target.open {
+        Some(open) => open.check_continues(&request.plan)?,
+        None => request.check_data(target.data.as_deref())?,
     }
-    let (point, mut mark) = choose(&store, at, &wanted, overwrite, &target).await?;
-    let is_guarded = wanted.is_whole() && !overwrite;
-    if is_guarded {
-        check_start(&target, &mark)?;
-    }
-    let (id, time) = (&point.summary.id, time_text(point.time));
-    writeln!(out, "Backup {id} of cluster {}, as of {time}.", printable(&point.summary.origin.cluster_name))?;
-    for note in &point.notes {
-        writeln!(out, "{note}")?;
-    }
-    if at.is_some_and(|at| at > point.time) {
-        writeln!(out, "The backup ends before the moment of --at.")?;
-    }
-    if wanted.is_whole() && !point.summary.origin.has_secrets {
-        writeln!(out, "It was made without a key, so it has no secrets. See `callboard help backup-restore`.")?;
-    }
-    if keeps_own_topics {
+    describe(&point, at, &wanted, out)?;
+
+    let (rows, namespace) = read(&store, &point, &wanted).await?;
+    request.plan.namespace = namespace;
+    let begun = client.ask("POST", "restore/begin", serde_json::to_vec(&request)?.into()).await?;
+    let RestoreMark { run, open } = parsed(begun)?;
+    let open = open.context("the node's answer names no restore")?;
+    if open.keeps_topics {
         writeln!(out, "The topics of the cluster stay as they are: no events and no cursors are restored.")?;
     }
-
-    let rows = read(&store, &point, &wanted).await?;
-    if is_guarded {
-        // Reading may have taken long.
-        mark.steps = check_start(&ask_target(&client).await?, &mark)?;
-    }
-    if mark.steps > 0 {
+    if target.open.is_some() {
         writeln!(out, "Continuing the restore that was interrupted.")?;
     }
-    let known = point.summary.highest.max(u64::try_from(point.summary.last_cut.as_micros()).unwrap_or_default());
-    client.ask("PUT", "restore/floor", known.to_string().into()).await?.ok().context("raise the revisions")?;
-    let mut loader = RowLoader::new(endpoint, context.token(), LoadMode::Replace);
-    if wanted.is_whole() {
-        loader.keep_mark(mark).await?;
-    }
+    let done = if open.phase == RestorePhase::Completing { u64::MAX } else { open.steps };
+    let loader = RowLoader::of_restore(endpoint, context.token(), run, done);
     let mut unseen = UnseenNames::of(&wanted);
-    let loaded = load(rows, loader, &mut unseen).await;
-    let totals = loaded.context("the restore is not complete; run the same command again")?;
+    let totals = load(rows, loader, &open, &mut unseen).await.context(INCOMPLETE)?;
+    let completed = client.ask("POST", &format!("restore/complete?run={run}"), Bytes::new()).await;
+    completed.and_then(|answer| answer.ok()).context(INCOMPLETE)?;
     // The backup may only have the deletion of an actor.
     ensure!(wanted.is_whole() || totals.actors + totals.of_actors.reminders.written > 0, "{NO_SUCH_ACTOR}");
     writeln!(out, "Restored {}.", summary(&totals))?;
@@ -151,8 +137,38 @@ fn moment(text: &str) -> Result<Timestamp, String> {
     Ok(Timestamp::from_micros(time.timestamp_micros()))
 }
 
-async fn ask_target(client: &ImportClient) -> anyhow::Result<RestoreTarget> {
-    parsed(client.ask("POST", "restore/target", Bytes::new()).await?)
+async fn give_up(client: &ImportClient, out: &mut impl Write) -> anyhow::Result<u8> {
+    let mark: RestoreMark = parsed(client.ask("POST", "restore/abandon", Bytes::new()).await?)?;
+    match mark.open {
+        None => writeln!(out, "No restore was open. The cluster serves all its data.")?,
+        Some(OpenRestore { plan, phase: RestorePhase::Completing, .. }) => {
+            writeln!(out, "The restore of {plan} had written all rows. It is complete.")?;
+        }
+        Some(OpenRestore { plan, .. }) => {
+            writeln!(out, "Abandoned the restore of {plan}. The cluster keeps and serves the part that it has got.")?;
+        }
+    }
+    Ok(0)
+}
+
+fn describe(
+    point: &RestorePoint,
+    at: Option<Timestamp>,
+    wanted: &RestoredRows,
+    out: &mut impl Write,
+) -> std::io::Result<()> {
+    let cluster = printable(&point.summary.origin.cluster_name);
+    writeln!(out, "Backup {} of cluster {cluster}, as of {}.", point.summary.id, time_text(point.time))?;
+    for note in &point.notes {
+        writeln!(out, "{note}")?;
+    }
+    if at.is_some_and(|at| at > point.time) {
+        writeln!(out, "The backup ends before the moment of --at.")?;
+    }
+    if wanted.is_whole() && !point.summary.origin.has_secrets {
+        writeln!(out, "It was made without a key, so it has no secrets. See `callboard help backup-restore`.")?;
+    }
+    Ok(())
 }
 
 /// Whose backup is meant, if the URL has those of several clusters. `own` is the id of the target.
@@ -167,74 +183,30 @@ fn cluster_choice(wanted: &RestoredRows, overwrite: bool, own: String) -> Cluste
     }
 }
 
-/// What to restore, and the mark of that restore before its first step.
+/// What to restore.
 async fn choose(
     store: &BackupStore,
     at: Option<Timestamp>,
     wanted: &RestoredRows,
     overwrite: bool,
     target: &RestoreTarget,
-) -> anyhow::Result<(RestorePoint, RestoreMark)> {
-    let cluster = cluster_choice(wanted, overwrite, target.cluster.clone());
-    let (mut point, mut chosen_at) = (store.choose(BackupChoice { at, cluster }).await?, at);
-    let (at, without_reminders) = (at.map(Timestamp::as_micros), wanted.without_reminders);
+) -> anyhow::Result<RestorePoint> {
     // The backup may have grown since the interruption. The rest must be of the same moment as the beginning.
-    if let Some(mark) = target.mark.as_ref().filter(|mark| wanted.is_whole() && mark.at == at)
-        && mark.origin == point.summary.origin.cluster
-        && mark.time != point.time.as_micros()
+    if let Some(OpenRestore { plan, .. }) = &target.open
+        && let Some(point) = store.find(&plan.manifest, Timestamp::from_micros(plan.time)).await?
     {
-        let (then, cluster) = (Some(Timestamp::from_micros(mark.time)), ClusterChoice::Prefer(mark.origin.clone()));
-        if let Ok(earlier) = store.choose(BackupChoice { at: then, cluster }).await {
-            (point, chosen_at) = (earlier, then);
-        }
+        return Ok(point);
     }
-    let version = env!("CARGO_PKG_VERSION");
-    let suffix = if wanted.without_topics { WITHOUT_TOPICS } else { "" };
-    let sequence = format!("{version} {} {:?}{suffix}", point.name, chosen_at.map(Timestamp::as_micros));
-    let (origin, time) = (point.summary.origin.cluster.clone(), point.time.as_micros());
-    Ok((point, RestoreMark { origin, time, at, without_reminders, sequence, steps: 0 }))
+    let cluster = cluster_choice(wanted, overwrite, target.cluster.clone());
+    Ok(store.choose(BackupChoice { at, cluster }).await?)
 }
 
-/// The rule "a restore never puts the positions of a shard back". Otherwise a position would be given out twice, and an
-/// actor would take a later event for one that it has seen.
-fn keeps_topics(target: &RestoreTarget, overwrite: bool) -> bool {
-    let has_begun_without = target.mark.as_ref().is_some_and(|mark| mark.sequence.ends_with(WITHOUT_TOPICS));
-    target.has_topics && (overwrite || has_begun_without)
-}
-
-/// The rule "a whole backup goes only into an empty cluster, or into one that has a beginning of the same restore".
-fn start_of(target: &RestoreTarget, own: &RestoreMark) -> RestoreStart {
-    let is_same = |mark: &RestoreMark| {
-        (&mark.origin, mark.time, mark.without_reminders) == (&own.origin, own.time, own.without_reminders)
-    };
-    match (&target.mark, &target.data) {
-        (Some(mark), _) if is_same(mark) => {
-            RestoreStart::After(if mark.sequence == own.sequence { mark.steps } else { 0 })
-        }
-        (_, None) => RestoreStart::After(0),
-        (Some(mark), Some(_)) => RestoreStart::HasOther(Timestamp::from_micros(mark.time)),
-        (None, Some(data)) => RestoreStart::HasData(data.clone()),
-    }
-}
-
-/// How many steps the restore leaves out, if it may start.
-fn check_start(target: &RestoreTarget, own: &RestoreMark) -> anyhow::Result<u64> {
-    match start_of(target, own) {
-        RestoreStart::After(steps) => Ok(steps),
-        RestoreStart::HasData(data) => bail!(
-            "the cluster is not empty: it has {data}. Nothing was changed. Restore into a new cluster, restore only \
-             some actors with --type, or replace what the backup has with --overwrite"
-        ),
-        RestoreStart::HasOther(time) => bail!(
-            "the cluster is not empty: another restore, of the moment {}, was interrupted. Nothing was changed. Repeat \
-             that command, or replace what this backup has with --overwrite",
-            time_text(time)
-        ),
-    }
-}
-
-/// Reads and checks the whole backup.
-async fn read(store: &BackupStore, point: &RestorePoint, wanted: &RestoredRows) -> anyhow::Result<FoldedRows> {
+/// Reads and checks the whole backup. Also returns the namespace of the named actors, if any.
+async fn read(
+    store: &BackupStore,
+    point: &RestorePoint,
+    wanted: &RestoredRows,
+) -> anyhow::Result<(FoldedRows, String)> {
     let namespaces = Arc::new(Mutex::new(BTreeSet::new()));
     let (found, rows) = (namespaces.clone(), wanted.clone());
     let keep = move |name: &RecordName| {
@@ -250,19 +222,28 @@ async fn read(store: &BackupStore, point: &RestorePoint, wanted: &RestoredRows) 
     let (mut line, all) = (ProgressLine::new(), point.summary.bytes);
     let progress = move |done: u64| line.show("Reading", done as f64 / all.max(1) as f64, &size(done));
     let rows = store.fold(point, &std::env::temp_dir(), keep, progress).await.context("nothing was changed")?;
+    let first = namespaces.lock().first().cloned().unwrap_or_default();
     let namespaces: Vec<String> = namespaces.lock().iter().map(|name| printable(name)).collect();
     ensure!(wanted.is_whole() || !namespaces.is_empty(), "{NO_SUCH_ACTOR}");
     let names = namespaces.join(", ");
     ensure!(namespaces.len() < 2, "the namespaces {names} have such actors; name one with --namespace");
-    Ok(rows)
+    Ok((rows, first))
 }
 
-async fn load(mut rows: FoldedRows, mut loader: RowLoader, unseen: &mut UnseenNames) -> anyhow::Result<LoadTotals> {
+async fn load(
+    mut rows: FoldedRows,
+    mut loader: RowLoader,
+    open: &OpenRestore,
+    unseen: &mut UnseenNames,
+) -> anyhow::Result<LoadTotals> {
     let mut line = ProgressLine::new();
     for done in 0_usize.. {
         // This blocks on files. The command has nothing else to do meanwhile.
         let Some(row) = rows.next() else { break };
         let row = row?;
+        if open.keeps_topics && matches!(&row, BackupRecord::State { actor, .. } if is_of_topics(&actor.namespace)) {
+            continue;
+        }
         unseen.see(&row);
         loader.push(row).await?;
         if done.is_multiple_of(SHOWN_EVERY) {
@@ -301,6 +282,20 @@ impl RestoredRows {
         self.types.is_empty()
     }
 
+    /// Without `--namespace`, only the backup can tell the namespace. Until it is read, that of `open` stands for it.
+    fn plan(&self, point: &RestorePoint, at: Option<Timestamp>, open: Option<&OpenRestore>) -> RestorePlan {
+        RestorePlan {
+            manifest: point.name.clone(),
+            time: point.time.as_micros(),
+            at: at.map(Timestamp::as_micros),
+            namespace: self.namespace.as_ref().or(open.map(|open| &open.plan.namespace)).cloned().unwrap_or_default(),
+            types: self.types.iter().cloned().collect(),
+            ids: self.ids.iter().cloned().collect(),
+            without_reminders: self.without_reminders,
+            without_topics: self.without_topics,
+        }
+    }
+
     fn has(&self, name: &RecordName) -> bool {
         match name {
             RecordName::Reminder { .. } if self.without_reminders => false,
@@ -330,42 +325,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_with_data_takes_only_the_rest_of_the_same_restore() {
-        let (origin, sequence) = ("old".to_owned(), "s".to_owned());
-        let own = RestoreMark { origin, time: 5, at: None, without_reminders: false, sequence, steps: 0 };
-        let half = RestoreMark { steps: 7, ..own.clone() };
-        let other = |time| RestoreStart::HasOther(Timestamp::from_micros(time));
-        for (data, mark, start) in [
-            (None, None, RestoreStart::After(0)),
-            (Some("state"), None, RestoreStart::HasData("state".to_owned())),
-            (Some("state"), Some(half.clone()), RestoreStart::After(7)),
-            (Some("state"), Some(RestoreMark { sequence: "t".to_owned(), ..half.clone() }), RestoreStart::After(0)),
-            (Some("state"), Some(RestoreMark { time: 6, ..half.clone() }), other(6)),
-            (Some("state"), Some(RestoreMark { origin: "third".to_owned(), ..half.clone() }), other(5)),
-            (Some("state"), Some(RestoreMark { without_reminders: true, ..half.clone() }), other(5)),
-            (None, Some(RestoreMark { time: 6, ..half.clone() }), RestoreStart::After(0)),
-        ] {
-            let data = data.map(str::to_owned);
-            let target = RestoreTarget { cluster: "new".to_owned(), data, mark, has_topics: false };
-            assert_eq!(start_of(&target, &own), start, "{target:?}");
-        }
-    }
-
-    #[test]
-    fn a_cluster_that_has_events_keeps_its_topics() {
-        let mark = |sequence: &str| {
-            let (origin, sequence) = (String::new(), sequence.to_owned());
-            Some(RestoreMark { origin, time: 5, at: None, without_reminders: false, sequence, steps: 7 })
-        };
-        for (has_topics, overwrite, mark, keeps) in [
-            (false, true, None, false),
-            (true, true, None, true),
-            (true, false, mark("s"), false),
-            (true, false, mark(WITHOUT_TOPICS), true),
-        ] {
-            let target = RestoreTarget { cluster: String::new(), data: None, mark, has_topics };
-            assert_eq!(keeps_topics(&target, overwrite), keeps, "{target:?}");
-        }
+    fn topics_can_be_left_out_and_an_undo_has_none() {
         let cat = ActorKey::new("default", "Cat", "tom");
         let shard = callboard_types::TopicKey::new("default", "pubsub", "orders").shard(0).place();
         let names = [shard, callboard_types::marks_place(&cat), cat];

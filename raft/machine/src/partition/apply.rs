@@ -43,6 +43,7 @@ pub fn apply<T: PartitionRows>(
 ) -> Result<ApplyOutcome, T::Error> {
     match command {
         PartitionCommand::Claim(claim) => apply_claim(tables, index, claim),
+        PartitionCommand::Actor(command) if tables.hold().refuses(&command.actor, &command.ops) => Ok(restoring()),
         PartitionCommand::Actor(command) => apply_actor(tables, index, command),
         PartitionCommand::Batch(batch) => apply_batch(tables, index, batch),
         PartitionCommand::Noop { epoch } => {
@@ -55,6 +56,15 @@ fn apply_batch<T: PartitionRows>(tables: &mut T, index: u64, batch: &BatchComman
     if let Some(refusal) = fenced(tables, batch.epoch)? {
         return Ok(ApplyOutcome::quiet(refusal));
     }
+    if !batch.commands.iter().all(|command| tables.hold().admits(batch.run, &command.actor)) {
+        return Ok(restoring());
+    }
+    if let Some(hold) = &batch.hold {
+        if !hold.may_replace(tables.hold()) {
+            return Ok(restoring());
+        }
+        tables.set_hold(hold.clone())?;
+    }
     raise_revisions(tables, index, batch.revision_floor)?;
     let mut all = ApplyOutcome::quiet(PartitionResponse::Done);
     for command in &batch.commands {
@@ -65,6 +75,10 @@ fn apply_batch<T: PartitionRows>(tables: &mut T, index: u64, batch: &BatchComman
         }
     }
     Ok(all)
+}
+
+fn restoring() -> ApplyOutcome {
+    ApplyOutcome::quiet(PartitionResponse::Rejected(CommandRejection::Restoring))
 }
 
 /// Gives the entry at `index` at least the revision `floor`.

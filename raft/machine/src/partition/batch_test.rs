@@ -3,9 +3,10 @@
 use callboard_types::{ActorKey, Epoch, Timestamp};
 use proptest::prelude::*;
 
-use super::samples::{SamplePartition, cat, upsert};
+use super::samples::{SamplePartition, cat, owners, upsert};
 use super::{
-    ActorCommand, ActorOp, BatchCommand, CommandRejection, PartitionCommand, PartitionResponse, PartitionRows,
+    ActorCommand, ActorOp, BatchCommand, CommandRejection, HoldScope, PartitionCommand, PartitionResponse,
+    PartitionRows, RestoreHold,
 };
 
 fn batch(epoch: u64, revision_floor: u64, actors: Vec<(&str, Vec<ActorOp>)>) -> PartitionCommand {
@@ -14,7 +15,13 @@ fn batch(epoch: u64, revision_floor: u64, actors: Vec<(&str, Vec<ActorOp>)>) -> 
         let actor = ActorKey::new("default", "cat", id);
         ActorCommand { epoch, actor, write: None, now: Timestamp(0), ops }
     };
-    PartitionCommand::Batch(BatchCommand { epoch, revision_floor, commands: actors.into_iter().map(command).collect() })
+    PartitionCommand::Batch(BatchCommand {
+        epoch,
+        revision_floor,
+        hold: None,
+        run: None,
+        commands: actors.into_iter().map(command).collect(),
+    })
 }
 
 #[test]
@@ -34,6 +41,49 @@ fn a_batch_of_an_old_epoch_changes_nothing() {
     let mut partition = SamplePartition::claimed(2);
     let outcome = partition.apply_in_vain(&batch(1, 1_000, vec![("a", vec![upsert("k", "v")])]));
     assert_eq!(outcome.response, PartitionResponse::Fenced { current: Epoch(2) });
+}
+
+#[test]
+fn only_the_current_run_of_a_restore_writes_what_it_holds() {
+    let of_restore = |hold, run, actors| {
+        let PartitionCommand::Batch(batch) = batch(1, 0, actors) else { unreachable!() };
+        PartitionCommand::Batch(BatchCommand { hold, run, ..batch })
+    };
+    let hold = |run, scope| of_restore(Some(RestoreHold { run, scope }), None, Vec::new());
+    let rows = |run| of_restore(None, run, vec![("hobbit", vec![upsert("k", "v")])]);
+    let write = || owners(1, vec![upsert("k", "own")]);
+    let cats = |ids: &[&str]| HoldScope::Actors {
+        namespace: "default".to_owned(),
+        types: ["cat".to_owned()].into(),
+        ids: ids.iter().map(ToString::to_string).collect(),
+    };
+    let mut partition = SamplePartition::claimed(1);
+    for (command, is_taken) in [
+        (hold(5, HoldScope::Whole), true),
+        (write(), false),
+        (rows(None), false),
+        (rows(Some(4)), false),
+        (rows(Some(5)), true),
+        (hold(4, HoldScope::Released), false),
+        (hold(5, HoldScope::Released), true),
+        (hold(5, HoldScope::Whole), false),
+        (rows(Some(5)), false),
+        (write(), true),
+        (hold(6, cats(&["tom"])), true),
+        (write(), true),
+        (rows(None), true),
+        (hold(7, cats(&["hobbit"])), true),
+        (write(), false),
+        (hold(8, cats(&[])), true),
+        (write(), false),
+    ] {
+        if is_taken {
+            assert_eq!(partition.apply(&command).response, PartitionResponse::Done, "{command:?}");
+        } else {
+            let refusal = PartitionResponse::Rejected(CommandRejection::Restoring);
+            assert_eq!(partition.apply_in_vain(&command).response, refusal, "{command:?}");
+        }
+    }
 }
 
 proptest! {

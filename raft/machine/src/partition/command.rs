@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use callboard_types::{Activation, ActorKey, Epoch, NodeId, ReplicaId, ShardKey, Timestamp, WriteNumber};
 
+use super::hold::RestoreHold;
 use super::idempotency::{KeyOp, KeyRefusal};
 use super::table::{ReminderSpec, StoredReminder};
 use super::topic::{ShardHead, TopicOp, TopicRejection};
@@ -34,6 +35,10 @@ pub struct BatchCommand {
     pub epoch: Epoch,
     /// Values that this entry and all later ones write have at least this revision. 0 changes nothing.
     pub revision_floor: u64,
+    /// Replaces the partition's hold. The batch is rejected if that one is of a later run.
+    pub hold: Option<RestoreHold>,
+    /// The run of the restore whose rows these are. `None`: they are imported.
+    pub run: Option<u64>,
     /// Applied in this order.
     pub commands: Vec<ActorCommand>,
 }
@@ -225,6 +230,12 @@ pub enum CommandRejection {
         /// The revision that the key has; `None`: it has no visible value.
         revision: Option<u64>,
     },
+    /// A [`RestoreHold`] covers the rows, or the command is of a run that has ended.
+    #[error(
+        "a restore of this data has not ended. If it was interrupted, repeat its command, or give it up with \
+         `callboard restore --abandon`"
+    )]
+    Restoring,
     /// An operation on a shard is refused.
     #[error(transparent)]
     Topic(TopicRejection),

@@ -9,6 +9,7 @@ use std::ops::Range;
 
 use callboard_types::{ActorKey, Timestamp};
 
+use super::hold::RestoreHold;
 use super::table::{
     DroppedFiring, LastWrite, PartitionOwnership, PartitionRows, ReminderSpec, StateValue, StoredReminder,
 };
@@ -19,6 +20,7 @@ pub struct MemoryTables {
     ownership: Option<PartitionOwnership>,
     clock: Timestamp,
     revision_offset: u64,
+    hold: RestoreHold,
     state: BTreeMap<ActorKey, BTreeMap<String, StateValue>>,
     reminders: BTreeMap<ActorKey, BTreeMap<String, StoredReminder>>,
     /// The index by due time: exactly one entry per row of `reminders`.
@@ -72,6 +74,15 @@ impl PartitionRows for MemoryTables {
 
     fn set_clock(&mut self, clock: Timestamp) -> Result<(), Infallible> {
         self.clock = clock;
+        Ok(())
+    }
+
+    fn hold(&self) -> &RestoreHold {
+        &self.hold
+    }
+
+    fn set_hold(&mut self, hold: RestoreHold) -> Result<(), Infallible> {
+        self.hold = hold;
         Ok(())
     }
 

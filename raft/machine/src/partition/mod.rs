@@ -7,6 +7,7 @@ mod apply;
 mod check;
 mod command;
 mod draft;
+mod hold;
 pub mod idempotency;
 mod memory;
 mod table;
@@ -31,6 +32,7 @@ pub use command::{
     ActorCommand, ActorOp, ApplyOutcome, BatchCommand, ClaimCommand, CommandRejection, PartitionCommand,
     PartitionEffect, PartitionResponse,
 };
+pub use hold::{HoldScope, RestoreHold};
 pub use memory::MemoryTables;
 pub use table::{
     DroppedFiring, LastWrite, PartitionOwnership, PartitionRows, ReminderSpec, StateValue, StoredReminder, visible,

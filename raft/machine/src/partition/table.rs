@@ -10,6 +10,7 @@ use bytes::Bytes;
 use callboard_types::{Activation, ActorKey, Epoch, FailurePolicy, NodeId, ReplicaId, Timestamp, WriteNumber};
 
 use super::command::PartitionResponse;
+use super::hold::RestoreHold;
 
 /// One state key of an actor.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -164,6 +165,15 @@ pub trait PartitionRows {
     ///
     /// The store cannot be written.
     fn set_revision_offset(&mut self, offset: u64) -> Result<(), Self::Error>;
+
+    /// What the latest restore holds.
+    fn hold(&self) -> &RestoreHold;
+    /// Replaces the hold.
+    ///
+    /// # Errors
+    ///
+    /// The store cannot be written.
+    fn set_hold(&mut self, hold: RestoreHold) -> Result<(), Self::Error>;
 
     /// The value of a state key, even if it has expired.
     ///

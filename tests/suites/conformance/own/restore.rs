@@ -1,9 +1,10 @@
 //! `callboard restore`: into a new cluster, into one that serves, and after an interruption.
 
-use std::process::Output;
+use std::process::{Child, Output, Stdio};
 use std::sync::Arc;
 
 use callboard_tests::app::{App, Reply};
+use callboard_tests::cluster::Cluster;
 use callboard_tests::events::{keyed_bulk, subscribed};
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::wait::{Gate, TIMEOUT, eventually};
@@ -150,39 +151,113 @@ async fn a_group_continues_at_its_cursor_in_a_cluster_with_other_partitions() {
     assert!(text.contains("The topics of the cluster stay as they are"), "{text}");
 }
 
+/// Starts a turn of the actor that lasts until the gate opens. A restore of the actor waits for it.
+async fn keep_busy(node: &Node, app: &App, id: &str) -> Arc<Gate> {
+    let gate = Arc::new(Gate::closed());
+    app.hold_at(&at(CAT, id), &gate);
+    tokio::spawn(node.post(&format!("/v1.0/actors/{CAT}/{id}/method/slow")).try_send());
+    app.wait_for(1, &format!("{}method/slow", at(CAT, id)), TIMEOUT).await;
+    gate
+}
+
+/// Starts a restore, and waits until it loads rows and the cluster has counted this many steps.
+async fn start_restore(node: &Node, args: &[&str], steps: u64) -> Child {
+    let restore = node.client_command(args).stderr(Stdio::piped()).spawn().expect("run the command");
+    eventually(TIMEOUT, "the restore loads rows", async || {
+        let open = node.post("/cluster/v1/restore/target").send().await.json()["open"].take();
+        (open["phase"] == "loading" && open["steps"].as_u64()? >= steps).then_some(())
+    })
+    .await;
+    restore
+}
+
+async fn until_listed(node: &Node, is_listed: bool) {
+    eventually(TIMEOUT, "the status follows the restore", async || {
+        let status = node.get("/cluster/v1/status").send().await.text();
+        (status.contains("restore-unfinished") == is_listed).then_some(())
+    })
+    .await;
+}
+
 /// The rows of `a`, `b` and `c` fill the first request. The second one waits for the turn of `z`.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_interrupted_restore_continues_and_keeps_what_apps_have_written_since() {
+async fn an_interrupted_restore_holds_all_data_and_excludes_others_until_it_is_repeated() {
     let app = App::hosting(&[CAT]).await;
     let mut old = Setup::default().app(&app).ready().await;
+    let other = old.setup().home().join("other").display().to_string();
+    succeeded(&old.run_command(&["backup", &other]));
     let large = "x".repeat(2 << 20);
     for (id, value) in [("a", "old"), ("b", large.as_str()), ("c", large.as_str()), ("y", "old"), ("z", "old")] {
         save(&old, id, "food", value).await;
     }
     old.remind(CAT, "a", "far", json!({"dueTime": "1h"})).await;
     let url = back_up(&old);
-    old.kill();
 
     let app = App::hosting(&[CAT]).await;
-    let node = Setup::default().app(&app).ready().await;
-    let gate = Arc::new(Gate::closed());
-    app.hold_at(&at(CAT, "z"), &gate);
-    let call = tokio::spawn(node.post(&format!("/v1.0/actors/{CAT}/z/method/slow")).send());
-    app.wait_for(1, &format!("{}method/slow", at(CAT, "z")), TIMEOUT).await;
-    let mut restore = node.client_command(&["restore", &url]).spawn().expect("run the command");
-    eventually(TIMEOUT, "the second request has begun", async || node.stored_state(CAT, "y", "food").await).await;
+    let mut node = subscribed(Setup::default().app(&app), "orders", json!({})).ready().await;
+    let gate = keep_busy(&node, &app, "z").await;
+    let mut restore = start_restore(&node, &["restore", &url], 6).await;
+    failed(&node.run_command(&["restore", &other, "--overwrite"]), "another restore");
     restore.kill().expect("it runs");
     restore.wait().expect("it ends");
-    assert!(reminders(&node).await.is_empty(), "reminders come after all state");
     gate.open();
-    call.await.expect("sent").expect(200);
-    save(&node, "a", "food", "own").await;
-
+    node.kill();
+    node.restart_ready().await;
+    until_listed(&node, true).await;
+    for request in [
+        node.post(&format!("/v1.0/actors/{CAT}/a/method/foo")),
+        node.post(&format!("/v1.0/actors/{CAT}/a/reminders/own")).json(&json!({"dueTime": "1h"})),
+        node.get("/v1.0/state/statestore/k"),
+        node.post("/v1.0/state/statestore").json(&json!([{"key": "k", "value": 1}])),
+        node.post("/v1.0/state/statestore/bulk").json(&json!({"keys": ["k"]})),
+        node.delete("/v1.0/state/statestore/k"),
+        node.post("/v1.0/publish/pubsub/orders").json(&json!(1)),
+        node.get("/v1.0-alpha1/jobs/nightly"),
+        node.get("/cluster/v1/state?prefix="),
+        node.get("/v1/default/kie/kv"),
+    ] {
+        assert!(request.send().await.expect(503).text().contains("a restore of"));
+    }
+    failed(&node.run_command(&["backup", &other]), "until the restore has ended");
     failed(&node.run_command(&["restore", &url, "--without-reminders"]), "was interrupted");
+
+    save(&old, "z", "food", "later").await;
+    back_up(&old);
+    old.kill();
     let text = succeeded(&node.run_command(&["restore", &url]));
     assert!(text.contains("Continuing the restore"), "{text}");
-    assert_eq!(node.stored_state(CAT, "a", "food").await, Some(json!("own")));
-    assert_eq!(node.stored_state(CAT, "z", "food").await, Some(json!("old")));
+    for id in ["a", "y", "z"] {
+        assert_eq!(node.stored_state(CAT, id, "food").await, Some(json!("old")));
+    }
     assert_eq!(reminders(&node).await, ["a/far"]);
+    until_listed(&node, false).await;
     failed(&node.run_command(&["restore", &url]), "it has state");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_undo_holds_only_its_actors_on_all_nodes_and_writes_nothing_after_it_is_abandoned() {
+    let cluster = Cluster::each(&[json!({"entities": [CAT]}), json!({}), json!({})]).await;
+    let node = cluster.node(0);
+    save(node, "felix", "food", "fish").await;
+    let url = back_up(node);
+    save(node, "felix", "food", "own").await;
+    node.remind(CAT, "anna", "tick", json!({"period": "1s", "failurePolicy": {"drop": {}}})).await;
+    let gate = keep_busy(node, cluster.app(0), "felix").await;
+    let restore = start_restore(node, &["restore", &url, "--type", CAT, "--id", "felix", "--id", "anna"], 0).await;
+    for entrance in (0..3).map(|at| cluster.node(at)) {
+        until_listed(entrance, true).await;
+        entrance.call(CAT, "felix", "foo").await.expect(503);
+        entrance.call(CAT, "tom", "foo").await.expect(200);
+        entrance.get("/v1.0/state/statestore/k").send().await.expect(204);
+    }
+    let ticks = format!("{}method/remind/tick", at(CAT, "anna"));
+    let before = cluster.app(0).count(&ticks);
+    assert!(succeeded(&cluster.node(1).run_command(&["restore", "--abandon"])).contains("Abandoned"));
+    gate.open();
+    failed(&restore.wait_with_output().expect("it ends"), "was abandoned");
+    cluster.node(2).call(CAT, "felix", "foo").await.expect(200);
+    assert_eq!(node.stored_state(CAT, "felix", "food").await, Some(json!("own")));
+    cluster.app(0).wait_for(before + 2, &ticks, TIMEOUT).await;
+    until_listed(node, false).await;
+    assert!(succeeded(&node.run_command(&["restore", "--abandon"])).contains("No restore was open"));
 }

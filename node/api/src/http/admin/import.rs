@@ -8,25 +8,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use callboard_actors::protocol::LoadTerms;
 use callboard_actors::protocol::load::{BatchOutcome, LoadedActor, decode_actors};
-use callboard_admin::restore::{ImportedType, RestoreMark, RestoreTarget};
+use callboard_admin::restore::ImportedType;
 use callboard_base::clock;
 use callboard_base::http::body::Body;
 use callboard_base::http::error::{ApiCode, ApiError, json as json_answer, no_content};
 use callboard_cluster::upgrade;
-use callboard_engine::reminder::job;
 use callboard_machine::limits::MAX_COMMAND_BYTES;
 use callboard_machine::meta::{MetaCommand, MetaResponse, PROTOCOL_2, PROTOCOL_3};
 use callboard_machine::partition::ActorOp;
-use callboard_machine::partition::topic::HEAD_KEY;
 use callboard_machine::revision::{MAX_FLOOR, floor_after};
-use callboard_registry_core::{RegistryRequest, restore};
-use callboard_types::{ActorKey, SHARDS_NAMESPACE, ShardKey, is_of_topics};
+use callboard_registry_core::restore;
+use callboard_registry_core::restore_mark::RestoreRefusal;
+use callboard_types::{ActorKey, is_of_topics};
 use http::{Request, Response};
 
 use super::QueryParameters;
 use crate::context::NodeContext;
-use crate::filtered_scan::{before, behind_namespace};
 use crate::operations::actors::errors::IMPORT;
 
 /// The most bytes of a body that has no rows.
@@ -40,14 +39,14 @@ pub async fn import(
     query: &QueryParameters,
     request: Request<Body>,
 ) -> Result<Response<Body>, ApiError> {
-    let overwrite = overwrites(query)?;
+    let terms = terms_of(node, query)?;
     let body = body_of(request, MAX_BODY).await?;
     let LoadedActor { actor, ops } = LoadedActor::decode(&body).map_err(ApiError::bad_request)?;
     if ops.first() == Some(&ActorOp::DeleteActor) {
         check_upgrade(node).await?;
     }
     check_topics(node, &actor).await?;
-    let imported = node.actors.import(&actor, ops, overwrite).await.map_err(|error| IMPORT.answer(&error))?;
+    let imported = node.actors.import(&actor, ops, terms).await.map_err(|error| IMPORT.answer(&error))?;
     Ok(json_answer(serde_json::to_vec(&imported).unwrap_or_default()))
 }
 
@@ -57,14 +56,13 @@ pub async fn batch(
     query: &QueryParameters,
     request: Request<Body>,
 ) -> Result<Response<Body>, ApiError> {
-    let overwrite = overwrites(query)?;
+    let terms = terms_of(node, query)?;
     let actors = decode_actors(body_of(request, MAX_BODY).await?).map_err(ApiError::bad_request)?;
     if let Some(one) = actors.iter().find(|one| is_of_topics(&one.actor.namespace)) {
         check_topics(node, &one.actor).await?;
     }
     let has_batches = node.cluster.joined.meta.state().uses(PROTOCOL_2);
-    let outcome =
-        if has_batches { node.actors.load(actors, overwrite).await } else { BatchOutcome::leaving(actors.len()) };
+    let outcome = if has_batches { node.actors.load(actors, terms).await } else { BatchOutcome::leaving(actors.len()) };
     Ok(json_answer(serde_json::to_vec(&outcome).unwrap_or_default()))
 }
 
@@ -78,65 +76,46 @@ pub async fn actor_type(node: &Arc<NodeContext>, request: Request<Body>) -> Resu
     }
 }
 
-pub async fn target(node: &Arc<NodeContext>) -> Result<Response<Body>, ApiError> {
-    check_upgrade(node).await?;
-    let cluster = node.cluster.joined.meta.state().cluster.map(|id| id.to_string()).unwrap_or_default();
-    let has_state = has_state(node).await?;
-    let has_reminders = has_reminders(node).await?;
-    let has_topics = has_topics(node).await?;
-    let registry = &node.cluster.registry;
-    if !registry.catch_up().await {
-        return Err(try_later("the registry has no leader that can be reached"));
-    }
-    let (of_users, mark) = {
-        let rows = registry.rows();
-        (restore::stored_by_users(&rows), restore::mark(&rows))
-    };
-    let data = has_topics.then_some("events").or(has_state.then_some("state"));
-    let data = data.or(has_reminders.then_some("reminders or jobs")).or(of_users);
-    let mark: Option<RestoreMark> = mark.and_then(|mark| serde_json::from_slice(&mark).ok());
-    let target = RestoreTarget { cluster, data: data.map(str::to_owned), mark, has_topics };
-    Ok(json_answer(serde_json::to_vec(&target).unwrap_or_default()))
-}
-
 pub async fn floor(node: &Arc<NodeContext>, request: Request<Body>) -> Result<Response<Body>, ApiError> {
     let body = body_of(request, MAX_SMALL_BODY).await?;
-    let known: u64 = serde_json::from_slice(&body).map_err(ApiError::bad_request)?;
+    let floor = floor_above(serde_json::from_slice(&body).map_err(ApiError::bad_request)?)?;
+    node.actors.raise_revisions(floor).await.map_err(try_later)?;
+    Ok(no_content())
+}
+
+/// The floor after a source whose highest known revision is `known`.
+pub(super) fn floor_above(known: u64) -> Result<u64, ApiError> {
     if known > MAX_FLOOR {
         return Err(ApiError::bad_request(format_args!("the source has the revision {known}, which is too high")));
     }
-    let floor = floor_after(known, clock::wall());
-    node.actors.raise_revisions(floor).await.map_err(try_later)?;
-    ask_registry(node, restore::floor_request(floor, clock::wall().as_secs())).await
+    Ok(floor_after(known, clock::wall()))
 }
 
-pub async fn registry_rows(node: &Arc<NodeContext>, request: Request<Body>) -> Result<Response<Body>, ApiError> {
-    let body = body_of(request, MAX_BODY).await?;
-    check_upgrade(node).await?;
-    ask_registry(node, restore::rows_request(body, clock::wall().as_secs())).await
-}
-
-pub async fn mark(node: &Arc<NodeContext>, request: Request<Body>) -> Result<Response<Body>, ApiError> {
-    let body = body_of(request, MAX_SMALL_BODY).await?;
-    check_upgrade(node).await?;
-    ask_registry(node, restore::mark_request(body, clock::wall().as_secs())).await
-}
-
-fn overwrites(query: &QueryParameters) -> Result<bool, ApiError> {
-    match query.get("overwrite").unwrap_or_default() {
-        "" | "false" => Ok(false),
-        "true" => Ok(true),
-        _ => Err(ApiError::bad_request("overwrite is true or false")),
+fn terms_of(node: &NodeContext, query: &QueryParameters) -> Result<LoadTerms, ApiError> {
+    let overwrite = match query.get("overwrite").unwrap_or_default() {
+        "" | "false" => false,
+        "true" => true,
+        _ => return Err(ApiError::bad_request("overwrite is true or false")),
+    };
+    let run = query.get("run").map(|_| run_of(query)).transpose()?;
+    // The partitions refuse such a run, too. But the command would repeat its request after their answer.
+    if run.is_some_and(|run| run < restore::mark(&node.cluster.registry.rows()).run) {
+        return Err(ApiError::bad_request(RestoreRefusal::Replaced));
     }
+    Ok(LoadTerms { overwrite, run })
 }
 
-async fn body_of(request: Request<Body>, limit: u64) -> Result<Bytes, ApiError> {
+pub(super) fn run_of(query: &QueryParameters) -> Result<u64, ApiError> {
+    query.get("run").and_then(|run| run.parse().ok()).ok_or_else(|| ApiError::bad_request("run is a number"))
+}
+
+pub(super) async fn body_of(request: Request<Body>, limit: u64) -> Result<Bytes, ApiError> {
     let body = request.into_body().collect(limit).await;
     body.map_err(|error| ApiError::unread(error, ApiError::body_read))
 }
 
 /// The answer is not 409, because the commands repeat a request that gets 409.
-async fn check_upgrade(node: &NodeContext) -> Result<(), ApiError> {
+pub(super) async fn check_upgrade(node: &NodeContext) -> Result<(), ApiError> {
     upgrade::require(&node.cluster.joined.meta, PROTOCOL_2).await.map_err(ApiError::bad_request)
 }
 
@@ -148,53 +127,6 @@ async fn check_topics(node: &NodeContext, place: &ActorKey) -> Result<(), ApiErr
     upgrade::require(&node.cluster.joined.meta, PROTOCOL_3).await.map_err(ApiError::bad_request)
 }
 
-/// The rows of shards do not count: an app registers its consumer groups when it starts, also in a new cluster.
-async fn has_state(node: &NodeContext) -> Result<bool, ApiError> {
-    let mut first = node.actors.scan_state(None, 1).await.map_err(try_later)?.rows.pop();
-    if first.as_ref().is_some_and(|row| &*row.actor.namespace == SHARDS_NAMESPACE) {
-        let after = behind_namespace(SHARDS_NAMESPACE);
-        first = node.actors.scan_state(Some(after), 1).await.map_err(try_later)?.rows.pop();
-    }
-    Ok(first.is_some())
-}
-
-/// The jobs of cron bindings do not count: a node makes them when it starts, also in a new cluster.
-async fn has_reminders(node: &NodeContext) -> Result<bool, ApiError> {
-    let mut after = None;
-    while let Some((actor, name, _)) = node.actors.scan_reminders(after, 1).await.map_err(try_later)?.rows.pop() {
-        if job::app_of(&actor.actor_type).is_none() || !job::is_of_ticks(&name) {
-            return Ok(true);
-        }
-        after = Some((actor, name));
-    }
-    Ok(false)
-}
-
-/// Whether a shard has a head. The registry of groups has none, and an interrupted restore has not written it yet.
-async fn has_topics(node: &NodeContext) -> Result<bool, ApiError> {
-    let mut after = before(SHARDS_NAMESPACE, "", "");
-    loop {
-        let Some(row) = node.actors.scan_state(Some(after), 1).await.map_err(try_later)?.rows.pop() else {
-            return Ok(false);
-        };
-        match ShardKey::at(&row.actor) {
-            // Only the head sorts after this key.
-            Some(_) if row.key.as_str() != HEAD_KEY => after = (row.actor, "}".to_owned()),
-            shard => return Ok(shard.is_some()),
-        }
-    }
-}
-
-async fn ask_registry(node: &NodeContext, request: RegistryRequest) -> Result<Response<Body>, ApiError> {
-    let answer = node.cluster.registry.answer(request).await;
-    let why = format!("the registry has answered {}: {}", answer.status, String::from_utf8_lossy(&answer.body));
-    match answer.status {
-        status if status.is_success() => Ok(no_content()),
-        status if status.is_client_error() => Err(ApiError::bad_request(why)),
-        _ => Err(try_later(why)),
-    }
-}
-
-fn try_later(why: impl std::fmt::Display) -> ApiError {
+pub(super) fn try_later(why: impl std::fmt::Display) -> ApiError {
     ApiError::new(ApiCode::Unavailable, why.to_string()).retry_after(Duration::from_secs(1))
 }

@@ -72,6 +72,7 @@ pub fn common(error: &Error) -> Option<ApiError> {
         OwnerError::Refused(TurnRefusal::TurnRunning) => ApiCode::Conflict,
         OwnerError::NotServing(_)
         | OwnerError::Cut(_)
+        | OwnerError::Rejected(CommandRejection::Restoring)
         | OwnerError::NoTurn(..)
         | OwnerError::Quarantined
         | OwnerError::Refused(TurnRefusal::EpochOver) => ApiCode::Unavailable,

@@ -27,13 +27,15 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(180);
 pub struct ImportClient {
     endpoint: ApiEndpoint,
     token: Option<String>,
+    /// The run of the restore that sends the rows. `None`: an import does.
+    pub run: Option<u64>,
     /// At most [`AT_ONCE`].
     idle: Mutex<Vec<ApiConnection>>,
 }
 
 impl ImportClient {
     pub fn new(endpoint: ApiEndpoint, token: Option<&str>) -> Self {
-        Self { endpoint, token: token.map(str::to_owned), idle: Mutex::default() }
+        Self { endpoint, token: token.map(str::to_owned), run: None, idle: Mutex::default() }
     }
 
     /// Sends all actors in one request, and then each alone that the node has left out. `committed` gets the position
@@ -48,7 +50,8 @@ impl ImportClient {
         if actors.is_empty() {
             return Ok(());
         }
-        let answer = self.ask("POST", &format!("import/batch?overwrite={overwrite}"), encode_actors(actors)).await?;
+        let answer =
+            self.ask("POST", &format!("import/batch?{}", self.terms(overwrite)), encode_actors(actors)).await?;
         // A node of version 0.1 takes no batches.
         let is_old = answer.status == StatusCode::NOT_FOUND;
         let mut outcome = if is_old { BatchOutcome::leaving(actors.len()) } else { parsed(answer)? };
@@ -69,12 +72,17 @@ impl ImportClient {
 
     /// Makes all later ETags and tokens higher than those of a source whose highest known revision is `known`.
     pub async fn raise_revisions(&self, known: u64) -> anyhow::Result<()> {
-        let answer = self.ask("PUT", "restore/floor", known.to_string().into()).await?;
+        let answer = self.ask("PUT", "import/floor", known.to_string().into()).await?;
         answer.ok().map(drop).context("raise the revisions")
     }
 
     async fn load_one(&self, one: &LoadedActor, overwrite: bool) -> anyhow::Result<ImportedRows> {
-        parsed(self.ask("POST", &format!("import?overwrite={overwrite}"), one.encode()).await?)
+        parsed(self.ask("POST", &format!("import?{}", self.terms(overwrite)), one.encode()).await?)
+    }
+
+    fn terms(&self, overwrite: bool) -> String {
+        let run = self.run.map(|run| format!("&run={run}")).unwrap_or_default();
+        format!("overwrite={overwrite}{run}")
     }
 
     /// Sends a request to `path` below `/cluster/v1/`, and repeats it while it may succeed in a moment.

@@ -1,0 +1,185 @@
+//! Begins and ends a restore: changes its mark in the registry, and its hold in the partitions.
+//! [`callboard_admin::restore`] lists the requests, and [`callboard_registry_core::restore_mark`] has their order.
+//!
+//! A request that is cut off leaves the mark open, so the same request can finish its work, on any node.
+
+use bytes::Bytes;
+use callboard_base::clock;
+use callboard_base::http::body::Body;
+use callboard_base::http::error::{ApiError, json as json_answer, no_content};
+use callboard_engine::reminder::job;
+use callboard_machine::partition::topic::HEAD_KEY;
+use callboard_machine::partition::{CommandRejection, HoldScope, RestoreHold};
+use callboard_registry_core::restore_mark::{
+    MarkChange, RestoreMark, RestorePhase, RestoreRequest, RestoreTarget, RunStep,
+};
+use callboard_registry_core::{RegistryRequest, restore};
+use callboard_types::{SHARDS_NAMESPACE, ShardKey};
+use http::{Request, Response};
+
+use super::QueryParameters;
+use super::import::{MAX_BODY, body_of, check_upgrade, floor_above, run_of, try_later};
+use crate::context::NodeContext;
+use crate::filtered_scan::{before, behind_namespace};
+
+/// The most bytes of a plan, with the names of its actors. Each partition keeps these in memory.
+const MAX_PLAN: u64 = 512 << 10;
+
+pub async fn target(node: &NodeContext) -> Result<Response<Body>, ApiError> {
+    check_upgrade(node).await?;
+    let cluster = node.cluster.joined.meta.state().cluster.map(|id| id.to_string()).unwrap_or_default();
+    let data = data_of(node).await?.map(str::to_owned);
+    let open = restore::mark(&node.cluster.registry.rows()).open;
+    Ok(json_answer(serde_json::to_vec(&RestoreTarget { cluster, data, open }).unwrap_or_default()))
+}
+
+pub async fn begin(node: &NodeContext, request: Request<Body>) -> Result<Response<Body>, ApiError> {
+    let body = body_of(request, MAX_PLAN).await?;
+    let mut asked: RestoreRequest = serde_json::from_slice(&body).map_err(ApiError::bad_request)?;
+    let floor = floor_above(asked.highest)?;
+    check_upgrade(node).await?;
+    // A recovery may have lost steps that the mark counts.
+    asked.sequence = format!("{} {}", asked.sequence, node.cluster.joined.meta.state().recovery_generation);
+    let mut mark = change_mark(node, MarkChange::Begin(Box::new(asked.clone()))).await?;
+    let phase = mark.open.as_ref().map(|open| open.phase);
+    if phase != Some(RestorePhase::Completing) {
+        tracing::info!(run = mark.run, "the restore of {} begins", asked.plan);
+        node.actors.set_hold(RestoreHold { run: mark.run, scope: asked.plan.scope() }).await.map_err(try_later)?;
+    }
+    if phase == Some(RestorePhase::Checking) {
+        mark = check_cluster(node, mark.run, &asked).await?;
+    }
+    node.actors.raise_revisions(floor).await.map_err(try_later)?;
+    ask_registry(node, restore::floor_request(floor, clock::wall().as_secs())).await?;
+    Ok(json_answer(serde_json::to_vec(&mark).unwrap_or_default()))
+}
+
+pub async fn registry_rows(
+    node: &NodeContext,
+    query: &QueryParameters,
+    request: Request<Body>,
+) -> Result<Response<Body>, ApiError> {
+    let body = body_of(request, MAX_BODY).await?;
+    ask_registry(node, restore::rows_request(run_of(query)?, body, clock::wall().as_secs())).await?;
+    Ok(no_content())
+}
+
+pub async fn progress(node: &NodeContext, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
+    let steps = query.get("steps").and_then(|steps| steps.parse().ok());
+    let steps = steps.ok_or_else(|| ApiError::bad_request("steps is a number"))?;
+    change_mark(node, MarkChange::Of(run_of(query)?, RunStep::Progress(steps))).await?;
+    Ok(no_content())
+}
+
+pub async fn complete(node: &NodeContext, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
+    end(node, MarkChange::Of(run_of(query)?, RunStep::Complete)).await?;
+    Ok(no_content())
+}
+
+pub async fn abandon(node: &NodeContext) -> Result<Response<Body>, ApiError> {
+    check_upgrade(node).await?;
+    let mark = end(node, MarkChange::Abandon).await?;
+    Ok(json_answer(serde_json::to_vec(&mark).unwrap_or_default()))
+}
+
+/// Whether a list of stored rows would show only a part of a backup.
+pub fn holds_lists(node: &NodeContext) -> bool {
+    restore::holds_all(&node.cluster.registry.rows())
+}
+
+/// The answer to such a list.
+pub fn held() -> ApiError {
+    try_later(CommandRejection::Restoring)
+}
+
+/// Looks at the cluster's data under the hold, so no write can come between this check and the first row.
+async fn check_cluster(node: &NodeContext, run: u64, asked: &RestoreRequest) -> Result<RestoreMark, ApiError> {
+    if let Err(refusal) = asked.check_data(data_of(node).await?) {
+        end(node, MarkChange::Of(run, RunStep::Refuse)).await?;
+        return Err(ApiError::bad_request(refusal));
+    }
+    // Older events and cursors would replace events that wait.
+    let keeps_topics = asked.plan.is_whole() && has_topics(node).await?;
+    change_mark(node, MarkChange::Of(run, RunStep::Accept { keeps_topics })).await
+}
+
+/// Ends the restore by this change, and lets the partitions serve. Returns the mark as it was before it was closed.
+async fn end(node: &NodeContext, change: MarkChange) -> Result<RestoreMark, ApiError> {
+    let mark = change_mark(node, change).await?;
+    node.actors.set_hold(RestoreHold { run: mark.run, scope: HoldScope::Released }).await.map_err(try_later)?;
+    change_mark(node, MarkChange::Of(mark.run, RunStep::Close)).await?;
+    if let Some(open) = &mark.open {
+        let is_complete = open.phase == RestorePhase::Completing;
+        tracing::info!(is_complete, "the restore of {} has ended", open.plan);
+    }
+    Ok(mark)
+}
+
+/// One kind of data that the cluster has. This node has the latest rows of the registry afterwards.
+async fn data_of(node: &NodeContext) -> Result<Option<&'static str>, ApiError> {
+    if !node.cluster.registry.catch_up().await {
+        return Err(try_later("the registry has no leader that can be reached"));
+    }
+    Ok(if has_topics(node).await? {
+        Some("events")
+    } else if has_state(node).await? {
+        Some("state")
+    } else if has_reminders(node).await? {
+        Some("reminders or jobs")
+    } else {
+        restore::stored_by_users(&node.cluster.registry.rows())
+    })
+}
+
+/// The rows of shards do not count: an app registers its consumer groups when it starts, also in a new cluster.
+async fn has_state(node: &NodeContext) -> Result<bool, ApiError> {
+    let mut first = node.actors.scan_state(None, 1).await.map_err(try_later)?.rows.pop();
+    if first.as_ref().is_some_and(|row| &*row.actor.namespace == SHARDS_NAMESPACE) {
+        let after = behind_namespace(SHARDS_NAMESPACE);
+        first = node.actors.scan_state(Some(after), 1).await.map_err(try_later)?.rows.pop();
+    }
+    Ok(first.is_some())
+}
+
+/// The jobs of cron bindings do not count: a node makes them when it starts, also in a new cluster.
+async fn has_reminders(node: &NodeContext) -> Result<bool, ApiError> {
+    let mut after = None;
+    while let Some((actor, name, _)) = node.actors.scan_reminders(after, 1).await.map_err(try_later)?.rows.pop() {
+        if job::app_of(&actor.actor_type).is_none() || !job::is_of_ticks(&name) {
+            return Ok(true);
+        }
+        after = Some((actor, name));
+    }
+    Ok(false)
+}
+
+/// Whether a shard has a head. The registry of groups has none, and an interrupted restore has not written it yet.
+async fn has_topics(node: &NodeContext) -> Result<bool, ApiError> {
+    let mut after = before(SHARDS_NAMESPACE, "", "");
+    loop {
+        let Some(row) = node.actors.scan_state(Some(after), 1).await.map_err(try_later)?.rows.pop() else {
+            return Ok(false);
+        };
+        match ShardKey::at(&row.actor) {
+            // Only the head sorts after this key.
+            Some(_) if row.key.as_str() != HEAD_KEY => after = (row.actor, "}".to_owned()),
+            shard => return Ok(shard.is_some()),
+        }
+    }
+}
+
+async fn change_mark(node: &NodeContext, change: MarkChange) -> Result<RestoreMark, ApiError> {
+    let body = ask_registry(node, restore::mark_request(&change, clock::wall().as_secs())).await?;
+    serde_json::from_slice(&body).map_err(try_later)
+}
+
+/// A refusal is not 409, because the commands repeat a request that gets 409.
+async fn ask_registry(node: &NodeContext, request: RegistryRequest) -> Result<Bytes, ApiError> {
+    let answer = Box::pin(node.cluster.registry.answer(request)).await;
+    let text = String::from_utf8_lossy(&answer.body);
+    match answer.status {
+        status if status.is_success() => Ok(answer.body),
+        status if status.is_client_error() => Err(ApiError::bad_request(text)),
+        status => Err(try_later(format_args!("the registry has answered {status}: {text}"))),
+    }
+}

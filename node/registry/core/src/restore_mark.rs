@@ -1,0 +1,325 @@
+//! The rule "one restore at a time". The mark is one row of the registry, so each change of it is atomic.
+//!
+//! ```text
+//!   Begin -> Checking -> Loading -> Completing -> Close
+//!               '-----------'-----> Abandoning -> Close
+//! ```
+//!
+//! The partitions get their hold after `Begin`, and lose it before `Close`. So the mark is open as long as any data is
+//! held, and no row is loaded after any data is served again. A command that repeats the same plan takes the restore
+//! over under a higher run. It need not wait for the earlier command, whose requests are refused from then on.
+
+use std::collections::BTreeSet;
+
+use callboard_machine::partition::HoldScope;
+use serde::{Deserialize, Serialize};
+
+/// What the cluster knows about restores.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreMark {
+    /// The number of the latest run. It only rises.
+    pub run: u64,
+    /// The restore that has not ended.
+    pub open: Option<OpenRestore>,
+}
+
+/// A restore that runs, or was interrupted.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct OpenRestore {
+    /// What it restores.
+    pub plan: RestorePlan,
+    /// When its first run began, in microseconds since 1970.
+    pub since: i64,
+    /// How far it is.
+    pub phase: RestorePhase,
+    /// The cluster has had events before, so its topics stay as they are.
+    pub keeps_topics: bool,
+    /// See [`RestoreRequest::sequence`].
+    pub sequence: String,
+    /// How many steps of that sequence the cluster has committed.
+    pub steps: u64,
+}
+
+/// Which rows a restore brings. Two commands with equal plans have the same result.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RestorePlan {
+    /// The path of the manifest. It begins with the id of the backup.
+    pub manifest: String,
+    /// The moment, in microseconds since 1970.
+    pub time: i64,
+    /// `--at`, in the same unit.
+    pub at: Option<i64>,
+    /// The namespace of `types`.
+    pub namespace: String,
+    /// `--type`. Empty: the whole backup.
+    pub types: BTreeSet<String>,
+    /// `--id`.
+    pub ids: BTreeSet<String>,
+    /// `--without-reminders`.
+    pub without_reminders: bool,
+    /// `--without-topics`.
+    pub without_topics: bool,
+}
+
+/// The phases of an [`OpenRestore`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum RestorePhase {
+    /// The partitions get their hold, and a node checks what the cluster has. No row is written yet.
+    Checking,
+    /// The command sends rows.
+    Loading,
+    /// All rows are there, and the partitions lose their hold.
+    Completing,
+    /// The restore is given up, and the partitions lose their hold.
+    Abandoning,
+}
+
+/// What a command sends to begin or to continue a restore.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreRequest {
+    /// What it restores.
+    pub plan: RestorePlan,
+    /// Two runs of a plan with the same text here take the same steps in the same order.
+    pub sequence: String,
+    /// `--overwrite`.
+    pub overwrite: bool,
+    /// The highest revision that the backup proves.
+    pub highest: u64,
+}
+
+/// What a command must know about the cluster before it reads a backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreTarget {
+    /// The id of the cluster.
+    pub cluster: String,
+    /// One kind of data that the cluster has, in words for the user. `None`: it is empty.
+    pub data: Option<String>,
+    /// The restore that has not ended.
+    pub open: Option<OpenRestore>,
+}
+
+/// A change of the mark.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MarkChange {
+    /// Begins a run.
+    Begin(Box<RestoreRequest>),
+    /// A step of the run with this number.
+    Of(u64, RunStep),
+    /// An operator gives up the open restore. The run rises even if there is none, because a recovery may have lost the
+    /// mark of a hold.
+    Abandon,
+}
+
+/// What a run tells the mark. Each step may be repeated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RunStep {
+    /// The cluster may take the rows.
+    Accept {
+        /// See [`OpenRestore::keeps_topics`].
+        keeps_topics: bool,
+    },
+    /// It may not.
+    Refuse,
+    /// It has committed this many steps.
+    Progress(u64),
+    /// It has all rows.
+    Complete,
+    /// No partition has the hold any more.
+    Close,
+}
+
+/// Why a restore may not begin or go on.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RestoreRefusal {
+    /// The field describes the open restore.
+    Other(String),
+    /// A restore is in the phase `Abandoning`.
+    Abandoning,
+    /// The run has ended.
+    Replaced,
+    /// The field names the kind of data.
+    HasData(String),
+}
+
+impl std::fmt::Display for RestoreRefusal {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Other(open) => write!(
+                f,
+                "another restore runs or was interrupted: {open}. Nothing was changed. Wait for it, repeat its command, \
+                 or give it up with `callboard restore --abandon`"
+            ),
+            Self::Abandoning => f.write_str("a restore is partly abandoned. Run `callboard restore --abandon` again"),
+            Self::Replaced => f.write_str("this restore was abandoned, or another command has taken it over"),
+            Self::HasData(data) => write!(
+                f,
+                "the cluster is not empty: it has {data}. Nothing was changed. Restore into a new cluster, restore only \
+                 some actors with --type, or replace what the backup has with --overwrite"
+            ),
+        }
+    }
+}
+
+impl std::error::Error for RestoreRefusal {}
+
+impl RestoreMark {
+    /// The mark after a change. `now` is in microseconds since 1970.
+    ///
+    /// # Errors
+    ///
+    /// Another restore is open, or the run of the step has ended.
+    pub fn changed(self, change: MarkChange, now: i64) -> Result<Self, RestoreRefusal> {
+        // The clock keeps it above the runs that a recovery has lost.
+        let next_run = self.run.saturating_add(1).max(u64::try_from(now).unwrap_or_default());
+        match change {
+            MarkChange::Begin(request) => Ok(Self { run: next_run, open: Some(begun(self.open, *request, now)?) }),
+            MarkChange::Abandon => Ok(Self { run: next_run, open: self.open.map(OpenRestore::abandoned) }),
+            MarkChange::Of(run, _) if run != self.run => Err(RestoreRefusal::Replaced),
+            MarkChange::Of(run, step) => Ok(Self { run, open: self.open.and_then(|open| open.after(step)) }),
+        }
+    }
+
+    /// Whether this run may write rows.
+    pub fn is_loading(&self, run: u64) -> bool {
+        run == self.run && self.open.as_ref().is_some_and(|open| open.phase == RestorePhase::Loading)
+    }
+}
+
+fn begun(open: Option<OpenRestore>, request: RestoreRequest, now: i64) -> Result<OpenRestore, RestoreRefusal> {
+    let RestoreRequest { plan, sequence, .. } = request;
+    let Some(open) = open else {
+        let phase = RestorePhase::Checking;
+        return Ok(OpenRestore { plan, since: now, phase, keeps_topics: false, sequence, steps: 0 });
+    };
+    open.check_continues(&plan)?;
+    let steps = if open.sequence == sequence { open.steps } else { 0 };
+    Ok(OpenRestore { sequence, steps, ..open })
+}
+
+impl OpenRestore {
+    /// Checks that a command with this plan may take the restore over.
+    ///
+    /// # Errors
+    ///
+    /// The plan is another one, or the restore is given up.
+    pub fn check_continues(&self, plan: &RestorePlan) -> Result<(), RestoreRefusal> {
+        if self.phase == RestorePhase::Abandoning {
+            return Err(RestoreRefusal::Abandoning);
+        }
+        if self.plan == *plan { Ok(()) } else { Err(RestoreRefusal::Other(self.plan.to_string())) }
+    }
+
+    fn abandoned(self) -> Self {
+        if self.phase == RestorePhase::Completing { self } else { Self { phase: RestorePhase::Abandoning, ..self } }
+    }
+
+    /// A step that does not fit the phase is a late repetition, and changes nothing.
+    fn after(self, step: RunStep) -> Option<Self> {
+        use RestorePhase::{Abandoning, Checking, Completing, Loading};
+        match (self.phase, step) {
+            (Checking, RunStep::Accept { keeps_topics }) => Some(Self { phase: Loading, keeps_topics, ..self }),
+            (Checking, RunStep::Refuse) => Some(self.abandoned()),
+            (Loading, RunStep::Progress(steps)) => Some(Self { steps: steps.max(self.steps), ..self }),
+            (Loading, RunStep::Complete) => Some(Self { phase: Completing, ..self }),
+            (Completing | Abandoning, RunStep::Close) => None,
+            (Checking | Loading | Completing | Abandoning, _) => Some(self),
+        }
+    }
+}
+
+impl RestoreRequest {
+    /// The rule "a whole backup goes only into an empty cluster". `data` is as in [`RestoreTarget`].
+    ///
+    /// # Errors
+    ///
+    /// The cluster has data that the restore may not replace.
+    pub fn check_data(&self, data: Option<&str>) -> Result<(), RestoreRefusal> {
+        let obstacle = data.filter(|_| self.plan.is_whole() && !self.overwrite);
+        obstacle.map_or(Ok(()), |data| Err(RestoreRefusal::HasData(data.to_owned())))
+    }
+}
+
+impl RestorePlan {
+    /// Whether it names no actors.
+    pub fn is_whole(&self) -> bool {
+        self.types.is_empty()
+    }
+
+    /// What the partitions hold for it.
+    pub fn scope(&self) -> HoldScope {
+        let Self { namespace, types, ids, .. } = self.clone();
+        if self.is_whole() { HoldScope::Whole } else { HoldScope::Actors { namespace, types, ids } }
+    }
+}
+
+/// The backup, and the flags of the command. Long lists are cut.
+impl std::fmt::Display for RestorePlan {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        const SHOWN: usize = 5;
+        write!(f, "backup {}", self.manifest.split('/').next().unwrap_or_default())?;
+        if let Some(at) = self.at.and_then(chrono::DateTime::from_timestamp_micros) {
+            write!(f, " --at {}", at.to_rfc3339_opts(chrono::SecondsFormat::AutoSi, true))?;
+        }
+        for (flag, names) in [("--type", &self.types), ("--id", &self.ids)] {
+            names.iter().take(SHOWN).try_for_each(|name| write!(f, " {flag} {}", name.escape_debug()))?;
+            if names.len() > SHOWN {
+                write!(f, " and {} more", names.len() - SHOWN)?;
+            }
+        }
+        let flags = [(" --without-reminders", self.without_reminders), (" --without-topics", self.without_topics)];
+        flags.into_iter().filter(|(_, is_given)| *is_given).try_for_each(|(flag, _)| f.write_str(flag))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::RestorePhase::{Abandoning, Checking, Completing, Loading};
+    use super::*;
+
+    fn begin(manifest: &str, sequence: &str) -> MarkChange {
+        let plan = RestorePlan { manifest: manifest.to_owned(), ..RestorePlan::default() };
+        MarkChange::Begin(Box::new(RestoreRequest { plan, sequence: sequence.to_owned(), ..Default::default() }))
+    }
+
+    #[test]
+    fn one_restore_is_open_at_a_time_and_only_its_latest_run_goes_on() {
+        let mut mark = RestoreMark::default();
+        for (change, expected) in [
+            (begin("a", "s"), Ok(Some((Checking, 0)))),
+            (begin("b", "s"), Err(RestoreRefusal::Other("backup a".to_owned()))),
+            (MarkChange::Of(1, RunStep::Accept { keeps_topics: false }), Ok(Some((Loading, 0)))),
+            (MarkChange::Of(1, RunStep::Progress(7)), Ok(Some((Loading, 7)))),
+            (MarkChange::Of(1, RunStep::Close), Ok(Some((Loading, 7)))),
+            (begin("a", "s"), Ok(Some((Loading, 7)))),
+            (MarkChange::Of(1, RunStep::Complete), Err(RestoreRefusal::Replaced)),
+            (begin("a", "t"), Ok(Some((Loading, 0)))),
+            (MarkChange::Of(3, RunStep::Complete), Ok(Some((Completing, 0)))),
+            // Some partitions may serve already, so no row may be loaded again.
+            (begin("a", "u"), Ok(Some((Completing, 0)))),
+            (MarkChange::Of(4, RunStep::Close), Ok(None)),
+            (MarkChange::Of(4, RunStep::Complete), Ok(None)),
+            (begin("b", "s"), Ok(Some((Checking, 0)))),
+            (MarkChange::Abandon, Ok(Some((Abandoning, 0)))),
+            (begin("b", "s"), Err(RestoreRefusal::Abandoning)),
+            (MarkChange::Of(6, RunStep::Close), Ok(None)),
+            (MarkChange::Of(5, RunStep::Complete), Err(RestoreRefusal::Replaced)),
+        ] {
+            let changed = mark.clone().changed(change.clone(), 0);
+            mark = changed.clone().unwrap_or(mark);
+            assert_eq!(changed.map(|mark| mark.open.map(|open| (open.phase, open.steps))), expected, "{change:?}");
+        }
+    }
+
+    #[test]
+    fn a_cluster_with_data_takes_only_an_undo_or_an_overwrite() {
+        let whole = RestoreRequest::default();
+        assert_eq!([None, Some("state")].map(|data| whole.check_data(data).is_ok()), [true, false]);
+        let plan = RestorePlan { types: ["Cat".to_owned()].into(), ..RestorePlan::default() };
+        for request in [RestoreRequest { plan, ..whole.clone() }, RestoreRequest { overwrite: true, ..whole }] {
+            assert_eq!(request.check_data(Some("state")), Ok(()));
+        }
+    }
+}

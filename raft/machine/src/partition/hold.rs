@@ -1,0 +1,77 @@
+//! The rule "only a restore uses what it covers". Each partition has the hold in its own log, so the hold survives
+//! crashes and moves, and every write is either before it or refused.
+//!
+//! Each run of a restore has a higher number, which is its fencing token: late requests of a run that was replaced or
+//! abandoned change nothing.
+
+use std::collections::BTreeSet;
+
+use callboard_types::ActorKey;
+
+use super::command::ActorOp;
+use super::topic::TopicOp;
+
+/// What the latest restore holds in a partition. The default: there was none.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RestoreHold {
+    /// The number of its run.
+    pub run: u64,
+    /// What it covers.
+    pub scope: HoldScope,
+}
+
+/// What a restore covers.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum HoldScope {
+    /// The run has ended.
+    #[default]
+    Released,
+    /// All actors, state stores, jobs and topics.
+    Whole,
+    /// Some actors.
+    Actors {
+        /// Their namespace.
+        namespace: String,
+        /// Their types.
+        types: BTreeSet<String>,
+        /// Their ids. Empty: all actors of these types.
+        ids: BTreeSet<String>,
+    },
+}
+
+impl RestoreHold {
+    /// Whether clients may neither read nor call this actor or bucket.
+    pub fn covers(&self, actor: &ActorKey) -> bool {
+        match &self.scope {
+            HoldScope::Released => false,
+            HoldScope::Whole => true,
+            HoldScope::Actors { namespace, types, ids } => {
+                **namespace == *actor.namespace
+                    && types.contains(&*actor.actor_type)
+                    && (ids.is_empty() || ids.contains(&*actor.actor_id))
+            }
+        }
+    }
+
+    /// Whether a command of a client is refused. The outcomes of firings and deliveries that were under way pass, and
+    /// so do the consumer groups of apps that start.
+    pub fn refuses(&self, actor: &ActorKey, ops: &[ActorOp]) -> bool {
+        let uses_rows = |op: &ActorOp| {
+            matches!(op, ActorOp::Upsert { .. } | ActorOp::Delete { .. } | ActorOp::Expect { .. })
+                || matches!(op, ActorOp::PutReminder { .. } | ActorOp::DeleteReminder { .. } | ActorOp::DeleteActor)
+                || matches!(op, ActorOp::Topic { op: TopicOp::Publish { .. } | TopicOp::Seen { .. }, .. })
+        };
+        self.covers(actor) && ops.iter().any(uses_rows)
+    }
+
+    /// Whether this run may load rows into the actor. `None`: an import asks.
+    pub fn admits(&self, run: Option<u64>, actor: &ActorKey) -> bool {
+        run == self.covers(actor).then_some(self.run)
+    }
+
+    /// Whether this hold may take the place of the stored one. A run that has ended never holds again.
+    pub(super) fn may_replace(&self, stored: &Self) -> bool {
+        let order = |hold: &Self| (hold.run, hold.scope == HoldScope::Released);
+        order(self) >= order(stored)
+    }
+}
