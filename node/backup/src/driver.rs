@@ -37,6 +37,8 @@ const GIVE_UP_AFTER: Duration = Duration::from_secs(60);
 const MAX_LOST_BASES: u32 = 3;
 /// The longest pause before a new base, after several that could not be finished.
 const MAX_BASE_PAUSE: Duration = Duration::from_secs(300);
+/// A time of a backup that is further in the future is that of a wrong clock.
+const CLOCK_TOLERANCE: Duration = Duration::from_secs(5);
 /// The limits of the pause between two searches for old backups.
 const MIN_REMOVAL_PAUSE: Duration = Duration::from_secs(1);
 const MAX_REMOVAL_PAUSE: Duration = Duration::from_secs(3_600);
@@ -60,7 +62,7 @@ impl Error {
         matches!(self, Self::Source(SourceError::ChangesLost)) || self.is_removed()
     }
 
-    /// Whether the base of the backup is not in the store any more.
+    /// Whether an object of the backup is not in the store any more.
     fn is_removed(&self) -> bool {
         matches!(self, Self::Store(crate::Error::Missing { .. }))
     }
@@ -82,12 +84,15 @@ impl Error {
 /// What a driver has done so far.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct DriverProgress {
-    /// A whole backup has all writes that were acknowledged before this time. `None`: the driver knows no such backup.
+    /// A whole backup has all writes that were acknowledged before this time of [`clock::steady`]. `None`: the driver
+    /// knows no such backup.
     pub saved_until: Option<Timestamp>,
     /// `None`: no base is being made.
     pub base: Option<BaseProgress>,
     /// The last error, if it is of the store, or if errors have lasted for ten seconds.
     pub trouble: Option<String>,
+    /// What the latest whole backup lacks, until a new one is whole.
+    pub broken: Option<String>,
     /// The folder or the bucket has failed in the last attempt of a step.
     pub lacks_store: bool,
 }
@@ -163,7 +168,9 @@ pub async fn remove_old_backups(store: &BackupStore, cluster: &str, retention: D
     let pause = (retention / 4).clamp(MIN_REMOVAL_PAUSE, MAX_REMOVAL_PAUSE);
     tokio::time::sleep(pause.min(FIRST_REMOVAL)).await;
     loop {
-        match store.remove_old(cluster, retention, clock::wall()).await {
+        // A clock that jumps forward must not make the backups old.
+        let now = clock::wall().min(clock::steady());
+        match store.remove_old(cluster, retention, now).await {
             Ok(removed) => removed.iter().for_each(|id| tracing::info!(%id, "an old backup is removed")),
             Err(error) => tracing::warn!(%error, "old backups cannot be removed"),
         }
@@ -187,6 +194,7 @@ struct BackupDriver<'a> {
     /// No base begins before this time.
     base_allowed: Instant,
     saved_until: Option<Timestamp>,
+    broken: Option<String>,
     cuts: RepeatedStep,
     scans: RepeatedStep,
 }
@@ -204,6 +212,7 @@ impl<'a> BackupDriver<'a> {
             lost_bases: 0,
             base_allowed: now,
             saved_until: None,
+            broken: None,
             cuts: RepeatedStep { due: now, failing: None, lacks_store: false },
             scans: RepeatedStep { due: now, failing: None, lacks_store: false },
         }
@@ -246,12 +255,15 @@ impl<'a> BackupDriver<'a> {
         if self.may_resume {
             self.resume().await?;
         }
-        let asked = clock::wall();
+        let asked = clock::steady();
         let cut = self.source.cut().await?;
         let of_whole = self.extend_whole(&cut, asked).await;
         let of_growing = self.extend_growing(&cut, asked).await;
         if self.is_base_due(&cut) {
-            self.growing = Some(OpenBackup::begin(self.store, &cut, self.base_every.is_some())?);
+            // The cut must follow the search. Otherwise another writer's manifest would look like a lost history.
+            let latest = self.store.latest_place(&cut.cluster).await?;
+            let cut = self.source.cut().await?;
+            self.growing = Some(OpenBackup::begin(self.store, latest, &cut, self.base_every.is_some())?);
         }
         of_whole.and(of_growing)
     }
@@ -267,7 +279,10 @@ impl<'a> BackupDriver<'a> {
                 None
             }
         };
-        self.saved_until = self.whole.as_ref().and_then(OpenBackup::summary).map(|summary| summary.last_cut);
+        let last_cut = self.whole.as_ref().and_then(OpenBackup::summary).map(|summary| summary.last_cut);
+        let now = clock::wall();
+        let credible = last_cut.filter(|at| at.saturating_since(now) <= CLOCK_TOLERANCE);
+        self.saved_until = credible.map(|at| Timestamp(clock::steady().0 - (now.0 - at.0).max(0)));
         self.may_resume = false;
         Ok(())
     }
@@ -281,6 +296,8 @@ impl<'a> BackupDriver<'a> {
                 self.whole = None;
                 if error.is_removed() {
                     self.saved_until = None;
+                    tracing::warn!(%error, "the last backup cannot be restored any more");
+                    self.broken = Some(error.to_string());
                 }
             }
             Err(error) => return Err(error),
@@ -294,6 +311,7 @@ impl<'a> BackupDriver<'a> {
         if let Some(summary) = growing.summary() {
             tracing::info!(id = %summary.id, rows = summary.rows, bytes = summary.bytes, "a full backup is made");
             self.whole = self.growing.take();
+            self.broken = None;
             (self.saved_until, self.lost_bases, self.scans.failing) = (Some(asked), 0, None);
         }
         self.drop_base_if_lost(&result);
@@ -311,11 +329,14 @@ impl<'a> BackupDriver<'a> {
     }
 
     fn is_base_due(&self, cut: &ClusterCut) -> bool {
-        let is_old = |summary: &BackupSummary| {
-            let age = Timestamp::from_micros(cut.at_micros).saturating_since(summary.began);
-            self.base_every.is_some_and(|every| age >= every)
+        let at = Timestamp::from_micros(cut.at_micros);
+        let is_old = |whole: &OpenBackup| {
+            let began = whole.summary().map_or(at, |summary| summary.began);
+            let age = at.saturating_since(began).max(clock::runtime() - whole.opened);
+            // The age of a base from the future is not known, and `--at` would not find it.
+            self.base_every.is_some_and(|every| age >= every || began.saturating_since(at) > CLOCK_TOLERANCE)
         };
-        let is_needed = self.whole.as_ref().and_then(OpenBackup::summary).is_none_or(is_old);
+        let is_needed = self.whole.as_ref().is_none_or(is_old);
         is_needed && self.growing.is_none() && clock::runtime() >= self.base_allowed
     }
 
@@ -323,6 +344,7 @@ impl<'a> BackupDriver<'a> {
         let lost = || (self.lost_bases > 1).then(|| "full backups miss changes, and begin again".to_owned());
         DriverProgress {
             saved_until: self.saved_until,
+            broken: self.broken.clone(),
             base: self.growing.as_ref().map(OpenBackup::progress),
             trouble: self.cuts.trouble().or_else(|| self.scans.trouble()).or_else(lost),
             lacks_store: self.cuts.lacks_store || (self.has_rows_to_read() && self.scans.lacks_store),

@@ -8,6 +8,8 @@
 //!   driver     takes them from a source, and gives them to writers
 //!   record     rows and changes; `lines` is their JSON
 //!   writer     lines -> objects (`object`, `key`) -> a manifest for each cut (`manifest`, `names`); retention
+//!   inventory  checks that the objects of a writer are still there
+//!   history    which of two manifests is the later one, without a clock
 //!   store      the folder or bucket (`url`, `transport`)
 //!   catalog    decides which manifest restores a moment, and which backups may go
 //!   reader     lists backups, follows a chain of manifests, verifies
@@ -22,6 +24,8 @@ mod error;
 mod fold;
 #[doc(hidden)]
 pub mod fuzzing;
+mod history;
+mod inventory;
 mod key;
 mod lines;
 mod manifest;

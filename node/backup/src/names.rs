@@ -1,4 +1,4 @@
-//! The names of backups and of their manifests. They say enough to choose and to remove backups by a listing alone.
+//! The names of backups and of their manifests. Their times are those of the writer's clock, which may be wrong.
 
 use std::fmt::{self, Write as _};
 
@@ -38,9 +38,9 @@ impl BackupId {
         (is_time && is_hex(cluster, CLUSTER_DIGITS) && is_hex(random, 8)).then(|| Self(text.to_owned()))
     }
 
-    /// The second in which the backup began, as a text that sorts by time.
-    pub(crate) fn began(&self) -> &str {
-        self.0.split('-').next().unwrap_or_default()
+    /// The second in which the backup began.
+    pub(crate) fn began(&self) -> Timestamp {
+        self.0.split('-').next().and_then(|text| unstamp(text, SECONDS)).unwrap_or_default()
     }
 
     /// See [`cluster_tag`].

@@ -10,9 +10,10 @@ use futures_util::{StreamExt, TryStreamExt};
 
 use crate::catalog::{self, BackupChoice, BackupOutline, ChainOutline};
 use crate::error::{Error, blocking};
+use crate::history::{HistoryPlace, LogPositions};
 use crate::key::BackupKey;
 use crate::manifest::{BackupManifest, BackupSummary};
-use crate::names::{BackupId, ManifestName};
+use crate::names::{BackupId, ManifestName, cluster_tag};
 use crate::object::{ObjectContent, ObjectEntry};
 use crate::record::{BackupRecord, CommandChanges};
 use crate::store::BackupStore;
@@ -72,13 +73,19 @@ pub(crate) enum ObjectLine<'a> {
 }
 
 impl BackupStore {
-    /// All backups under the URL, oldest first. Needs no key.
+    /// All backups under the URL: those of each cluster in the order of its history, and then its unfinished ones.
+    /// Needs no key.
     ///
     /// # Errors
     ///
     /// The folder or bucket cannot be listed.
     pub async fn list(&self) -> Result<Vec<ListedBackup>, Error> {
-        let outlines = self.outlines(self.ids().await?, None).await?;
+        let ids = self.ids().await?;
+        let mut outlines = self.outlines(ids.clone(), None).await?;
+        outlines.sort_by_cached_key(|BackupOutline { id, chain }| {
+            let cluster = ids.iter().position(|other| other.cluster_tag() == id.cluster_tag());
+            (cluster, chain.is_none(), chain.as_ref().map(ChainOutline::rank))
+        });
         let read = move |BackupOutline { id, chain }: BackupOutline| async move {
             let summary = match chain {
                 None => Ok(None),
@@ -176,12 +183,48 @@ impl BackupStore {
         at: Option<Timestamp>,
     ) -> Result<Vec<BackupOutline>, Error> {
         let outline = move |id: BackupId| async move {
-            let chain = ChainOutline::of(&self.manifest_names(&id).await?, at);
+            let chain = self.chain(&id, at).await?;
             Ok::<_, Error>(BackupOutline { id, chain })
         };
         // The names of one backup may take five megabytes.
         let outlines = stream::iter(ids).map(outline).buffered(4).boxed();
         outlines.try_collect().await
+    }
+
+    /// The place of the latest manifest of a cluster.
+    pub(crate) async fn latest_place(&self, cluster: &str) -> Result<HistoryPlace, Error> {
+        let mut ids = self.ids().await?;
+        ids.retain(|id| id.cluster_tag() == cluster_tag(cluster));
+        let backups = self.outlines(ids, None).await?;
+        Ok(backups.into_iter().filter_map(|backup| backup.chain?.place).max().unwrap_or_default())
+    }
+
+    async fn chain(&self, id: &BackupId, at: Option<Timestamp>) -> Result<Option<ChainOutline>, Error> {
+        let names = self.manifest_names(id).await?;
+        let mut tips = catalog::tips(&names).into_iter();
+        let Some(mut last) = tips.next() else { return Ok(None) };
+        let mut place = self.place(id, &last).await?;
+        for tip in tips {
+            let other = self.place(id, &tip).await?;
+            if place.is_some() && other > place {
+                last = tip;
+                place = other;
+            }
+        }
+        let Some(chain) = ChainOutline::of(&names, &last, at) else { return Ok(None) };
+        if chain.end != last {
+            place = self.place(id, &chain.end).await?;
+        }
+        Ok(Some(ChainOutline { place, ..chain }))
+    }
+
+    /// `None`: the manifest is damaged. Its signature is checked later, if it is chosen.
+    async fn place(&self, id: &BackupId, name: &ManifestName) -> Result<Option<HistoryPlace>, Error> {
+        match self.manifest(id, name).await {
+            Ok(read) => Ok(Some(LogPositions::of(&read.content.backup).map(|ends| ends.place()).unwrap_or_default())),
+            Err(error @ (Error::Unavailable(_) | Error::Denied(_))) => Err(error),
+            Err(_) => Ok(None),
+        }
     }
 
     pub(crate) async fn trusted_manifest(&self, id: &BackupId, name: &ManifestName) -> Result<BackupManifest, Error> {
@@ -210,13 +253,17 @@ impl BackupStore {
         let links = stream::iter(names).map(read).buffer_unordered(AT_ONCE).boxed();
         let mut links: BTreeMap<_, _> = links.try_collect().await?;
 
-        let until = if time < end.cut { time } else { Timestamp::MAX };
+        let mut until = if time < end.cut { time } else { Timestamp::MAX };
         let mut objects: Vec<_> = last.objects.into_iter().rev().map(|entry| NeededObject { entry, until }).collect();
         let mut previous = last.previous;
         while let Some(name) = previous {
             let missing = || Error::Missing { object: format!("{id}/manifests/{}", name.escape_debug()) };
             let (before, entries) = links.remove(&name).ok_or_else(missing)??;
-            objects.extend(entries.into_iter().rev().map(|entry| NeededObject { entry, until: Timestamp::MAX }));
+            // If the writer's clock was ahead, the manifests before the last one may have later commands, too.
+            if before.is_none() || ManifestName::parse(&name).is_none_or(|name| name.cut <= time) {
+                until = Timestamp::MAX;
+            }
+            objects.extend(entries.into_iter().rev().map(|entry| NeededObject { entry, until }));
             previous = before;
         }
         objects.reverse();

@@ -44,7 +44,7 @@ pub struct ClusterCut {
     pub cluster: String,
     /// Its name.
     pub cluster_name: String,
-    /// The id and the recovery generation. Indexes of two histories cannot be compared.
+    /// The id, `-`, and the recovery generation. Indexes of two histories cannot be compared.
     pub history: String,
     /// The cut has every write that was acknowledged before this time, in microseconds since 1970.
     pub at_micros: i64,

@@ -155,7 +155,7 @@ impl BackupStore {
         UntrustedManifest::decode(backup, name, &self.get(&name.path(backup)).await?)
     }
 
-    /// The backups that the URL names, whole or not, oldest first. Other folders and files are ignored.
+    /// The backups that the URL names, whole or not, by their ids. Other folders and files are ignored.
     pub(crate) async fn ids(&self) -> Result<Vec<BackupId>, Error> {
         let listed = self.objects.list_with_delimiter(None).await.map_err(|error| self.failed("list", &error))?;
         let found = listed.common_prefixes.iter().filter_map(|folder| BackupId::parse(folder.filename()?));
@@ -202,12 +202,31 @@ impl BackupStore {
     pub(crate) async fn has_changes_from(&self, backup: &BackupId, first: u64) -> Result<bool, Error> {
         let mut listed = self.list_from(&format!("{backup}/changes"), first);
         while let Some(object) = listed.try_next().await.map_err(|error| self.failed("list", &error))? {
-            let number = object.location.filename().and_then(|name| name.split_once('-')?.0.parse::<u64>().ok());
-            if number.is_some_and(|number| number >= first) {
+            if number_of(&object).is_some_and(|number| number >= first) {
                 return Ok(true);
             }
         }
         Ok(false)
+    }
+
+    /// The names and sizes of the objects in a folder of a backup that belong to the manifests with these numbers.
+    pub(crate) async fn objects_in(
+        &self,
+        backup: &BackupId,
+        folder: &str,
+        numbers: Range<u64>,
+    ) -> Result<Vec<(String, u64)>, Error> {
+        let mut listed = self.list_from(&format!("{backup}/{folder}"), numbers.start);
+        let mut found = Vec::new();
+        while let Some(object) = listed.try_next().await.map_err(|error| self.failed("list", &error))? {
+            let Some((name, number)) = object.location.filename().zip(number_of(&object)) else { continue };
+            if numbers.contains(&number) {
+                found.push((name.to_owned(), object.size));
+            } else if number >= numbers.end && self.url.place.lists_in_order() {
+                break;
+            }
+        }
+        Ok(found)
     }
 
     /// Leaves out the objects whose names begin with a lower number.
@@ -255,6 +274,11 @@ impl std::fmt::Debug for BackupStore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "BackupStore({})", self.url)
     }
+}
+
+/// The number of the manifest that an object belongs to.
+fn number_of(object: &ObjectMeta) -> Option<u64> {
+    object.location.filename()?.split_once('-')?.0.parse().ok()
 }
 
 fn connect(place: &BackupPlace) -> object_store::Result<Arc<dyn ObjectStore>> {

@@ -181,14 +181,14 @@ async fn retention_removes_only_the_old_continuous_backups_of_its_cluster() {
     let place = folder.path().join("not/there yet");
     let store = in_folder(&place, None);
     assert!(store.list().await.unwrap().is_empty());
-    let old = backup(&store, origin("1"), 0).await;
+    let mut old = backup(&store, origin("1"), 0).await;
     let of_command = backup(&store, BackupOrigin { is_continuous: false, ..origin("1") }, 1).await;
     let of_other = backup(&store, origin("2"), 2).await;
-    let newest = backup(&store, origin("1"), 10).await;
+    let mut newest = backup(&store, origin("1"), 10).await;
     assert_eq!(std::fs::metadata(&place).unwrap().permissions().mode() & 0o777, 0o700);
     assert_eq!(store.remove_old("1", Duration::from_secs(90), second(100)).await, Ok(Vec::new()));
     assert_eq!(store.remove_old("1", Duration::ZERO, second(100)).await, Ok(vec![old.id().clone()]));
-    assert_eq!((old.is_intact().await, newest.is_intact().await), (Ok(false), Ok(true)));
+    assert_eq!((old.check().await.is_ok(), newest.check().await), (false, Ok(())));
     assert_eq!(store.ids().await.unwrap(), [&of_command, &of_other, &newest].map(|writer| writer.id().clone()));
 
     assert!(matches!(restored(&store, None).await, Err(Error::NoChoice(_))));
@@ -224,6 +224,35 @@ async fn a_long_chain_is_listed_in_ranges_and_no_name_is_lost() {
         store.put(&id, &format!("manifests/{name}"), Vec::new()).await.unwrap();
     }
     assert_eq!(store.manifest_names(&id).await.unwrap(), names);
+}
+
+#[tokio::test]
+async fn the_checks_of_a_long_chain_reach_each_object_also_after_a_change_of_the_writer() {
+    let store = BackupStore::in_memory(None);
+    let mut first = backup(&store, origin("1"), 0).await;
+    for at in (5..).take(crate::inventory::WINDOW as usize + 9) {
+        add(&mut first, "c", at).await;
+    }
+    let (mut next, _) = store.resume(&origin("1")).await.unwrap().unwrap();
+    assert_eq!([next.check().await, next.check().await], [Ok(()), Ok(())]);
+    let (name, _) = store.objects_in(first.id(), "changes", 3..4).await.unwrap().remove(0);
+    store.put(first.id(), &format!("changes/{name}"), vec![0]).await.unwrap();
+    for mut writer in [first, next] {
+        assert_eq!([writer.check().await.is_ok(), writer.check().await.is_ok()], [true, false]);
+    }
+}
+
+#[tokio::test]
+async fn the_branch_with_more_entries_is_the_later_one() {
+    let store = BackupStore::in_memory(None);
+    let with_entries =
+        |at, end: u64| BackupCut { resume: serde_json::json!({"history": "1-0", "ends": {"0": end}}), ..cut(at) };
+    let mut old = backup(&store, origin("1"), 0).await;
+    let (mut new, _) = store.resume(&origin("1")).await.unwrap().unwrap();
+    old.commit(with_entries(900, 1)).await.unwrap();
+    old.commit(with_entries(901, 2)).await.unwrap();
+    new.commit(with_entries(5, 3)).await.unwrap();
+    assert_eq!(store.choose(BackupChoice::default()).await.unwrap().time, second(5));
 }
 
 #[tokio::test]

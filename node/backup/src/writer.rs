@@ -9,8 +9,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use callboard_types::Timestamp;
 
-use crate::catalog::{self, BackupOutline};
+use crate::catalog;
 use crate::error::{Error, blocking};
+use crate::inventory::ChainInventory;
 use crate::manifest::{BackupManifest, BackupOrigin, BackupSummary};
 use crate::names::{BackupId, ManifestName};
 use crate::object::{OBJECT_BYTES, ObjectContent, ObjectEntry};
@@ -20,7 +21,7 @@ use crate::store::BackupStore;
 /// A moment at which the logs of the cluster are consistent with each other.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupCut {
-    /// Its time. If a clock has gone back, the backup uses a time just after its previous cut.
+    /// Its time. It is before that of the previous cut if a clock has gone back.
     pub at: Timestamp,
     /// The highest revision or epoch that the caller knows, or 0. The writer adds the revisions of the rows.
     pub highest: u64,
@@ -41,6 +42,7 @@ pub struct BackupWriter {
     waiting: VecDeque<(ObjectContent, Bytes)>,
     /// The objects that are stored and in no manifest yet.
     stored: Vec<ObjectEntry>,
+    inventory: ChainInventory,
 }
 
 impl BackupStore {
@@ -77,17 +79,8 @@ impl BackupStore {
     ///
     /// The folder or bucket fails.
     pub async fn resume(&self, origin: &BackupOrigin) -> Result<Option<(BackupWriter, BackupSummary)>, Error> {
-        // No write is backed up meanwhile, so the older backups are not listed.
-        let mut ids = self.continuous(&origin.cluster).await?;
-        let mut backups: Vec<BackupOutline> = Vec::new();
-        while let Some(last) = ids.last().cloned() {
-            let of_same_second = ids.split_off(ids.partition_point(|id| id.began() < last.began()));
-            backups = self.outlines(of_same_second, None).await?;
-            if backups.iter().any(|backup| backup.chain.is_some()) {
-                break;
-            }
-        }
-        let newest = catalog::restorable(&backups, Timestamp::MAX).into_iter().max_by_key(|(_, chain)| chain.first.cut);
+        let backups = self.outlines(self.continuous(&origin.cluster).await?, None).await?;
+        let newest = catalog::restorable(&backups, Timestamp::MAX).into_iter().max_by_key(|(_, chain)| chain.rank());
         let Some((id, chain)) = newest.filter(|(_, chain)| chain.gap.is_none()) else { return Ok(None) };
         let summary = match self.trusted_manifest(id, &chain.end).await {
             Ok(manifest) if manifest.backup.origin.has_secrets == origin.has_secrets => manifest.backup,
@@ -107,23 +100,22 @@ impl BackupStore {
     pub async fn remove_old(&self, cluster: &str, retention: Duration, now: Timestamp) -> Result<Vec<BackupId>, Error> {
         let backups = self.outlines(self.continuous(cluster).await?, None).await?;
         let retention = i64::try_from(retention.as_micros()).unwrap_or(i64::MAX);
-        let mut needed_from = Timestamp::MIN;
+        let mut needed = None;
         if let Some((id, chain)) = catalog::oldest_needed(&backups, Timestamp(now.0.saturating_sub(retention))) {
             // The key may have changed since, so the signature is not checked.
             match self.manifest(id, &chain.first).await {
-                Ok(_) => needed_from = chain.first.cut,
+                Ok(_) => needed = Some(chain),
                 Err(error @ (Error::Unavailable(_) | Error::Denied(_))) => return Err(error),
                 Err(_) => {}
             }
         }
-        let obsolete = catalog::obsolete(&backups, needed_from);
+        let obsolete = catalog::obsolete(&backups, needed, now);
         for id in &obsolete {
             self.remove(id).await?;
         }
         Ok(obsolete)
     }
 
-    /// Oldest first.
     async fn continuous(&self, cluster: &str) -> Result<Vec<BackupId>, Error> {
         let mut ids = self.ids().await?;
         ids.retain(|id| id.is_continuous_of(cluster));
@@ -134,7 +126,8 @@ impl BackupStore {
 impl BackupWriter {
     fn new(store: BackupStore, summary: BackupSummary, chain: Option<(ManifestName, ManifestName)>) -> Self {
         let (rows, changes, stored) = (Vec::new(), Vec::new(), Vec::new());
-        Self { store, summary, chain, rows, changes, waiting: VecDeque::new(), stored }
+        let inventory = ChainInventory::new(chain.as_ref().map(|(_, latest)| latest.clone()));
+        Self { store, summary, chain, rows, changes, waiting: VecDeque::new(), stored, inventory }
     }
 
     /// The name of the backup.
@@ -199,9 +192,8 @@ impl BackupWriter {
     /// The folder or bucket fails.
     pub async fn commit(&mut self, cut: BackupCut) -> Result<BackupSummary, Error> {
         let mut backup = BackupSummary { first_cut: cut.at, last_cut: cut.at, ..self.summary.clone() };
-        if let Some((_, latest)) = &self.chain {
+        if self.chain.is_some() {
             backup.first_cut = self.summary.first_cut;
-            backup.last_cut = cut.at.max(latest.cut.saturating_add(Duration::from_micros(1)));
         }
         self.close_objects(1);
         self.upload().await?;
@@ -212,6 +204,7 @@ impl BackupWriter {
         let bytes = manifest.encode(self.store.key.as_ref())?;
         let name = ManifestName::of(self.next_number(), manifest.backup.last_cut, &bytes);
         self.store.put(&self.summary.id, &format!("manifests/{name}"), bytes).await?;
+        self.inventory.add_manifest(&name);
         let first = self.chain.take().map_or_else(|| name.clone(), |(first, _)| first);
         self.chain = Some((first, name));
         self.stored.clear();
@@ -219,23 +212,21 @@ impl BackupWriter {
         Ok(self.summary.clone())
     }
 
-    /// Whether the first manifest and the latest one are still there, or before the first commit the oldest object. If
-    /// not, the folder was emptied or a rule of the bucket removes objects: further commits are of no use.
+    /// Checks that the first and the latest manifest are still there, and a part of the other objects. Repeated calls
+    /// check all of them.
     ///
     /// # Errors
     ///
-    /// The folder or bucket fails.
-    pub async fn is_intact(&self) -> Result<bool, Error> {
-        let paths = match &self.chain {
-            Some((first, latest)) => vec![first.path(self.id()), latest.path(self.id())],
-            None => Vec::from_iter(self.stored.first().map(|entry| entry.path(self.id()))),
-        };
-        for path in paths {
-            if !self.store.exists(&path).await? {
-                return Ok(false);
+    /// [`Error::Missing`]: further commits are of no use. Or the folder or bucket fails.
+    pub async fn check(&mut self) -> Result<(), Error> {
+        if let Some((first, latest)) = &self.chain {
+            for object in [first.path(self.id()), latest.path(self.id())] {
+                if !self.store.exists(&object).await? {
+                    return Err(Error::Missing { object });
+                }
             }
         }
-        Ok(true)
+        self.inventory.check(&self.store, &self.summary.id, self.next_number()).await
     }
 
     fn next_number(&self) -> u64 {
@@ -269,6 +260,7 @@ impl BackupWriter {
             self.store.put(&self.summary.id, &entry.name, bytes).await?;
             self.waiting.pop_front();
             self.summary.bytes = self.summary.bytes.saturating_add(entry.bytes);
+            self.inventory.add_object(number, &entry);
             self.stored.push(entry);
         }
         Ok(())

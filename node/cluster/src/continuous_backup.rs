@@ -17,6 +17,7 @@ use callboard_backup::driver::{self, DriverProgress};
 use callboard_backup::source::BackupSource;
 use callboard_backup::{BackupKey, BackupStore, BackupUrl};
 use callboard_base::clock;
+use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 use callboard_engine::Instant;
 use callboard_network::questions::{NodeQuestion, NodeQuestions, QuestionHandlers};
 use callboard_sidecar::config::BackupConfig;
@@ -86,7 +87,7 @@ struct BackupDuty {
 #[derive(Default)]
 struct KnownBackup {
     is_driving: bool,
-    /// By this node's wall clock.
+    /// By [`clock::steady`], so that a jump of the wall clock does not change the age.
     saved_until: Option<Timestamp>,
     base_percent: Option<u8>,
     trouble: Option<String>,
@@ -131,7 +132,7 @@ impl ContinuousBackup {
 
     /// Waits about `limit` until the backup has all writes so far. Returns at once if another node runs the driver.
     pub async fn flush(&self, limit: Duration) {
-        let (asked, mut known) = (clock::wall(), self.0.known.subscribe());
+        let (asked, mut known) = (clock::steady(), self.0.known.subscribe());
         self.0.hurry.notify_one();
         let saved = known.wait_for(|known| !known.is_driving || known.saved_until >= Some(asked));
         if tokio::time::timeout(limit, saved).await.is_err() {
@@ -145,7 +146,7 @@ impl ContinuousBackup {
             to: self.0.store.url().to_string(),
             is_encrypted: self.0.store.is_encrypted(),
             is_driving: known.is_driving,
-            age: known.saved_until.map(|until| clock::wall().saturating_since(until)),
+            age: known.saved_until.map(|until| clock::steady().saturating_since(until)),
             base_percent: known.base_percent,
             trouble: known.trouble.clone(),
             lacks_store: known.lacks_store,
@@ -167,7 +168,7 @@ impl ContinuousBackup {
                     BackupRole::Follow(node) => self.follow(node, &questions).await,
                 };
                 if drives {
-                    self.drive(me, &questions, &source, &cluster).await;
+                    self.drive(me, &questions, &source, &cluster, joined.tasks().problems()).await;
                 }
             }
         };
@@ -190,7 +191,14 @@ impl ContinuousBackup {
     }
 
     /// Returns when another node runs the driver, too, and is [`chosen`].
-    async fn drive(&self, me: NodeId, questions: &NodeQuestions, source: &dyn BackupSource, cluster: &str) {
+    async fn drive(
+        &self,
+        me: NodeId,
+        questions: &NodeQuestions,
+        source: &dyn BackupSource,
+        cluster: &str,
+        problems: &NodeProblems,
+    ) {
         let duty = &*self.0;
         tracing::info!(to = %duty.store.url(), "this node makes the backups of the cluster");
         duty.known.send_modify(|known| (known.is_driving, known.trouble) = (true, None));
@@ -203,7 +211,8 @@ impl ContinuousBackup {
                 tracing::warn!("backups fail: {why}");
                 warned = Some(now);
             }
-            has_saved |= progress.saved_until.is_some();
+            problems.set(ProblemKind::BackupChainBroken, progress.broken.as_deref().map(broken_chain));
+            has_saved |= progress.saved_until.is_some() || progress.broken.is_some();
             duty.known.send_modify(|known| {
                 // Until this driver has found a backup, the time that the last driver has told still counts.
                 if has_saved {
@@ -227,6 +236,7 @@ impl ContinuousBackup {
             () = driver::remove_old_backups(&duty.store, cluster, duty.keep) => {}
             () = driver::back_up_continuously(source, &duty.store, duty.every, &duty.hurry, show) => {}
         }
+        problems.set(ProblemKind::BackupChainBroken, None);
         duty.known.send_modify(|known| (known.is_driving, known.lacks_store) = (false, false));
     }
 
@@ -240,7 +250,7 @@ impl ContinuousBackup {
             let Some(report) = report.filter(|report| report.is_driving && report.to == to) else { return false };
             let saved_until = report.age.map(|age| {
                 let age = i64::try_from(age.as_micros()).unwrap_or(i64::MAX);
-                Timestamp::from_micros(clock::wall().as_micros().saturating_sub(age))
+                Timestamp::from_micros(clock::steady().as_micros().saturating_sub(age))
             });
             let (base_percent, trouble) = (report.base_percent, report.trouble);
             self.0.known.send_replace(KnownBackup { saved_until, base_percent, trouble, ..KnownBackup::default() });
@@ -250,6 +260,11 @@ impl ContinuousBackup {
         }
         true
     }
+}
+
+fn broken_chain(why: &str) -> Problem {
+    let what = format!("the latest backup cannot be restored, and a new one is not whole yet: {why}");
+    Problem::new(ProblemKind::BackupChainBroken, what, "find out what removes objects there, such as a lifecycle rule")
 }
 
 /// The node that runs the driver, or else the one that is to. `reports` are those of one URL.

@@ -191,6 +191,20 @@ async fn a_node_that_stops_brings_its_last_write_into_the_backup() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_backup_that_has_lost_an_object_is_replaced() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let app = App::hosting(&[CAT]).await;
+    let url = folder.path().to_str().expect("a path");
+    let node = backing_up(Setup::default().app(&app), url).ready().await;
+    node.wait_log("a full backup is made", TIMEOUT).await;
+    let rows = files_below(folder.path()).into_iter().find(|path| path.to_string_lossy().contains("/rows/"));
+    std::fs::remove_file(rows.expect("the base has rows")).expect("remove an object");
+    node.wait_log("the last backup cannot be restored", 2 * TIMEOUT).await;
+    until_saved(&node, TIMEOUT).await;
+    finish(start(&node, &["backups", url, "--verify"])).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_bucket_that_is_gone_holds_up_no_write_and_gives_no_age() {
     let app = App::hosting(&[CAT]).await;
     let url = format!("s3://shop/backups?endpoint=http://127.0.0.1:{}&region=us-east-1", ports::free());

@@ -9,10 +9,10 @@ use std::time::Duration;
 use callboard_tests::app::App;
 use callboard_tests::cluster::{Cluster, ids};
 use callboard_tests::lan::skip;
-use callboard_tests::node::Setup;
+use callboard_tests::node::{Node, Setup};
 use callboard_tests::wait::{TIMEOUT, busy, eventually};
 use parking_lot::Mutex;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::register::KIND;
 use crate::scene::{Owners, Scene, report};
@@ -90,4 +90,45 @@ async fn a_single_node_whose_clock_was_set_back_says_how_long_its_reminders_wait
         app.calls().iter().any(|call| call.path.contains("/remind/r")).then_some(())
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make faults"]
+async fn backups_go_on_after_a_clock_was_ahead_and_the_latest_one_is_restored() {
+    let Some(library) = library() else { return skip("libfaketime is missing: install the package faketime") };
+    let setup = Setup::default();
+    let file = setup.home().join("clock");
+    let url = setup.home().join("backups").display().to_string();
+    let mut node = faked(&library, &file, setup.arg(format!("--backup-to={url}"))).ready().await;
+    let until_full = async |node: &Node, count: usize| {
+        eventually(TIMEOUT, "another full backup", async || {
+            let listed = node.run_command(&["backups", &url, "--json"]);
+            let listed: Value = serde_json::from_slice(&listed.stdout).ok()?;
+            let mut whole = listed["backups"].as_array()?.iter().filter(|backup| backup["state"] == "whole");
+            whole.nth(count - 1).map(drop)
+        })
+        .await;
+    };
+    until_full(&node, 1).await;
+    for (seconds, count) in [(30 * 24 * 3_600, 2), (0, 3), (30 * 24 * 3_600, 4)] {
+        set(&file, seconds);
+        until_full(&node, count).await;
+    }
+    node.kill();
+    set(&file, 0);
+    node.restart_ready().await;
+    until_full(&node, 5).await;
+    node.post("/v1.0/state/statestore").json(&json!([{"key": "k", "value": 7}])).send().await.expect_empty();
+    let etag = async |node: &Node| {
+        let read = node.get("/v1.0/state/statestore/k").send().await.expect(200);
+        read.header("etag").expect("an ETag").parse::<u64>().expect("a number")
+    };
+    let given_out = etag(&node).await;
+    assert!(node.run_command(&["backup", &url]).status.success());
+    node.kill();
+
+    let new = Setup::default().ready().await;
+    let restored = new.run_command(&["restore", &url]);
+    assert!(restored.status.success(), "{restored:?}");
+    assert!(etag(&new).await > given_out);
 }

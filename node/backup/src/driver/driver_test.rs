@@ -219,18 +219,36 @@ async fn a_backup_does_not_go_on_in_another_history() {
 }
 
 #[tokio::test]
-async fn a_folder_that_was_emptied_gets_a_new_base() {
-    let (cluster, folder) = (CountingCluster::with(9), tempfile::tempdir().unwrap());
-    let path = folder.path().join("backups");
-    let store = BackupStore::open(&BackupUrl::parse(path.to_str().unwrap()).unwrap(), None).unwrap();
-    let mut driver = BackupDriver::new(&cluster, &store, Some(HOUR));
-    settle(&mut driver).await;
-    std::fs::remove_dir_all(&path).unwrap();
-    cluster.0.lock().seconds += 60;
-    driver.take_cut().await.unwrap();
-    assert_eq!(driver.saved_until, None);
-    settle(&mut driver).await;
-    assert_eq!(restored(&store).await, Some(cluster.rows()));
+async fn a_backup_that_has_lost_any_object_gets_a_new_base() {
+    for lost in ["rows/0000000001", "changes/0000000002", "manifests/0000000002", "manifests/0000000003"] {
+        let cluster = CountingCluster::with(9);
+        let folder = tempfile::tempdir().unwrap();
+        let store = BackupStore::open(&BackupUrl::parse(folder.path().to_str().unwrap()).unwrap(), None).unwrap();
+        let mut driver = BackupDriver::new(&cluster, &store, Some(HOUR));
+        for value in 2..5 {
+            cluster.write(0, Some(value));
+            settle(&mut driver).await;
+        }
+        let whole = driver.whole.as_mut().unwrap();
+        whole.check_due = clock::runtime();
+        let beside = folder.path().join(whole.summary().unwrap().id.as_str()).join(lost);
+        let mut files = std::fs::read_dir(beside.parent().unwrap()).unwrap().map(|file| file.unwrap().path());
+        std::fs::remove_file(files.find(|path| path.to_str().unwrap().contains(lost)).unwrap()).unwrap();
+        driver.take_cut().await.unwrap();
+        assert!(driver.saved_until.is_none() && driver.progress().broken.is_some(), "{lost}");
+        settle(&mut driver).await;
+        assert_eq!((restored(&store).await, driver.progress().broken), (Some(cluster.rows()), None));
+    }
+}
+
+#[tokio::test]
+async fn the_backup_of_an_older_copy_of_the_data_is_the_latest_one() {
+    let store = BackupStore::in_memory(None);
+    for keys in [9, 4, 5] {
+        let cluster = CountingCluster::with(keys);
+        back_up_once(&cluster, &store, |_| ()).await.unwrap();
+        assert_eq!(restored(&store).await, Some(cluster.rows()));
+    }
 }
 
 #[tokio::test]
@@ -266,6 +284,7 @@ enum BackupEvent {
     DropChanges,
     FailOver,
     HourPasses,
+    ClockGoesBack,
 }
 
 fn event() -> impl Strategy<Value = BackupEvent> {
@@ -277,6 +296,7 @@ fn event() -> impl Strategy<Value = BackupEvent> {
         1 => Just(BackupEvent::DropChanges),
         1 => Just(BackupEvent::FailOver),
         1 => Just(BackupEvent::HourPasses),
+        1 => Just(BackupEvent::ClockGoesBack),
     ]
 }
 
@@ -300,6 +320,7 @@ async fn play(events: Vec<BackupEvent>) {
             BackupEvent::DropChanges => cluster.drop_changes(),
             BackupEvent::FailOver => driver = BackupDriver::new(&cluster, &store, Some(HOUR)),
             BackupEvent::HourPasses => cluster.0.lock().seconds += 3_600,
+            BackupEvent::ClockGoesBack => cluster.0.lock().seconds -= 8 * 3_600,
         }
     }
     cluster.0.lock().fails_in = None;

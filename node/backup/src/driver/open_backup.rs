@@ -3,25 +3,27 @@
 //! A position moves only after the writer has taken what lies before it. So every call can be repeated after an error,
 //! and no change is left out.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
+use callboard_base::clock;
 use callboard_types::Timestamp;
 use futures_util::future::join_all;
-use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use super::{BaseProgress, Error};
-use crate::source::{BackupSource, BaseScan, ChangeRange, ClusterCut, SourceError};
+use crate::history::{HistoryPlace, LogPositions};
+use crate::source::{BackupSource, BaseScan, ClusterCut, SourceError};
 use crate::{BackupCut, BackupOrigin, BackupStore, BackupSummary, BackupWriter};
 
 /// How many pages of rows are read at a time. With more, a backup would take the processors from the calls.
 const SCANS_AT_ONCE: usize = 2;
 /// How many pages of changes are read at a time.
 const RANGES_AT_ONCE: usize = 8;
-/// A cluster without writes gets a manifest this often. Otherwise it would not notice that its backup is gone.
+/// A cluster without writes gets a manifest this often. It shows that the backup has reached that time.
 const IDLE_MANIFEST: Duration = Duration::from_secs(60);
-/// How often the driver checks, before it writes a manifest, that the earlier objects are still in the store.
-const CHECK_EVERY: Duration = Duration::from_secs(20);
+/// The pause between two checks that the earlier objects are still in the store.
+const CHECK_EVERY: Duration = Duration::from_secs(10);
 
 pub(super) struct OpenBackup {
     writer: BackupWriter,
@@ -33,20 +35,20 @@ pub(super) struct OpenBackup {
     rows: u64,
     /// The last manifest, and the positions in it. `None`: the backup cannot be restored yet.
     committed: Option<(BackupSummary, LogPositions)>,
-    /// The time of the cut at which its objects were last found in the store.
-    checked: Option<Timestamp>,
-}
-
-/// Each manifest has these, so that another driver can go on.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct LogPositions {
-    history: String,
-    ends: BTreeMap<u32, u64>,
+    /// When the next check of its objects is due.
+    pub(super) check_due: Instant,
+    /// When this driver has begun or continued it.
+    pub(super) opened: Instant,
 }
 
 impl OpenBackup {
-    /// The backup gets all rows, and all changes after `cut`.
-    pub(super) fn begin(store: &BackupStore, cut: &ClusterCut, is_continuous: bool) -> Result<Self, Error> {
+    /// The backup gets all rows, and all changes after `cut`. `latest` was read from the store before that cut.
+    pub(super) fn begin(
+        store: &BackupStore,
+        latest: HistoryPlace,
+        cut: &ClusterCut,
+        is_continuous: bool,
+    ) -> Result<Self, Error> {
         let (has_secrets, at) = (store.is_encrypted(), Timestamp::from_micros(cut.at_micros));
         let scan = |(log, end): (&u32, &u64)| {
             (BaseScan { history: cut.history.clone(), log: *log, not_before: *end, cursor: None, has_secrets }, 0)
@@ -54,18 +56,19 @@ impl OpenBackup {
         Ok(Self {
             writer: store.begin(BackupOrigin { is_continuous, ..origin(store, cut) }, at)?,
             has_secrets,
-            taken: LogPositions { history: cut.history.clone(), ends: cut.ends.clone() },
+            taken: LogPositions::after(latest, cut),
             unread: cut.ends.iter().map(scan).collect(),
             rows: 0,
             committed: None,
-            checked: None,
+            check_due: clock::runtime(),
+            opened: clock::runtime(),
         })
     }
 
     /// Opens the newest continuous backup of the cluster at its last manifest.
     pub(super) async fn resume(store: &BackupStore, cut: &ClusterCut) -> Result<Option<Self>, Error> {
         let Some((writer, summary)) = store.resume(&origin(store, cut)).await? else { return Ok(None) };
-        let Ok(taken) = serde_json::from_value::<LogPositions>(summary.resume.clone()) else { return Ok(None) };
+        let Some(taken) = LogPositions::of(&summary) else { return Ok(None) };
         Ok(Some(Self {
             writer,
             has_secrets: store.is_encrypted(),
@@ -73,7 +76,8 @@ impl OpenBackup {
             unread: VecDeque::new(),
             rows: summary.rows,
             committed: Some((summary, taken)),
-            checked: None,
+            check_due: clock::runtime(),
+            opened: clock::runtime(),
         }))
     }
 
@@ -130,12 +134,12 @@ impl OpenBackup {
         if self.has_rows_to_read() {
             return Ok(());
         }
+        self.check().await?;
         let at = Timestamp::from_micros(cut.at_micros);
         let is_current = self.committed.as_ref().is_some_and(|(summary, positions)| {
-            *positions == self.taken && at.saturating_since(summary.last_cut) < IDLE_MANIFEST
+            *positions == self.taken && (summary.last_cut..summary.last_cut.saturating_add(IDLE_MANIFEST)).contains(&at)
         });
         if !is_current {
-            self.check(at).await?;
             let resume = serde_json::to_value(&self.taken).unwrap_or_default();
             let summary = self.writer.commit(BackupCut { at, highest: cut.highest, resume }).await?;
             self.committed = Some((summary, self.taken.clone()));
@@ -143,20 +147,18 @@ impl OpenBackup {
         Ok(())
     }
 
-    /// Without this, a store that was emptied would get changes without a base, and they would count as a good backup.
-    async fn check(&mut self, at: Timestamp) -> Result<(), Error> {
-        if self.checked.is_none_or(|checked| at.saturating_since(checked) >= CHECK_EVERY) {
-            if !self.writer.is_intact().await? {
-                return Err(crate::Error::Missing { object: self.writer.id().to_string() }.into());
-            }
-            self.checked = Some(at);
+    /// Without this, a backup that has lost an object would get further changes, and would count as a good one.
+    async fn check(&mut self) -> Result<(), Error> {
+        if clock::runtime() >= self.check_due {
+            self.writer.check().await?;
+            self.check_due = clock::runtime() + CHECK_EVERY;
         }
         Ok(())
     }
 
     /// Reads the next page of a few logs that are behind `cut`.
     async fn read_changes(&mut self, source: &dyn BackupSource, cut: &ClusterCut) -> Result<(), Error> {
-        let ranges = self.taken.ranges_to(cut, self.has_secrets);
+        let ranges = self.taken.ranges_to(cut, self.has_secrets, RANGES_AT_ONCE);
         let asked: Vec<_> = ranges.iter().map(|range| source.changes(range)).collect();
         let pages = join_all(asked).await;
         for (range, page) in ranges.into_iter().zip(pages) {
@@ -169,23 +171,6 @@ impl OpenBackup {
             self.taken.ends.insert(range.log, page.reached);
         }
         Ok(())
-    }
-}
-
-impl LogPositions {
-    /// Whether `cut` continues the same logs.
-    fn lead_to(&self, cut: &ClusterCut) -> bool {
-        let follows = |(log, end): (&u32, &u64)| cut.ends.get(log).is_some_and(|later| later >= end);
-        self.history == cut.history && self.ends.len() == cut.ends.len() && self.ends.iter().all(follows)
-    }
-
-    /// The first few ranges that are missing up to `cut`.
-    fn ranges_to(&self, cut: &ClusterCut, has_secrets: bool) -> Vec<ChangeRange> {
-        let missing = |(log, after): (&u32, &u64)| {
-            let until = cut.ends.get(log).copied().filter(|until| until > after)?;
-            Some(ChangeRange { history: self.history.clone(), log: *log, after: *after, until, has_secrets })
-        };
-        self.ends.iter().filter_map(missing).take(RANGES_AT_ONCE).collect()
     }
 }
 

@@ -1,0 +1,65 @@
+//! Orders the manifests of one cluster by its history. A clock may jump, so their times do not tell which is the latest.
+//!
+//! Logs only grow, so a later cut has more entries. They become shorter by a recovery, which raises the generation, or
+//! by an older copy of a data directory. A backup that begins behind the latest manifest therefore takes the next
+//! timeline.
+//!
+//! Source: PostgreSQL's manual, "Continuous Archiving and Point-in-Time Recovery", section "Timelines".
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::manifest::BackupSummary;
+use crate::source::{ChangeRange, ClusterCut};
+
+/// The place of a cut in the history of its cluster. Cuts with equal places have the same rows.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct HistoryPlace {
+    pub timeline: u64,
+    pub generation: u64,
+    /// Of all logs together.
+    pub entries: u64,
+}
+
+/// Each manifest has these, so that another driver can go on.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LogPositions {
+    #[serde(default)]
+    timeline: u64,
+    history: String,
+    pub ends: BTreeMap<u32, u64>,
+}
+
+impl LogPositions {
+    /// The positions of a cut that was made after a manifest at `latest` was read.
+    pub fn after(latest: HistoryPlace, cut: &ClusterCut) -> Self {
+        let same = Self { timeline: latest.timeline, history: cut.history.clone(), ends: cut.ends.clone() };
+        if same.place() < latest { Self { timeline: latest.timeline.saturating_add(1), ..same } } else { same }
+    }
+
+    pub fn of(summary: &BackupSummary) -> Option<Self> {
+        Self::deserialize(&summary.resume).ok()
+    }
+
+    pub fn place(&self) -> HistoryPlace {
+        let generation = self.history.rsplit('-').next().and_then(|text| text.parse().ok()).unwrap_or_default();
+        let entries = self.ends.values().copied().fold(0, u64::saturating_add);
+        HistoryPlace { timeline: self.timeline, generation, entries }
+    }
+
+    /// Whether `cut` continues the same logs.
+    pub fn lead_to(&self, cut: &ClusterCut) -> bool {
+        let follows = |(log, end): (&u32, &u64)| cut.ends.get(log).is_some_and(|later| later >= end);
+        self.history == cut.history && self.ends.len() == cut.ends.len() && self.ends.iter().all(follows)
+    }
+
+    /// The first `most` ranges that are missing up to `cut`.
+    pub fn ranges_to(&self, cut: &ClusterCut, has_secrets: bool, most: usize) -> Vec<ChangeRange> {
+        let missing = |(log, after): (&u32, &u64)| {
+            let until = cut.ends.get(log).copied().filter(|until| until > after)?;
+            Some(ChangeRange { history: self.history.clone(), log: *log, after: *after, until, has_secrets })
+        };
+        self.ends.iter().filter_map(missing).take(most).collect()
+    }
+}
