@@ -126,7 +126,8 @@ fn files(endings: &[&str]) -> Vec<(String, String)> {
             let path = entry.expect("an entry").path();
             let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default().to_owned();
             // Git ignores these. `.ci/rocksdb` writes `.cargo/rocksdb.toml`, with folders of this machine.
-            if ["target", ".git", "node_modules", "__pycache__", "rocksdb.toml"].contains(&name.as_str()) {
+            let is_built = name == "target" && ["Cargo.toml", "pom.xml"].iter().any(|file| folder.join(file).exists());
+            if is_built || [".git", "node_modules", "__pycache__", "rocksdb.toml"].contains(&name.as_str()) {
                 continue;
             }
             if path.is_dir() {
@@ -147,6 +148,11 @@ fn files(endings: &[&str]) -> Vec<(String, String)> {
             (name, std::fs::read_to_string(&path).expect("read a file of the project"))
         })
         .collect()
+}
+
+#[test]
+fn a_source_folder_with_the_name_of_a_build_folder_is_checked() {
+    assert!(files(&[".rs"]).iter().any(|(path, _)| path.contains("/src/target/")));
 }
 
 /// A file without the items that only tests compile.

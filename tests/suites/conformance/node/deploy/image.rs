@@ -66,3 +66,15 @@ fn the_image_is_built_with_the_current_toolchain_and_binaries() {
     assert_eq!(after("--bin"), ["callboard", "callboard-bench", "callboard-demo"]);
     assert!(read("tests/Cargo.toml").contains("name = \"callboard-demo\""));
 }
+
+#[test]
+fn the_build_gets_all_sources_and_no_settings_of_this_machine() {
+    let ignored = text("Dockerfile.dockerignore");
+    for line in ignored.lines().filter(|line| !line.starts_with('#')) {
+        assert!(!line.contains(['*', '?', '[', '!']), "{line} may match sources");
+        let path = root().join(line);
+        let is_built = path.ends_with("target") && path.with_file_name("Cargo.toml").exists();
+        assert!(is_built || [".git", ".callboard", ".cargo/rocksdb.toml"].contains(&line), "{line} may have sources");
+    }
+    assert!(ignored.lines().any(|line| line == ".cargo/rocksdb.toml"));
+}
