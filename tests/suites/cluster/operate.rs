@@ -279,6 +279,20 @@ async fn a_node_is_drained_from_another_node() {
     let line = async || named(cluster.node(0), "app-2").await.expect("it is registered");
     let drain = format!("/cluster/v1/drain?node={}", line().await["id"].as_str().expect("an id"));
     cluster.node(0).post("/cluster/v1/drain?node=unknown").send().await.expect(404);
+    // None of these may act on the node that gets them.
+    let other = line().await["id"].as_str().expect("an id").to_owned();
+    for (request, status) in [
+        (format!("leave?node={other}"), 409),
+        ("leave?node=app-2".to_owned(), 409),
+        ("leave?node=".to_owned(), 400),
+        ("drain?node=".to_owned(), 400),
+        (format!("leave?id={other}"), 400),
+        (format!("drain?Node={other}"), 400),
+        (format!("recover?node={other}"), 400),
+    ] {
+        cluster.node(0).post(&format!("/cluster/v1/{request}")).send().await.expect(status);
+    }
+    cluster.node(0).get(&format!("/cluster/v1/ready?node={other}")).send().await.expect(400);
     cluster.node(0).post(&drain).send().await.expect(202);
     eventually(DRAINED, "the node holds nothing", async || {
         let line = line().await;

@@ -103,6 +103,9 @@ pub async fn handle(node: &Arc<NodeContext>, path: AdminPath, request: Request<B
         Ok(query) => query,
         Err(error) => return error.into_response(),
     };
+    if let Err(error) = operate::check_addressee(path.segments().as_slice(), &query) {
+        return error.into_response();
+    }
     let role = request.extensions().get().copied();
     let answer = match (request.method(), path.segments().as_slice()) {
         (&Method::GET, ["actors" | "state" | "reminders" | "jobs"]) if restore::holds_lists(node) => {

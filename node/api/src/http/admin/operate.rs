@@ -11,7 +11,7 @@
 //! | `POST drain?node=` | begins the drain of the storage node with this id; 202 at once, unless it is this node |
 //! | `POST recover?accept=data-loss` | gives up the nodes that do not answer; without `accept`, only lists the losses |
 //! | `POST keys` | replaces the keys of the links between nodes, and the join token; the answer does not contain them |
-//! | `POST leave?wait=` | like `drain`; the node then leaves the cluster and stops |
+//! | `POST leave?node=&wait=` | like `drain`; the node then leaves the cluster and stops. 409 if `node` is another one |
 //! | `POST remove?node=&wait=` | like `leave`, for the dead node with this id |
 //! | `GET replicas`, `PUT replicas?count=` | the number of copies, and how many partitions lack it; `PUT` does not wait |
 //!
@@ -49,6 +49,20 @@ const READY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The default and the longest `wait` of drain and leave. Both go on after the answer.
 const WAIT: Duration = Duration::from_secs(300);
 const MAX_WAIT: Duration = Duration::from_secs(3_600);
+
+/// Refuses a request whose caller may mean another node than the one on which it would act. `path` is below `/cluster/v1/`.
+pub fn check_addressee(path: &[&str], query: &QueryParameters) -> Result<(), ApiError> {
+    if matches!(path, ["drain" | "leave" | "remove"]) {
+        // An empty or misspelled `node` must not select this node.
+        return query.refuse_others(&["node", "wait"]);
+    }
+    if query.get("node").is_some() {
+        return Err(ApiError::bad_request(
+            "this request has no parameter node: it is about the whole cluster, or about the node that gets it",
+        ));
+    }
+    Ok(())
+}
 
 pub async fn status(node: &Arc<NodeContext>) -> Response<Body> {
     let backups = continuous_backup::reports(&node.cluster.questions);
@@ -172,7 +186,7 @@ pub async fn ready(node: &Arc<NodeContext>) -> Result<Response<Body>, ApiError> 
 pub async fn drain(node: &Arc<NodeContext>, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
     let wait = wait(query)?;
     let own = node.cluster.joined.node().to_string();
-    if let Some(other) = query.get("node").filter(|id| !id.is_empty() && *id != own) {
+    if let Some(other) = query.get("node").filter(|id| *id != own) {
         return drain_other(node, other).await;
     }
     give_up_store(node, wait).await?;
@@ -205,6 +219,11 @@ async fn give_up_store(node: &Arc<NodeContext>, wait: Duration) -> Result<(), Ap
 
 pub async fn leave(node: &Arc<NodeContext>, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
     let wait = wait(query)?;
+    if query.get("node").is_some_and(|id| id != node.cluster.joined.node().to_string()) {
+        let why =
+            "node is not the id of this node. Send leave to the node that is to leave; for a dead one, use remove";
+        return Err(ApiError::new(ApiCode::Conflict, why));
+    }
     give_up_store(node, wait).await?;
     node.cluster.begin_leave(node.shutdown().graceful.clone()).await.map_err(refused)?;
     let holding = node.cluster.drained(wait).await;
