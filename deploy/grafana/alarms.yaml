@@ -1,10 +1,23 @@
 # Alarms for Prometheus. Test them with: promtool test rules alarms_test.yaml
 #
+# The first two cover all that `callboard status` lists. The others watch single figures, and name a node or a topic.
 # Each storage node judges the whole cluster, so several nodes may raise the same alarm. A node renews its own certificate
 # two days before it expires.
 groups:
   - name: callboard
     rules:
+      - alert: CallboardCriticalProblem
+        expr: max by (job, namespace, kind) (callboard_problems{severity="critical"}) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The cluster has the problem {{ $labels.kind }}. `callboard status` says what to do."
+      - alert: CallboardProblem
+        expr: max by (job, namespace, kind) (callboard_problems{severity="warning"}) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The cluster has the problem {{ $labels.kind }}. `callboard status` says what to do."
       - alert: CallboardNodeDown
         expr: up{job="callboard"} == 0
         for: 2m

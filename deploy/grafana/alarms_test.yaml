@@ -137,3 +137,24 @@ tests:
           - exp_labels: { severity: warning, topic: orders, group: bad }
             exp_annotations:
               summary: "bad has given up events of orders. See `callboard topics`."
+  - interval: 1m
+    input_series:
+      - { series: 'callboard_problems{instance="a",kind="damaged-copy",severity="critical"}', values: 1x24 }
+      - { series: 'callboard_problems{instance="b",kind="damaged-copy",severity="critical"}', values: 1x24 }
+      - { series: 'callboard_problems{instance="a",kind="no-owner",severity="critical"}', values: 0x19 1 0x3 }
+      - { series: 'callboard_problems{instance="a",kind="events-dropped",severity="warning"}', values: 1x24 }
+      - { series: 'callboard_problems{instance="b",kind="events-dropped",severity="warning"}', values: 1x24 }
+      - { series: 'callboard_problems{instance="a",kind="node-down",severity="warning"}', values: 0x19 1 0x3 }
+    alert_rule_test:
+      - alertname: CallboardCriticalProblem
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { severity: critical, kind: damaged-copy }
+            exp_annotations:
+              summary: "The cluster has the problem damaged-copy. `callboard status` says what to do."
+      - alertname: CallboardProblem
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { severity: warning, kind: events-dropped }
+            exp_annotations:
+              summary: "The cluster has the problem events-dropped. `callboard status` says what to do."

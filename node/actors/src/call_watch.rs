@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_base::problems::{Problem, ProblemKind};
 use callboard_base::tasks::Tasks;
 use callboard_network::questions::NodeQuestions;
 use callboard_sidecar::config::NodeLimits;
@@ -78,10 +79,12 @@ impl DeadlockWatch {
         let after = self.limits.deadlock;
         let least = if after.is_zero() { STUCK_AFTER } else { STUCK_AFTER.min(after) };
         if !self.owners.serving().iter().any(|state| state.scheduler.calls.has_stuck_call(least)) {
+            self.list(&[]);
             return None;
         }
         let survey = CallSurvey::take(&self.questions, least).await;
         let (mut next_in, mut lines) = (None::<Duration>, 0);
+        let mut lasting = Vec::new();
         for cycle in survey.cycles.iter().filter(|cycle| survey.calls[cycle.victim].id.owner == self.node.0) {
             let (victim, text) = (&survey.calls[cycle.victim], cycle.text(&survey.calls));
             let owner = self.owners.get(PartitionId(victim.id.partition));
@@ -98,14 +101,29 @@ impl DeadlockWatch {
                 None if cycle.is_certain => format!("These calls wait for each other: {text}"),
                 None => format!("This is a suspected deadlock: {text}. The calls do not prove it, so none is failed"),
             };
+            let kind = if cycle.is_certain { ProblemKind::Deadlock } else { ProblemKind::DeadlockSuspected };
+            lasting.push(cycle_problem(kind, text));
             if lines < LINES && state.scheduler.calls.note_cycle(victim, &line) {
                 lines += 1;
                 tracing::warn!("{line}");
             }
         }
+        self.list(&lasting);
         let surveyed = u32::try_from(survey.calls.len()).unwrap_or(u32::MAX);
         let rest = REST_PER_CALL.saturating_mul(surveyed).min(LONGEST_REST);
         tokio::time::sleep(rest).await;
         next_in.map(|left| left.saturating_sub(rest))
     }
+
+    fn list(&self, cycles: &[Problem]) {
+        for kind in [ProblemKind::Deadlock, ProblemKind::DeadlockSuspected] {
+            self.tasks.problems().set(kind, cycles.iter().filter(|cycle| cycle.kind == kind).cloned());
+        }
+    }
+}
+
+fn cycle_problem(kind: ProblemKind, cycle: String) -> Problem {
+    let verb = if kind == ProblemKind::Deadlock { "wait" } else { "seem to wait" };
+    let advice = "change the order of the calls, or make the type reentrant. `callboard calls` shows the deadlock";
+    Problem::new(kind, format!("these calls {verb} for each other: {cycle}"), advice).about(cycle)
 }

@@ -65,7 +65,7 @@ pub enum ConsoleRole {
 pub struct NodeMention {
     /// Unique in the cluster.
     pub id: String,
-    /// Two nodes may have the same name.
+    /// `name@address` if several nodes were given the same name.
     pub name: String,
 }
 
@@ -110,8 +110,30 @@ pub struct StatusAnswer {
     pub shared_store: bool,
     /// One for each URL that a running node has as `--backup-to`.
     pub backups: Vec<BackupAge>,
-    /// What an operator should know or do, in sentences.
-    pub notes: Vec<String>,
+    /// All that is wrong in the cluster, the worst first. All is well if this is empty.
+    pub problems: Vec<ListedProblem>,
+}
+
+/// Something that an operator must know. The texts begin in lower case, and have no final full stop.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ListedProblem {
+    /// A fixed name, such as `node-down`. Later versions add kinds.
+    pub kind: String,
+    /// `critical` or `warning`.
+    pub severity: String,
+    /// `None`: it concerns the whole cluster.
+    pub node: Option<NodeMention>,
+    /// Tells problems of one kind and node apart, such as a topic. It may be empty.
+    pub subject: String,
+    /// What is wrong. It names the node and the subject.
+    pub what: String,
+    /// What to do.
+    pub advice: String,
+    /// When a node first noticed it, in RFC 3339.
+    pub since: String,
+    /// For a past event, how many items it has affected. 0 for a condition that lasts.
+    pub count: u64,
 }
 
 /// The continuous backups to one URL.
@@ -182,7 +204,7 @@ pub struct NodesAnswer {
 pub struct ListedNode {
     /// Unique in the cluster.
     pub id: String,
-    /// Two nodes may have the same name.
+    /// `name@address` if several nodes were given the same name.
     pub name: String,
     /// Its failure domain, or empty.
     pub zone: String,

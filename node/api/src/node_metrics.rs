@@ -8,6 +8,7 @@ use callboard_actors::PartitionOwners;
 use callboard_admin::topics::{ConsumerGroupLine, TopicLine, TopicList};
 use callboard_base::clock;
 use callboard_base::metrics::{Metrics, computed, computed_by};
+use callboard_base::problems::ProblemKind;
 use callboard_cluster::shared_store::SharedStore;
 use callboard_cluster::status::{ClusterSummary, group_name};
 use callboard_cluster::{ClusterMember, STORE};
@@ -156,6 +157,7 @@ fn health(member: &ClusterMember) -> Vec<MetricFamily> {
     let alarms = member.joined.groups().data_alarms();
     let has_lost_writes = alarms.lacks_writes || alarms.has_dropped_writes || !alarms.kept_stores.is_empty();
     vec![
+        problems(member),
         gauge(
             "callboard_lost_writes",
             "1 if this node lacks writes that it had confirmed, or keeps writes that the cluster has lost.",
@@ -190,6 +192,18 @@ fn health(member: &ClusterMember) -> Vec<MetricFamily> {
         gauge("callboard_disk_size_bytes", "Size of the disk of the data directory.", room.map(|(_, all)| all as f64)),
         gauge("callboard_data_bytes", "Size of the files of the store.", Some(bytes_in(&dir.join(STORE)) as f64)),
     ]
+}
+
+/// Each kind has a sample, so that an alarm sees the end of a problem. A node without replicas has none.
+fn problems(member: &ClusterMember) -> MetricFamily {
+    let mut samples = Vec::new();
+    if let Some(problems) = member.recent_problems() {
+        for kind in ProblemKind::ALL {
+            let labels = [("kind", kind.name().to_owned()), ("severity", kind.severity().to_owned())];
+            samples.push((labels, problems.iter().filter(|one| one.problem.kind == *kind).count() as f64));
+        }
+    }
+    computed_by(GAUGE, "callboard_problems", "Problems of the whole cluster that the status lists.", samples)
 }
 
 /// Metrics of the resource files that the node has read.

@@ -11,6 +11,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use callboard_backup::driver::{self, DriverProgress};
@@ -82,6 +83,8 @@ struct BackupDuty {
     started: Instant,
     known: watch::Sender<KnownBackup>,
     hurry: Notify,
+    /// Whether only some of the nodes with this URL had a key when this node last asked them.
+    keys_differ: AtomicBool,
 }
 
 #[derive(Default)]
@@ -117,6 +120,7 @@ impl ContinuousBackup {
             started: clock::monotonic(),
             known: watch::Sender::new(KnownBackup::default()),
             hurry: Notify::new(),
+            keys_differ: AtomicBool::new(false),
         })))
     }
 
@@ -138,6 +142,18 @@ impl ContinuousBackup {
         if tokio::time::timeout(limit, saved).await.is_err() {
             tracing::info!("the node stops before the last writes are in the backup");
         }
+    }
+
+    /// Brings the node's list up to date.
+    pub(crate) fn list_problems(&self, problems: &NodeProblems) {
+        let report = self.report();
+        problems.set(ProblemKind::BackupFailing, failure(&report));
+        // Only the driver asks the others regularly.
+        let keys_differ = (report.is_driving && self.0.keys_differ.load(Ordering::Relaxed)).then(|| {
+            let what = format!("only some of the nodes that back up to {} have a key", report.to);
+            Problem::new(ProblemKind::BackupKeysDiffer, what, "give all of them the same").about(&report.to)
+        });
+        problems.set(ProblemKind::BackupKeysDiffer, keys_differ);
     }
 
     fn report(&self) -> BackupReport {
@@ -183,6 +199,8 @@ impl ContinuousBackup {
         let mut reports = reports(questions).await;
         let own = self.report();
         reports.retain(|_, report| report.to == own.to);
+        let keys_differ = reports.values().any(|other| other.is_encrypted != own.is_encrypted);
+        self.0.keys_differ.store(keys_differ, Ordering::Relaxed);
         reports.insert(me, own);
         match chosen(&reports) {
             Some(node) if node != me => BackupRole::Follow(node),
@@ -283,26 +301,24 @@ pub async fn reports(questions: &NodeQuestions) -> BTreeMap<NodeId, BackupReport
     answers.into_iter().filter_map(|(node, report)| Some((node, report?))).collect()
 }
 
-/// For each URL the report that counts, and what an operator should know about them, in sentences.
-pub fn summarize(reports: BTreeMap<NodeId, BackupReport>) -> (Vec<BackupReport>, Vec<String>) {
+/// For each URL the report that counts.
+pub fn summarize(reports: BTreeMap<NodeId, BackupReport>) -> Vec<BackupReport> {
     let mut by_url: BTreeMap<String, BTreeMap<NodeId, BackupReport>> = BTreeMap::new();
     for (node, report) in reports {
         by_url.entry(report.to.clone()).or_default().insert(node, report);
     }
-    let (mut counting, mut notes) = (Vec::new(), Vec::new());
-    for (to, reports) in &by_url {
-        let Some(report) = chosen(reports).and_then(|node| reports.get(&node)) else { continue };
-        if let Some(why) = &report.trouble {
-            notes.push(format!("backups to {to} fail: {why}"));
-        } else if report.age.is_some_and(|age| age > OLD_AFTER) {
-            notes.push(format!("the last good backup in {to} is more than a minute old"));
-        }
-        if reports.values().any(|other| other.is_encrypted != report.is_encrypted) {
-            notes.push(format!("only some of the nodes that back up to {to} have a key: give all of them the same"));
-        }
-        counting.push(report.clone());
-    }
-    (counting, notes)
+    by_url.values().filter_map(|reports| reports.get(&chosen(reports)?).cloned()).collect()
+}
+
+fn failure(report: &BackupReport) -> Option<Problem> {
+    let to = &report.to;
+    let what = match &report.trouble {
+        Some(why) => format!("backups to {to} fail: {why}"),
+        None if report.age > Some(OLD_AFTER) => format!("the last good backup in {to} is more than a minute old"),
+        None => return None,
+    };
+    let advice = "check that the nodes can write there, and that every partition has an owner";
+    Some(Problem::new(ProblemKind::BackupFailing, what, advice).about(to))
 }
 
 #[cfg(test)]
@@ -334,13 +350,13 @@ mod tests {
 
     #[test]
     fn the_status_has_the_report_of_the_driver_and_names_troubles() {
-        assert_eq!(summarize(by_node([report(false, 90), report(true, 2)])), (vec![report(true, 2)], Vec::new()));
-        let notes = |other| summarize(by_node([report(false, 1), other])).1.join("; ");
+        assert_eq!(summarize(by_node([report(false, 90), report(true, 2)])), [report(true, 2)]);
+        assert_eq!(failure(&report(true, 2)), None);
+        let notes = |report| failure(&report).unwrap().what;
         assert_eq!(notes(report(true, 61)), "the last good backup in s3://shop is more than a minute old");
         let failing = BackupReport { trouble: Some("no answer".to_owned()), ..report(true, 12) };
         assert_eq!(notes(failing), "backups to s3://shop fail: no answer");
-        assert!(notes(BackupReport { is_encrypted: true, ..report(true, 1) }).starts_with("only some"));
         let elsewhere = BackupReport { to: "/backups".to_owned(), ..report(true, 1) };
-        assert_eq!(summarize(by_node([report(true, 1), elsewhere])).0.len(), 2);
+        assert_eq!(summarize(by_node([report(true, 1), elsewhere])).len(), 2);
     }
 }

@@ -62,7 +62,9 @@ use crate::registration::register;
 use crate::reports::{OwnReporter, ReportClient};
 use crate::shared_folder::SHARED_STORE;
 use crate::short_disks::ShortDiskWatch;
-use crate::status::{ClusterSummary, ClusterSurvey, ClusterSurveyor, GroupMoves};
+use crate::status::{
+    ClusterProblem, ClusterSummary, ClusterSurvey, ClusterSurveyor, GroupMoves, OwnProblemWatch, ProblemsFirstSeen,
+};
 use crate::subscribers::{self, PublishedOffers, SubscriberSync};
 use crate::{clocks, handlers, key_rotation, keyring, second_cluster, statistics};
 
@@ -189,6 +191,8 @@ impl ClusterMember {
         let answered = crate::disk_usage::answer(answered, &joined);
         let answered = continuous_backup::answer(answered, backup.clone());
         let answered = statistics::answer(answered, app.stats());
+        let first_seen = ProblemsFirstSeen::default();
+        let answered = first_seen.answer(answered);
         let answered = actors.answer_live_calls(answered);
         let handlers = answered.serve(handlers, holder_of_store(&joined));
         let PeerListeners { links, gossip, .. } = listeners;
@@ -202,7 +206,7 @@ impl ClusterMember {
         let questions = NodeQuestions::new(joined.node(), joined.links.clone(), joined.meta.clone(), view.clone());
         let leadership = GroupLeadership::new(joined.clone(), view.clone());
         reporter.gossip.get_or_init(|| gossip.clone());
-        let surveyor = ClusterSurveyor::new(joined.clone(), view, reports.clone(), reporter, moves.clone());
+        let surveyor = ClusterSurveyor::new(joined.clone(), view, reports.clone(), reporter, moves.clone(), first_seen);
         let resources = joined.local.process.resources.clone();
         let subscriber =
             Subscriber::start(&joined.local.config, app.clone(), actors.clone(), resources, joined.tasks());
@@ -263,6 +267,13 @@ impl ClusterMember {
         tasks.spawn(TaskKind::Service, "generation", generation);
         tasks.spawn(TaskKind::Service, "moves", self.moves.clone().follow(joined.meta.watch(), tasks.clone()));
         tasks.spawn(TaskKind::Service, "health", self.surveyor.clone().follow_health());
+        let problems = OwnProblemWatch {
+            joined: joined.clone(),
+            gossip: self.gossip.clone(),
+            broker: self.broker.clone(),
+            backup: self.backup.clone(),
+        };
+        tasks.spawn(TaskKind::Service, "problems", problems.run());
         let notices = statistics::announce(self.app.stats().clone(), self.questions.clone(), joined.clone());
         tasks.spawn(TaskKind::Service, "kept-traces", notices);
         tasks.spawn(TaskKind::Service, "check-data", self.data_check.clone().run(tasks.clone()));
@@ -311,6 +322,16 @@ impl ClusterMember {
     /// Asks all registered nodes for their reports. It waits up to 1.5 seconds for each answer.
     pub async fn survey(&self) -> ClusterSurvey {
         self.surveyor.survey().await
+    }
+
+    /// All that is wrong in the cluster by this survey, the worst first. Each problem has its beginning.
+    pub async fn problems(&self, survey: &ClusterSurvey) -> Vec<ClusterProblem> {
+        ClusterSurveyor::problems(survey, &self.questions).await
+    }
+
+    /// The problems of the survey of [`Self::recent_summary`].
+    pub fn recent_problems(&self) -> Option<Vec<ClusterProblem>> {
+        self.surveyor.recent_problems()
     }
 
     /// The summary of a survey that is a few seconds old. `None`: the node holds no replicas, or has just started.

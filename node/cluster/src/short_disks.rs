@@ -218,6 +218,8 @@ mod tests {
                 topics_over_budget: false,
                 disk_short: short.contains(&node),
                 disk_slow: slow.contains(&node),
+                data_damaged: false,
+                has_problems: false,
                 missed_firings: "".into(),
                 subscriptions: 0,
             })

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_base::problems::{Problem, ProblemKind};
 use callboard_machine::meta::{
     LATEST_PROTOCOL, MetaCommand, MetaRejection, MetaResponse, MetaState, NodeRecord, StoredRole,
 };
@@ -96,12 +97,19 @@ fn may_finish(state: &MetaState, answered: &BTreeSet<NodeId>) -> Result<(), Erro
 }
 
 /// What the status says about an upgrade that has begun.
-pub(crate) fn note(state: &MetaState) -> Option<String> {
+pub(crate) fn problem(state: &MetaState) -> Option<Problem> {
     let latest = state.nodes.values().map(NodeRecord::protocol).max().filter(|latest| !state.uses(*latest))?;
     match names(state, state.nodes_without(latest)) {
-        Some(older) => Some(format!("an upgrade is under way. These nodes have the earlier version: {older}")),
+        Some(older) => {
+            let what = format!("an upgrade is under way. These nodes have the earlier version: {older}");
+            Some(Problem::new(ProblemKind::UpgradeUnfinished, what, "restart them one by one with the later version"))
+        }
         None if is_shared_store(state) => None,
-        None => Some("all nodes have the later version: `callboard upgrade --finish` switches it on".to_owned()),
+        None => Some(Problem::new(
+            ProblemKind::UpgradeUnfinished,
+            "all nodes have the later version",
+            "`callboard upgrade --finish` switches it on",
+        )),
     }
 }
 
@@ -170,12 +178,12 @@ mod tests {
 
     #[test]
     fn the_status_names_the_next_step_of_an_upgrade() {
-        assert_eq!(note(&upgraded(&[])), None);
-        assert!(note(&upgraded(&[1, 3])).unwrap().ends_with("at b:1"));
+        assert_eq!(problem(&upgraded(&[])), None);
+        assert!(problem(&upgraded(&[1, 3])).unwrap().what.ends_with("at b:1"));
         let mut state = upgraded(&[1, 2, 3]);
-        assert!(note(&state).unwrap().contains("callboard upgrade --finish"));
+        assert!(problem(&state).unwrap().advice.contains("callboard upgrade --finish"));
         state.protocol = LATEST_PROTOCOL;
-        assert_eq!(note(&state), None);
+        assert_eq!(problem(&state), None);
     }
 
     #[test]
@@ -185,6 +193,6 @@ mod tests {
         assert!(!is_shared_store(&state));
         state.nodes.get_mut(&NodeId(2)).unwrap().role = StoredRole::Gateway;
         assert!(is_shared_store(&state));
-        assert_eq!(note(&state), None);
+        assert_eq!(problem(&state), None);
     }
 }

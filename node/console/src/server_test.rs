@@ -42,7 +42,7 @@ fn answer(path: &str, role: &str) -> Value {
     let none = value!([]);
     match path.trim_start_matches("/cluster/v1/") {
         "console" => value!({ "role": role, "node": HOSTILE, "cluster": HOSTILE }),
-        "status" => value!({ "notes": [HOSTILE] }),
+        "status" => value!({ "problems": [{ "what": HOSTILE, "advice": HOSTILE, "since": HOSTILE }] }),
         "nodes" => value!({ "nodes": [{ "id": HOSTILE, "name": HOSTILE, "app": { "id": HOSTILE } }] }),
         "calls" => value!({ "turns": rows, "cycles": none, "running": 1, "waiting": 0, "silent": [HOSTILE] }),
         "activations" => value!({ "actors": rows, "active": 1, "silent": none }),

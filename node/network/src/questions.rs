@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_engine::cluster::view::{ClusterView, NodePresence};
+use callboard_machine::meta::MetaState;
 use callboard_types::NodeId;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
@@ -102,7 +103,7 @@ impl NodeQuestions {
     /// The name of the node's [process](Self::process_of), for people. Its id, if the name is not known.
     pub fn name(&self, node: NodeId) -> String {
         let node = self.process_of(node);
-        let registered = self.meta.state().nodes.get(&node).map(|record| record.name.clone());
+        let registered = distinct_name(&self.meta.state(), node);
         let heard = || self.view.borrow().node(node).map(|report| report.name.to_string());
         registered.or_else(heard).unwrap_or_else(|| node.to_string())
     }
@@ -132,6 +133,19 @@ impl NodeQuestions {
             (node, Some(answer))
         })
     }
+}
+
+/// The name of a registered node, for people. By default all nodes of an app have its id as their name. Each of them is
+/// then called `name@address`, or `name@id` if it has no address. A node that replaces another at its address is no
+/// second node.
+pub fn distinct_name(state: &MetaState, node: NodeId) -> Option<String> {
+    let own = state.nodes.get(&node)?;
+    let mut namesakes = state.nodes.iter().filter(|(other, record)| **other != node && record.name == own.name);
+    if !namesakes.any(|(_, record)| own.address.is_empty() || record.address != own.address) {
+        return Some(own.name.clone());
+    }
+    let place = if own.address.is_empty() { node.to_string() } else { own.address.clone() };
+    Some(format!("{}@{place}", own.name))
 }
 
 /// Takes a question as JSON, and the holder. Returns the holder and the answer as JSON.

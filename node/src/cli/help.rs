@@ -49,6 +49,7 @@ const TOPICS: &[Topic] = topics! {
     "api": "What you can ask a node beyond Dapr's API",
     "configuration": "Flags, variables and files",
     "operations": "Health, stopping, repair, metrics and traces",
+    "problems": "What the status lists when not all is well",
     "sizing": "How many nodes, copies and partitions, and what limits a cluster",
     "upgrades": "Move a running cluster to a later version, and back",
     "performance": "Throughput and latency, and how to measure yours",

@@ -270,7 +270,7 @@ fn partition(cluster: &mut SimCluster, hosts: &[Host], firewall: Firewall) -> Ve
     cluster.expect_service(&each_of(&served), SERVED_WITHIN - noticed, &format!("behind {firewall:?}"))?;
     if let Some(host) = served.first() {
         let status = cluster.status(*host)?;
-        let notes = status["notes"].to_string();
+        let notes = status["problems"].to_string();
         let is_named = |(from, to): (Host, Host)| notes.contains(&format!("node-{from} cannot connect to node-{to}"));
         let is_wrong = faults::pairs(hosts).any(|way| is_named(way) && !firewall.tcp.contains(&way));
         let is_silent = served.len() == hosts.len()
@@ -295,7 +295,8 @@ fn hanging_disk(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
     cluster.expect_service(&each_of(hosts), SERVED_WITHIN, "while one disk hangs")?;
     for asked in hosts {
         let status = cluster.status(*asked)?;
-        if status["mayFail"] != 0 || !status["notes"].to_string().contains(&format!("the disk of node-{host} hangs")) {
+        if status["mayFail"] != 0 || !status["problems"].to_string().contains(&format!("the disk of node-{host} hangs"))
+        {
             return Err(format!("the disk of node {host} hangs, and node {asked} says {status}"));
         }
         let ready = cluster.complete(SimCluster::operator(*asked, "GET", "ready"))?;

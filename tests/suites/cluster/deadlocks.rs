@@ -76,3 +76,18 @@ async fn one_call_of_a_cycle_fails_and_names_it() {
     let listed = [&first, &second].map(|page| page["actors"].as_array().map(Vec::len));
     assert_eq!((listed, &first["active"], &second["next"]), ([Some(3), Some(1)], &json!(4), &Value::Null));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deadlock_that_lasts_is_a_problem() {
+    let cluster = Cluster::each_as(&[(&["--deadlock-after=0s"], json!({ "entities": ["Account"] }))]).await;
+    let open = Arc::new(Gate::closed());
+    open.open();
+    relay(cluster.app(0), "/actors/Account/", cluster.node(0).http(), "traceparent", &open);
+    let way = [method("Account/b", "deposit"), method("Account/a", "balance")];
+    tokio::select! {
+        answer = cluster.node(0).post(&method("Account/a", "transfer")).json(&way).send() => panic!("{}", answer.text()),
+        problem = crate::problems::listed(cluster.node(0), "deadlock") => {
+            assert!(problem["what"].to_string().contains("Account/b.deposit"), "{problem}");
+        }
+    }
+}

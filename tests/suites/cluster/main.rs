@@ -17,6 +17,7 @@ mod mtls;
 mod numbers;
 mod operate;
 mod orphans;
+mod problems;
 mod reads;
 mod retries;
 mod rolling;

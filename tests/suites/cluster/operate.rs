@@ -141,7 +141,10 @@ async fn any_node_names_all_nodes_and_where_every_partition_is() {
         let count = |field: &str| nodes.iter().map(|line| line[field].as_u64().expect("a number")).collect::<Vec<_>>();
         assert_eq!(count("holds"), [16, 16, 16, 0], "three replicas of each on three nodes");
         assert_eq!(count("leads").iter().sum::<u64>(), 16);
-        assert_eq!((&answer["mayFail"], &answer["storageNodes"], &answer["notes"]), (&json!(1), &json!(3), &json!([])));
+        assert_eq!(
+            (&answer["mayFail"], &answer["storageNodes"], &answer["problems"]),
+            (&json!(1), &json!(3), &json!([]))
+        );
 
         let answer = asked(node, "/cluster/v1/partitions").await;
         let partitions = rows(&answer, "partitions");
@@ -268,7 +271,7 @@ async fn a_node_is_drained_under_load_and_no_call_fails() {
     cluster.node(1).get("/cluster/v1/ready").send().await.expect_empty();
     let status = asked(cluster.node(1), "/cluster/v1/status").await;
     assert_eq!((&status["mayFail"], &status["nodes"]["storage"]), (&json!(0), &json!(2)));
-    let notes = texts_of(&status["notes"]);
+    let notes = status["problems"].to_string();
     assert!(notes.contains("on one disk") && notes.contains("three storage nodes"), "{notes}");
     assert!(cluster.overlaps(CAT).is_empty(), "{:#?}", cluster.overlaps(CAT));
 }
@@ -301,10 +304,6 @@ async fn a_node_is_drained_from_another_node() {
     .await;
     assert_eq!(named(cluster.node(0), "app-0").await.expect("it is registered")["state"], "up");
     cluster.node(2).call(CAT, "entrance", "who").await.expect(200);
-}
-
-fn texts_of(notes: &Value) -> String {
-    notes.as_array().into_iter().flatten().filter_map(Value::as_str).collect::<Vec<_>>().join("\n")
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -393,7 +392,7 @@ async fn without_a_majority_lists_name_a_partition_and_the_node_is_not_ready_but
     let status = asked(node, "/cluster/v1/status").await;
     assert_eq!((&status["mayFail"], &status["nodes"]["down"]), (&json!(0), &json!(2)));
     assert_eq!(rows(&status["partitions"], "withoutQuorum").len(), 18, "{status}");
-    let notes = texts_of(&status["notes"]);
+    let notes = status["problems"].to_string();
     assert!(notes.contains("no majority is up of: meta"), "{notes}");
 }
 

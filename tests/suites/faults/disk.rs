@@ -104,7 +104,7 @@ async fn one_node_of_three_whose_disk_is_nearly_full_blocks_no_writes_and_keeps_
         let answer = cluster.node(VICTIM).get("/cluster/v1/nodes").send().await.expect(200).json();
         let leads_nothing = |node: &Value| node["this"] == true && node["leads"] == 0;
         let leads_nothing = answer["nodes"].as_array().is_some_and(|nodes| nodes.iter().any(leads_nothing));
-        (leads_nothing && answer["notes"].to_string().contains("is nearly full")).then_some(())
+        (leads_nothing && answer["problems"].to_string().contains("is nearly full")).then_some(())
     })
     .await;
     let (path, value) = (format!("/v1.0/actors/{KIND}/a/state"), "much ".repeat(LARGE / 5));

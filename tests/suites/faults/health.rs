@@ -21,7 +21,7 @@ async fn asked(cluster: &Cluster, path: &str) -> Value {
 async fn until_note(cluster: &Cluster, note: &str) -> Value {
     eventually(TIMEOUT, note, async || {
         let status = asked(cluster, "/cluster/v1/status").await;
-        status["notes"].to_string().contains(note).then_some(status)
+        status["problems"].to_string().contains(note).then_some(status)
     })
     .await
 }

@@ -346,6 +346,8 @@ fn report(node: NodeId, presence: NodePresence) -> Arc<NodeReport> {
         topics_over_budget: false,
         disk_short: false,
         disk_slow: false,
+        data_damaged: false,
+        has_problems: false,
         missed_firings: "".into(),
         subscriptions: 0,
     })

@@ -101,6 +101,11 @@ kinds! {
 }
 
 impl ProblemKind {
+    /// `critical` or `warning`, as the cluster API and the metrics name it.
+    pub const fn severity(self) -> &'static str {
+        if self.is_critical() { "critical" } else { "warning" }
+    }
+
     /// The kind with this [name](Self::name), or [`Self::Other`].
     pub fn named(name: &str) -> Self {
         Self::ALL.iter().copied().find(|kind| kind.name() == name).unwrap_or(Self::Other)

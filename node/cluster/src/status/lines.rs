@@ -7,16 +7,12 @@ use std::time::Duration;
 use callboard_actors::protocol::report::{GroupReport, StatusReport};
 use callboard_engine::cluster::view::{ClusterView, NodePresence, NodeReport, ViewApp};
 use callboard_machine::meta::{MetaState, NodeRecord, PartitionRecord, StoredRole};
-use callboard_network::peer::LinkRoute;
+use callboard_network::questions::distinct_name;
 use callboard_raft::ReplicaRole;
 use callboard_types::{Epoch, GroupId, NodeId, PartitionId, ReplicaId, Timestamp};
 
-use crate::clock_offsets::describe_offset;
-use crate::health::{ClusterHealth, CopyFlaw, SLOW_SYNC, leader_of, running_nodes};
+use crate::health::{ClusterHealth, CopyFlaw, leader_of, running_nodes};
 use crate::shared_folder::SHARED_STORE;
-
-/// The most notes on links of one kind. A wrong firewall rule may affect each pair of nodes.
-const MAX_LINK_NOTES: usize = 20;
 
 /// Whether the group is a partition with actors.
 const fn is_of_actors(group: GroupId) -> bool {
@@ -196,20 +192,12 @@ impl ClusterSurvey {
         neighbour.filter(|other| is_store && self.state.nodes.contains_key(other)).unwrap_or(node)
     }
 
-    /// A node's name by its record, else by gossip, else its id. A shared store has the name of its process.
+    /// A node's [`distinct_name`] by its record, else by gossip, else its id. A shared store has the name of its process.
     pub fn name(&self, node: NodeId) -> String {
         let node = self.process_of(node);
-        let registered = self.state.nodes.get(&node).map(|record| record.name.clone());
+        let registered = distinct_name(&self.state, node);
         let said = || self.view.node(node).map(|report| report.name.to_string());
         registered.or_else(said).unwrap_or_else(|| node.to_string())
-    }
-
-    /// A node's name in a note. The name is the app id by default, so the address follows if another node has it, too.
-    fn label(&self, node: NodeId) -> String {
-        let (name, address) = (self.name(node), self.address(node));
-        let mut others = self.state.nodes.iter().filter(|(other, _)| **other != self.process_of(node));
-        let is_shared = others.any(|(other, record)| record.name == name && self.address(*other) != address);
-        if is_shared { format!("{name} ({address})") } else { name }
     }
 
     /// Registered nodes, by name. One process is one node.
@@ -255,7 +243,7 @@ impl ClusterSurvey {
         }
     }
 
-    fn address(&self, node: NodeId) -> String {
+    pub(super) fn address(&self, node: NodeId) -> String {
         let heard = self.view.node(node).filter(|report| report.presence != NodePresence::Down);
         let registered = || self.state.nodes.get(&node).map(|record| record.address.clone()).unwrap_or_default();
         heard.map_or_else(registered, |heard| heard.peer.to_string())
@@ -385,180 +373,6 @@ impl ClusterSurvey {
             fewest_voters: sizes.min().unwrap_or(0),
         }
     }
-
-    /// What the operator should know, in sentences.
-    pub fn notes(&self, summary: &ClusterSummary) -> Vec<String> {
-        let mut notes = self.data_alarms();
-        let replicas = self.state.settings.as_ref().map_or(0, |settings| settings.replicas);
-        if summary.storage == 1 {
-            // That is the usual case on a laptop, and no trouble. Commands and console say it in their own words.
-        } else if summary.storage < 3 {
-            notes.push(format!(
-                "storage nodes: {}. Each write is on one disk, and if its node is lost, the actors there stop until it is back. \
-                 With three storage nodes, each write is on two disks, and other nodes take over within 3 seconds",
-                summary.storage
-            ));
-        } else if replicas < 3 {
-            notes.push(format!(
-                "the cluster keeps {replicas} copy of its data: no partition survives the loss of its node. \
-                 `callboard replicas 3` changes that"
-            ));
-        } else if summary.fewest_voters < 3 {
-            notes.push(
-                "not every group has three voters yet: losing one node may stop actors until it is back".to_owned(),
-            );
-        }
-        let health = self.health();
-        notes.extend(self.waits_for(&health));
-        notes.extend(self.troubles(&health));
-        if !summary.unowned.is_empty() {
-            notes.push(format!("partitions without a known owner: {}", group_names(&summary.unowned)));
-        }
-        for (node, by) in &self.clocks {
-            let (name, off) = (self.label(*node), describe_offset(*by));
-            notes.push(format!(
-                "the clock of {name} is {off} the others': it owns no partitions until the clock is set"
-            ));
-        }
-        let stores =
-            |node: &NodeId| self.state.nodes.get(node).is_some_and(|record| record.role == StoredRole::Storage);
-        let is_short = |report: &&Arc<NodeReport>| report.disk_short && report.presence != NodePresence::Down;
-        for report in self.view.nodes().filter(is_short).filter(|report| stores(&report.node)) {
-            notes.push(format!(
-                "the disk of {} is nearly full: make room there. Until then, other nodes own its actors if most have room, \
-                 and its copies may fall behind",
-                self.label(report.node)
-            ));
-        }
-        for (node, report) in &self.reports {
-            for (actor_type, count) in &report.waiting_reminders {
-                let name = self.label(*node);
-                notes.push(format!(
-                    "{count} due reminders of the type {actor_type} wait on {name}, because the turns of earlier ones have not ended"
-                ));
-            }
-        }
-        if !self.silent.is_empty() {
-            let silent: Vec<_> = self.silent.iter().map(|node| self.label(*node)).collect();
-            notes.push(format!("up, but without an answer when asked what they hold: {}", silent.join(", ")));
-        }
-        notes.extend(crate::upgrade::note(&self.state));
-        notes
-    }
-
-    /// Acknowledged writes that a node lacks, or that only one node still has.
-    fn data_alarms(&self) -> Vec<String> {
-        let mut notes = Vec::new();
-        for (node, report) in &self.reports {
-            let name = self.label(*node);
-            if report.alarms.lacks_writes {
-                notes.push(format!(
-                    "{name} has lost writes that it had confirmed, and votes only for nodes that have them. Start the \
-                     other nodes; if none has the writes, see `callboard help data`"
-                ));
-            }
-            if report.alarms.has_dropped_writes {
-                notes.push(format!(
-                    "the cluster has lost acknowledged writes that {name} still has. That node keeps them, and does \
-                     not follow the others until its store is set aside: see `callboard help data`"
-                ));
-            }
-            for folder in &report.alarms.kept_stores {
-                notes.push(format!(
-                    "the cluster has lost acknowledged writes. {name} keeps them in {folder}. Compare that data \
-                     with the cluster's first: `callboard import` keeps rows that exist unless it overwrites, and \
-                     brings back deleted keys. See `callboard help data`"
-                ));
-            }
-        }
-        notes
-    }
-
-    /// What is wrong with nodes that run: their disks, their copies and their links. The sentences have no measured
-    /// values, so they stay the same as long as a trouble lasts.
-    pub(crate) fn troubles(&self, health: &ClusterHealth) -> Vec<String> {
-        let slow = self.reports.iter().filter(|(_, report)| report.slowest_sync >= SLOW_SYNC);
-        let mut notes: Vec<_> = slow
-            .map(|(node, _)| {
-                format!(
-                    "the disk of {} hangs or is slow: a sync takes a second or longer, so its copies do not count",
-                    self.label(*node)
-                )
-            })
-            .collect();
-        let voters = health.groups.iter().flat_map(|group| &group.copies).filter(|copy| copy.votes);
-        let flaws: BTreeSet<_> = voters.filter_map(|copy| Some((copy.node, copy.flaw?))).collect();
-        for (node, flaw) in flaws {
-            let what = match flaw {
-                CopyFlaw::Unheard => "have not answered their leaders lately",
-                CopyFlaw::Behind => "have not caught up",
-                CopyFlaw::Restricted => "may not vote freely yet",
-                // These have notes of their own, or show in the state of the node.
-                CopyFlaw::NoReport | CopyFlaw::SlowDisk | CopyFlaw::ShortDisk | CopyFlaw::Stopping => continue,
-            };
-            notes.push(format!("copies on {} {what}, so they do not count", self.label(node)));
-        }
-        let unled = health.groups.iter().filter(|group| group.has_majority && !group.is_led);
-        let unled: Vec<_> = unled.map(|group| group.group).collect();
-        if !unled.is_empty() {
-            notes.push(format!("no leader has reported for: {}", group_names(&unled)));
-        }
-        notes.extend(self.link_notes(health));
-        notes
-    }
-
-    fn link_notes(&self, health: &ClusterHealth) -> Vec<String> {
-        let (mut tcp, mut udp) = (Vec::new(), Vec::new());
-        for (node, report) in &self.reports {
-            let name = self.label(*node);
-            for (other, route) in report.routes.iter().filter(|(other, _)| health.running.contains(*other)) {
-                let meanwhile = match route {
-                    LinkRoute::Direct => continue,
-                    LinkRoute::CallBack => "uses the connections of the other direction".to_owned(),
-                    LinkRoute::Relayed(relay) => format!("sends its messages through {}", self.label(*relay)),
-                    LinkRoute::Unreachable => "does not reach that node".to_owned(),
-                };
-                let (other, address) = (self.name(*other), self.address(*other));
-                tcp.push(format!(
-                    "{name} cannot connect to {other} at {address}: open that TCP port. Until then, it {meanwhile}"
-                ));
-            }
-            let unheard = report.unheard_by_udp.iter().filter(|other| self.reports.contains_key(*other));
-            let unheard: Vec<_> = unheard.map(|other| self.label(*other)).collect();
-            if !unheard.is_empty() {
-                let (unheard, address) = (unheard.join(", "), self.address(*node));
-                udp.push(format!("{name} gets no gossip from {unheard} over UDP: open {address} for UDP, too"));
-            }
-        }
-        tcp.into_iter().take(MAX_LINK_NOTES).chain(udp.into_iter().take(MAX_LINK_NOTES)).collect()
-    }
-
-    /// Groups without a majority, the nodes that they wait for, and how the cluster can continue without those.
-    pub(crate) fn waits_for(&self, health: &ClusterHealth) -> Option<String> {
-        let waiting = || health.groups.iter().filter(|group| !group.has_majority);
-        let groups: Vec<_> = waiting().map(|group| group.group).collect();
-        if groups.is_empty() {
-            return None;
-        }
-        let voters: BTreeSet<NodeId> = waiting().flat_map(|group| &group.electorates).flatten().copied().collect();
-        let missing = voters.into_iter().filter(|node| !health.running.contains(node));
-        let named = |node| match self.state.nodes.get(&node) {
-            None => self.name(node),
-            Some(record) if record.name == SHARED_STORE => {
-                "the store that the nodes of a machine share (start one there without --data-dir and --node-name)"
-                    .to_owned()
-            }
-            Some(record) if record.address.is_empty() => self.name(node),
-            Some(record) => format!("{} ({})", self.name(node), record.address),
-        };
-        let missing: Vec<_> = missing.map(named).collect();
-        Some(format!(
-            "no majority is up of: {}. What they hold waits for: {}. Start these nodes; if they are gone for good, \
-             `callboard recover` says how the cluster continues without them",
-            group_names(&groups),
-            missing.join(", ")
-        ))
-    }
 }
 
 /// The name of a group for operators: its partition's number, `registry` or `meta`.
@@ -568,10 +382,6 @@ pub fn group_name(group: GroupId) -> String {
         GroupId::Partition(PartitionId::REGISTRY) => "registry".to_owned(),
         GroupId::Partition(PartitionId(number)) => number.to_string(),
     }
-}
-
-fn group_names(groups: &[GroupId]) -> String {
-    groups.iter().map(|group| group_name(*group)).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]

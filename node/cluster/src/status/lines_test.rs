@@ -3,14 +3,17 @@
 use std::sync::Arc;
 
 use callboard_actors::protocol::report::ReplicaReport;
+use callboard_base::problems::{Problem, ProblemKind};
 use callboard_engine::cluster::view::{ClusterView, ViewRole as SeenRole};
 use callboard_machine::meta::{ClusterSettings, MetaState, ReplicaPlacement};
+use callboard_network::peer::LinkRoute;
 use callboard_types::PartitionId;
 
 use super::*;
 use crate::departure::{self, check_removal};
-use crate::health::ProbeHistory;
+use crate::health::{ProbeHistory, SLOW_SYNC};
 use crate::replica_count::ReplicaProgress;
+use crate::status::problems::problems_of;
 
 const P0: GroupId = GroupId::Partition(PartitionId(0));
 
@@ -45,6 +48,8 @@ fn heard(node: u64, presence: NodePresence) -> Arc<NodeReport> {
         topics_over_budget: false,
         disk_short: false,
         disk_slow: false,
+        data_damaged: false,
+        has_problems: false,
         missed_firings: "".into(),
         subscriptions: 0,
     })
@@ -141,6 +146,10 @@ fn down(mut survey: ClusterSurvey, nodes: &[u64]) -> ClusterSurvey {
     survey
 }
 
+fn texts(survey: &ClusterSurvey) -> Vec<String> {
+    problems_of(survey).iter().map(|one| one.problem.to_string()).collect()
+}
+
 fn change(survey: &mut ClusterSurvey, change: impl FnOnce(&mut MetaState)) {
     let mut state = (*survey.state).clone();
     change(&mut state);
@@ -152,7 +161,7 @@ fn a_healthy_cluster_of_three_may_lose_one_and_has_nothing_to_say() {
     let survey = three();
     let summary = survey.summary();
     assert_eq!((summary.storage, summary.up, summary.down, summary.may_fail), (3, 3, 0, 1));
-    assert_eq!(survey.notes(&summary), Vec::<String>::new());
+    assert_eq!(texts(&survey), Vec::<String>::new());
     assert_eq!(survey.moves(), []);
     let nodes = survey.nodes();
     let this: Vec<_> = nodes.iter().map(|line| (line.name.as_str(), line.is_this, line.leads, line.holds)).collect();
@@ -177,7 +186,7 @@ fn with_one_of_three_down_none_more_may_fail_and_with_two_down_the_majority_is_l
     let two = survey.summary();
     assert_eq!((two.may_fail, two.without_quorum.as_slice()), (0, &[GroupId::Meta, P0][..]));
     assert_eq!(two.unowned, [P0], "its owner is down and no other node claims it");
-    let notes = survey.notes(&two).join("\n");
+    let notes = texts(&survey).join("\n");
     assert!(notes.contains("no majority is up of: meta, 0") && notes.contains("known owner: 0"), "{notes}");
 }
 
@@ -192,7 +201,7 @@ fn a_note_warns_of_fewer_than_three_storage_nodes() {
     survey.reports.clear();
     let summary = survey.summary();
     assert_eq!((summary.storage, summary.may_fail, summary.fewest_voters), (2, 0, 1));
-    let notes = survey.notes(&summary).join("\n");
+    let notes = texts(&survey).join("\n");
     assert!(notes.contains("storage nodes: 2. Each write is on one disk"), "{notes}");
 }
 
@@ -259,8 +268,8 @@ fn gossip_names_the_owner_if_its_node_sends_no_report() {
     let summary = survey.summary();
     assert_eq!((summary.may_fail, summary.without_quorum.len()), (0, 0), "gossip proves no spare copy");
     survey.reports.entry(NodeId(2)).or_default().waiting_reminders.insert("Cat".to_owned(), 7);
-    let notes = survey.notes(&summary).join("\n");
-    assert!(notes.contains("without an answer when asked what they hold: n1"), "{notes}");
+    let notes = texts(&survey).join("\n");
+    assert!(notes.contains("node n1 is up, but has not sent"), "{notes}");
     assert!(notes.contains("7 due reminders of the type Cat wait on n2"), "{notes}");
 }
 
@@ -270,10 +279,10 @@ fn lost_writes_are_named_with_their_node() {
     let kept_stores = vec!["/data/lost-writes-1".to_owned()];
     report(&mut survey, 2).alarms =
         callboard_raft::DataAlarms { lacks_writes: true, has_dropped_writes: true, kept_stores };
-    let (notes, name) = (survey.notes(&survey.summary()), survey.name(NodeId(2)));
+    let (notes, name) = (texts(&survey), survey.name(NodeId(2)));
     assert!(notes.len() == 3 && notes.iter().all(|note| note.contains(&name)), "{notes:?}");
-    assert!(notes[2].contains("/data/lost-writes-1"), "{notes:?}");
-    assert!(notes[2].contains("Compare") && !notes[2].contains("remove"), "{notes:?}");
+    assert!(notes[0].contains("/data/lost-writes-1"), "{notes:?}");
+    assert!(notes[0].contains("compare") && !notes[0].contains("remove"), "{notes:?}");
 }
 
 #[test]
@@ -282,7 +291,7 @@ fn a_disk_that_is_nearly_full_is_named() {
     let short = NodeReport { disk_short: true, ..(*heard(2, NodePresence::Up)).clone() };
     let reports = [heard(1, NodePresence::Up), Arc::new(short), heard(3, NodePresence::Up)];
     survey.view = Arc::new(ClusterView::new(2, 1, reports));
-    let notes = survey.notes(&survey.summary());
+    let notes = texts(&survey);
     assert!(notes.len() == 1 && notes[0].starts_with("the disk of n2 is nearly full"), "{notes:?}");
 }
 
@@ -362,7 +371,7 @@ fn a_copy_counts_only_by_what_it_has_done_lately() {
         let mut survey = three();
         fault(&mut survey);
         let summary = survey.summary();
-        let notes = survey.notes(&summary).join("\n");
+        let notes = texts(&survey).join("\n");
         assert_eq!((summary.may_fail, summary.may_stop), (*may_fail, *may_fail > 0), "case {at}: {notes}");
         assert_eq!(unready(&survey, ProbeHistory::WasReady), *not_ready, "case {at}");
         assert!(notes.contains(note) && notes.is_empty() == note.is_empty(), "case {at}: {notes}");
@@ -457,7 +466,7 @@ fn without_udp_all_nodes_are_up_and_no_recovery_is_advised() {
     report(&mut survey, 1).unheard_by_udp = BTreeSet::from([NodeId(2), NodeId(3)]);
     let summary = survey.summary();
     assert_eq!((summary.up, summary.may_fail, summary.without_quorum.len()), (3, 1, 0));
-    assert_eq!(survey.notes(&summary), ["n1 gets no gossip from n2, n3 over UDP: open 10.0.0.1:50002 for UDP, too"]);
+    assert_eq!(texts(&survey), ["node n1 gets no gossip from n2, n3 over UDP: open 10.0.0.1:50002 for UDP, too"]);
     survey.reports.retain(|node, _| node.0 == 1);
     assert_eq!(running_nodes(&survey.reports, &survey.view).len(), 3, "their leader hears them, so they are not lost");
 }
@@ -537,8 +546,8 @@ fn the_process_that_holds_the_shared_store_is_one_node() {
     assert_eq!(shown, [("n2", StoredRole::Storage, 1, true), ("n3", StoredRole::Gateway, 0, false)]);
     let summary = survey.summary();
     assert_eq!((summary.storage, summary.gateways, summary.up), (1, 1, 2));
-    assert_eq!((survey.process_of(NodeId(1)), survey.label(NodeId(1)).as_str()), (NodeId(2), "n2"));
-    assert!(!survey.notes(&summary).join("\n").contains("storage nodes"));
+    assert_eq!((survey.process_of(NodeId(1)), survey.name(NodeId(1)).as_str()), (NodeId(2), "n2"));
+    assert!(!texts(&survey).join("\n").contains("storage nodes"));
 }
 
 fn in_zones(mut survey: ClusterSurvey, zones: [&str; 3]) -> ClusterSurvey {
@@ -589,5 +598,28 @@ fn a_change_of_the_copies_is_complete_when_all_rows_are_settled_with_as_many_as_
     for (settled, changing) in [(4, 1), (5, 0)] {
         state.partitions.insert(PartitionId(0), row(5, settled, placed(&[1, 2, 3, 4, 5], &[])));
         assert_eq!(progress(&state), (5, changing));
+    }
+}
+
+#[test]
+fn reported_problems_are_sorted_merged_and_bounded() {
+    let mut survey = three();
+    for node in 1..=3 {
+        let dropped = |topic: u32| Problem::new(ProblemKind::EventsDropped, "gone", "act").about(topic.to_string());
+        let backup = Problem::new(ProblemKind::BackupFailing, "fails", "act").since(Timestamp(10 - node as i64));
+        report(&mut survey, node).problems = (0..10).map(dropped).chain([backup]).collect();
+    }
+    let texts = texts(&survey);
+    assert_eq!(texts[..2], ["fails: act", "on n1, gone: act"]);
+    assert_eq!(texts[21..], ["further problems of the kind events-dropped: 10: solve the listed ones first"]);
+    assert_eq!(problems_of(&survey)[0].problem.since, Some(Timestamp(7)));
+}
+
+#[test]
+fn the_page_explains_every_kind_of_problem() {
+    let page = include_str!("../../../../deploy/docs/problems.md");
+    for kind in ProblemKind::ALL {
+        let row = page.lines().find(|line| line.starts_with(&format!("| `{}` ", kind.name())));
+        assert!(row.is_some_and(|row| row.contains(kind.severity())), "{kind:?}");
     }
 }

@@ -6,17 +6,21 @@ use std::time::Duration;
 
 use callboard_actors::protocol::report::StatusReport;
 use callboard_base::clock;
+use callboard_base::problems::ProblemKind;
 use callboard_engine::Instant;
 use callboard_engine::cluster::view::ClusterView;
 use callboard_machine::meta::{MetaState, StoredRole};
+use callboard_network::questions::NodeQuestions;
 use callboard_raft::Groups;
 use callboard_types::NodeId;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use super::first_seen::{self, ProblemsFirstSeen};
 use super::lines::{ClusterSummary, ClusterSurvey};
 use super::moves::GroupMoves;
+use super::problems::{ClusterProblem, problems_of};
 use crate::clock_offsets::clocks_off;
 use crate::health::{ClusterHealth, CopyFlaw, ProbeHistory};
 use crate::joined_node::JoinedNode;
@@ -33,6 +37,11 @@ const ASK_AGAIN: Duration = Duration::from_millis(100);
 const LEADER_CHANGES_WITHIN: Duration = Duration::from_millis(300);
 /// How many nodes are asked at a time.
 const ASKED_AT_ONCE: usize = 256;
+/// How many nodes without replicas a check asks for their problems.
+const TROUBLED_ASKED: usize = 64;
+/// The problems of running nodes that a check logs. Their texts have no measured values, so they stay the same.
+const LOGGED: [ProblemKind; 4] =
+    [ProblemKind::DiskSlow, ProblemKind::CopiesBehind, ProblemKind::NoLeader, ProblemKind::LinkBlocked];
 
 /// Makes a [`ClusterSurvey`] from the meta group, gossip and the reports of the nodes. Clones share it.
 #[derive(Clone)]
@@ -42,9 +51,15 @@ pub struct ClusterSurveyor {
     reports: ReportClient,
     own: OwnReporter,
     moves: GroupMoves,
-    recent: Arc<Mutex<Option<ClusterSummary>>>,
+    first_seen: ProblemsFirstSeen,
+    recent: Arc<Mutex<Option<LastCheck>>>,
     /// Locked during the survey for a probe: the probe needs no token, and many of them must not flood the other nodes.
     probe: Arc<tokio::sync::Mutex<LastProbe>>,
+}
+
+struct LastCheck {
+    summary: ClusterSummary,
+    problems: Vec<ClusterProblem>,
 }
 
 #[derive(Default)]
@@ -61,8 +76,9 @@ impl ClusterSurveyor {
         reports: ReportClient,
         own: OwnReporter,
         moves: GroupMoves,
+        first_seen: ProblemsFirstSeen,
     ) -> Self {
-        Self { joined, view, reports, own, moves, recent: Arc::default(), probe: Arc::default() }
+        Self { joined, view, reports, own, moves, first_seen, recent: Arc::default(), probe: Arc::default() }
     }
 
     /// Asks all registered nodes for their reports, whatever gossip says of them.
@@ -75,7 +91,7 @@ impl ClusterSurveyor {
         self.steady_survey(storage_nodes).await
     }
 
-    async fn steady_survey(&self, nodes: fn(&MetaState) -> Vec<NodeId>) -> ClusterSurvey {
+    async fn steady_survey(&self, nodes: impl Fn(&MetaState) -> Vec<NodeId>) -> ClusterSurvey {
         let until = clock::monotonic().saturating_add(LEADER_CHANGES_WITHIN);
         loop {
             let asked = nodes(&self.joined.meta.state());
@@ -152,7 +168,19 @@ impl ClusterSurveyor {
 
     /// The summary of the last check. `None`: the node holds no replicas, or has just started.
     pub fn recent_summary(&self) -> Option<ClusterSummary> {
-        self.recent.lock().clone()
+        self.recent.lock().as_ref().map(|check| check.summary.clone())
+    }
+
+    /// The problems of the last check. `None`: as for the summary.
+    pub fn recent_problems(&self) -> Option<Vec<ClusterProblem>> {
+        self.recent.lock().as_ref().map(|check| check.problems.clone())
+    }
+
+    /// The problems that `survey` shows, each with its beginning.
+    pub async fn problems(survey: &ClusterSurvey, questions: &NodeQuestions) -> Vec<ClusterProblem> {
+        let mut problems = problems_of(survey);
+        first_seen::date(&mut problems, survey, questions).await;
+        problems
     }
 
     /// Checks the health of the cluster until the tasks stop, for the log and the metrics.
@@ -180,14 +208,31 @@ impl ClusterSurveyor {
         // There may be thousands of nodes without replicas. They ask the others only if gossip shows a lost majority.
         if !has_replicas && ClusterHealth::of(&self.joined.meta.state(), &BTreeMap::new(), &view).has_all_majorities() {
             *self.recent.lock() = None;
+            self.first_seen.observe(&[]);
             return (None, None);
         }
-        let survey = self.survey_of_storage().await;
-        *self.recent.lock() = has_replicas.then(|| survey.summary());
-        let health = survey.health();
-        let troubles = survey.troubles(&health);
-        (survey.waits_for(&health), (!troubles.is_empty()).then(|| troubles.join(". ")))
+        let survey = self.steady_survey(|state| checked_nodes(state, &view)).await;
+        let problems = problems_of(&survey);
+        self.first_seen.observe(&problems);
+        let warnings = (warning(&problems, &[ProblemKind::NoMajority]), warning(&problems, &LOGGED));
+        *self.recent.lock() = has_replicas.then(|| LastCheck { summary: survey.summary(), problems });
+        warnings
     }
+}
+
+/// The problems of these kinds in one line. `None`: there are none.
+fn warning(problems: &[ClusterProblem], kinds: &[ProblemKind]) -> Option<String> {
+    let wanted = problems.iter().filter(|one| kinds.contains(&one.problem.kind));
+    let texts: Vec<_> = wanted.map(|one| one.problem.to_string()).collect();
+    (!texts.is_empty()).then(|| texts.join(". "))
+}
+
+/// The storage nodes, and other nodes that say by gossip that they have problems.
+fn checked_nodes(state: &MetaState, view: &ClusterView) -> Vec<NodeId> {
+    let storage = storage_nodes(state);
+    let troubled = view.nodes().filter(|said| said.has_problems).map(|said| said.node);
+    let others = troubled.filter(|node| view.is_up(*node) && state.nodes.contains_key(node) && !storage.contains(node));
+    others.take(TROUBLED_ASKED).chain(storage.iter().copied()).collect()
 }
 
 /// The registered nodes that have replicas, or may get some.

@@ -1,8 +1,10 @@
 //! The first page: whether all is well, in one sentence, and what to do if not.
 
-use callboard_admin::calls::{CycleCertainty, RunningCalls};
-use callboard_admin::cluster::{ListedNode, ListedNodeState, NodesAnswer, StatusAnswer};
+use callboard_admin::calls::RunningCalls;
+use callboard_admin::cluster::{ListedNode, ListedNodeState, ListedProblem, NodesAnswer, StatusAnswer};
 use callboard_admin::stats::{CallFigures, ClusterStats};
+use callboard_base::clock;
+use callboard_base::problems::ProblemKind;
 use futures_util::future::join4;
 
 use super::cluster::{NodeColours, app_cell, state_badge};
@@ -15,6 +17,16 @@ use crate::words::{self, counted};
 const ROWS: usize = 6;
 /// Errors count as trouble from this many, if they are also one of twenty calls.
 const MANY_ERRORS: u64 = 5;
+/// The kinds of problems that another page says more about: the sentence, and that page.
+const HEADLINES: [(ProblemKind, &str, &str); 7] = [
+    (ProblemKind::NoMajority, "Too many nodes are down, so a part of the cluster cannot serve.", "/cluster"),
+    (ProblemKind::NoOwner, "Some partitions have no owner, so calls of their actors wait.", "/cluster"),
+    (ProblemKind::Deadlock, "A deadlock blocks calls.", "/calls"),
+    (ProblemKind::NodeDown, "Not all nodes are up. The others serve all data.", "/cluster"),
+    (ProblemKind::AppDown, "An app does not answer.", "/apps"),
+    (ProblemKind::EventsParked, "Parked events wait for you.", "/topics"),
+    (ProblemKind::DeadlockSuspected, "A deadlock is suspected.", "/calls"),
+];
 
 pub async fn page(visit: &PageVisit) -> ConsolePage {
     let (status, nodes, stats, calls) = join4(
@@ -25,10 +37,8 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
     )
     .await;
     let listed: &[ListedNode] = nodes.as_ref().map(|answer| answer.nodes.as_slice()).unwrap_or_default();
-    let judged = shown(&status, |status| {
-        let total = stats.as_ref().ok().map(|stats| &stats.total);
-        verdict(status, listed, calls.as_ref().ok(), total).notice(&status.notes)
-    });
+    let failing = stats.as_ref().ok().and_then(|stats| failing_calls(&stats.total));
+    let judged = shown(&status, verdict).and(failing.unwrap_or_default());
     let summary = status.as_ref().map(|status| summary(status, listed, calls.as_ref().ok())).unwrap_or_default();
     let nodes_panel = panel("nodes", "Nodes").class("panel half").tools(link("", "Cluster", "/cluster".to_owned()));
     let busiest = panel("busiest", "Busiest methods").class("panel half");
@@ -45,72 +55,42 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         .with(busiest.body(shown(&stats, |stats| traffic::methods(&stats.methods, ROWS))))
 }
 
-/// The worst thing that is known of the cluster.
-struct ClusterVerdict {
-    tone: Tone,
-    sentence: String,
-    advice: &'static str,
-    /// The page with the details, or empty.
-    path: &'static str,
+/// The list of problems, under a sentence about the worst one.
+fn verdict(status: &StatusAnswer) -> Markup {
+    let Some(worst) = status.problems.first() else { return all_is_well(status) };
+    let kind = ProblemKind::named(&worst.kind);
+    let headline = HEADLINES.iter().find(|(other, ..)| *other == kind);
+    let details = headline.map(|(_, _, path)| link("", "Show the details", (*path).to_owned()));
+    let sentence = headline.map_or("The cluster needs attention.", |(_, sentence, _)| sentence);
+    let tone = if kind.is_critical() { Tone::Bad } else { Tone::Warn };
+    notice(tone, sentence, status.problems.iter().map(problem_item).chain(details).collect())
 }
 
-impl ClusterVerdict {
-    fn notice(&self, notes: &[String]) -> Markup {
-        let details = (!self.path.is_empty()).then(|| link("", "Show the details", self.path.to_owned()));
-        let notes = notes.iter().map(|note| inline("item", words::sentence(note)));
-        notice(self.tone, &self.sentence, [plain(self.advice)].into_iter().chain(details).chain(notes).collect())
-    }
+fn problem_item(problem: &ListedProblem) -> Markup {
+    let what = words::sentence(&problem.what);
+    let advice = words::sentence(&problem.advice);
+    let since = words::distance(&problem.since, clock::wall().as_micros() / 1_000);
+    let count = if problem.count > 0 { format!(", {} in all", words::count(problem.count)) } else { String::new() };
+    inline("item", format!("{what} {advice} First seen {since}{count}."))
 }
 
-fn verdict(
-    status: &StatusAnswer,
-    nodes: &[ListedNode],
-    calls: Option<&RunningCalls>,
-    total: Option<&CallFigures>,
-) -> ClusterVerdict {
-    let said = |tone, sentence, advice, path| ClusterVerdict { tone, sentence, advice, path };
-    let names = |is_meant: fn(&ListedNode) -> bool| {
-        let names: Vec<&str> = nodes.iter().filter(|node| is_meant(node)).map(|node| node.name.as_str()).collect();
-        words::shortened(&names.join(", "), CELL_TEXT)
+fn all_is_well(status: &StatusAnswer) -> Markup {
+    let up = counted(status.nodes.up + status.nodes.leaving, "node is", "nodes are");
+    let remark = match (status.moves, status.nodes.storage) {
+        (1.., _) => "Partitions are moving. Calls go on meanwhile.",
+        (0, ..=1) => "There is one copy of the data. With three storage nodes, one of them may fail.",
+        (0, _) => "",
     };
-    let without_app = names(|node| node.app.as_ref().is_some_and(|app| !app.healthy));
-    let cycle = calls.and_then(|calls| calls.cycles.first()).map(|cycle| cycle.certainty);
-    let failing = total.filter(|total| total.errors >= MANY_ERRORS && total.errors >= total.calls / 20);
-    let (partitions, down) = (&status.partitions, status.nodes.down);
-    if !partitions.without_quorum.is_empty() {
-        let sentence = "Too many nodes are down, so a part of the cluster cannot serve.".to_owned();
-        said(Tone::Bad, sentence, "Start the nodes that are down.", "/cluster")
-    } else if !partitions.unowned.is_empty() {
-        let unowned = counted(partitions.unowned.len(), "partition has", "partitions have");
-        let advice = "Another node takes over within seconds. If this lasts, read the logs of the nodes.";
-        said(Tone::Bad, format!("{unowned} no owner, so calls of some actors wait."), advice, "/cluster")
-    } else if cycle == Some(CycleCertainty::Certain) {
-        let advice = "Actors wait for each other. Change the order of their calls, or make the type reentrant.";
-        said(Tone::Bad, "A deadlock blocks calls.".to_owned(), advice, "/calls")
-    } else if down > 0 {
-        let sentence = format!("{} down, and the others serve all data.", counted(down, "node is", "nodes are"));
-        said(Tone::Warn, sentence, "Start each node again, or replace it.", "/cluster")
-    } else if !without_app.is_empty() {
-        let advice = "Start the app, and check that it listens on the port of --app-port.";
-        said(Tone::Warn, format!("The app does not answer at {without_app}."), advice, "/apps")
-    } else if cycle.is_some() {
-        let advice = "Some actors seem to wait for each other.";
-        said(Tone::Warn, "A deadlock is suspected.".to_owned(), advice, "/calls")
-    } else if let Some(total) = failing {
+    let spare = if status.may_fail > 0 { format!(", and {} may fail", status.may_fail) } else { String::new() };
+    notice(Tone::Good, &format!("All is well: {up} up{spare}."), plain(remark))
+}
+
+/// Errors may be the answers that an app wants to give. So they are no problem of the cluster, and have their own notice.
+fn failing_calls(total: &CallFigures) -> Option<Markup> {
+    (total.errors >= MANY_ERRORS && total.errors >= total.calls / 20).then(|| {
         let sentence = format!("{} of the calls of the last minute have failed.", traffic::failed_share(total));
-        said(Tone::Warn, sentence, "The cluster itself is in order.", "/traces?only=failed")
-    } else if !status.notes.is_empty() {
-        said(Tone::Warn, "The cluster serves, but needs attention.".to_owned(), "", "")
-    } else {
-        let up = counted(status.nodes.up + status.nodes.leaving, "node is", "nodes are");
-        let advice = match (status.moves, status.nodes.storage) {
-            (1.., _) => "Partitions are moving. Calls go on meanwhile.",
-            (0, ..=1) => "There is one copy of the data. With three storage nodes, one of them may fail.",
-            (0, _) => "",
-        };
-        let spare = if status.may_fail > 0 { format!(", and {} may fail", status.may_fail) } else { String::new() };
-        said(Tone::Good, format!("All is well: {up} up{spare}."), advice, "")
-    }
+        notice(Tone::Warn, &sentence, link("", "Show the failed calls", "/traces?only=failed".to_owned()))
+    })
 }
 
 fn summary(status: &StatusAnswer, nodes: &[ListedNode], calls: Option<&RunningCalls>) -> Markup {
@@ -161,26 +141,32 @@ fn node_table(nodes: &[ListedNode], stats: Option<&ClusterStats>) -> Markup {
 
 #[cfg(test)]
 mod tests {
-    use callboard_admin::cluster::{GroupLabel, NodeTally};
+    use callboard_admin::cluster::NodeTally;
 
     use super::*;
 
     #[test]
-    fn the_sentence_tells_the_worst_trouble() {
+    fn all_is_well_only_with_an_empty_list() {
         let nodes = NodeTally { storage: 3, up: 3, leaving: 0, down: 0 };
         let mut status = StatusAnswer { nodes, may_fail: 1, ..StatusAnswer::default() };
-        let judged = |status: &StatusAnswer, errors: u64| {
-            let total = CallFigures { calls: 100, errors, ..CallFigures::default() };
-            let ClusterVerdict { tone, sentence, .. } = verdict(status, &[], None, Some(&total));
-            format!("{tone}: {sentence}")
-        };
-        assert_eq!(judged(&status, 1), "good: All is well: 3 nodes are up, and 1 may fail.");
-        status.notes.push("a disk is slow".to_owned());
-        assert_eq!(judged(&status, 0), "warn: The cluster serves, but needs attention.");
-        assert_eq!(judged(&status, 50), "warn: 50% of the calls of the last minute have failed.");
-        status.nodes.down = 1;
-        assert_eq!(judged(&status, 50), "warn: 1 node is down, and the others serve all data.");
-        status.partitions.unowned.push(GroupLabel::Number(3));
-        assert_eq!(judged(&status, 50), "bad: 1 partition has no owner, so calls of some actors wait.");
+        assert!(verdict(&status).to_string().contains("All is well: 3 nodes are up, and 1 may fail."));
+        for (kind, headline) in [("of-a-later-version", "needs attention"), ("deadlock", "A deadlock blocks calls.")] {
+            let problem = ListedProblem {
+                kind: kind.into(),
+                what: "it fails".into(),
+                advice: "act".into(),
+                ..ListedProblem::default()
+            };
+            status.problems.insert(0, problem);
+            let shown = verdict(&status).to_string();
+            assert!(shown.contains(headline) && !shown.contains("All is well"), "{shown}");
+            assert_eq!(shown.matches("It fails. Act.").count(), status.problems.len());
+        }
+    }
+
+    #[test]
+    fn only_many_failed_calls_get_a_notice() {
+        let is_shown = |errors| failing_calls(&CallFigures { calls: 100, errors, ..CallFigures::default() }).is_some();
+        assert_eq!([1, 50].map(is_shown), [false, true]);
     }
 }

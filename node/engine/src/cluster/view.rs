@@ -58,6 +58,10 @@ pub struct NodeReport {
     pub disk_short: bool,
     /// Its disk takes a second or longer to sync.
     pub disk_slow: bool,
+    /// It has found damage in its data.
+    pub data_damaged: bool,
+    /// Its report has problems, so the periodic survey asks it even if it holds no replicas.
+    pub has_problems: bool,
     /// The rules for missed firings of its app's reminders and jobs. Empty: it has none.
     pub missed_firings: Arc<str>,
     /// Changes with the subscriptions to topics that it serves. 0: it serves none.
@@ -328,6 +332,8 @@ mod tests {
             topics_over_budget: false,
             disk_short: false,
             disk_slow: false,
+            data_damaged: false,
+            has_problems: false,
             missed_firings: "".into(),
             subscriptions: 0,
         }

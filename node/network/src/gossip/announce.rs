@@ -71,6 +71,10 @@ pub struct NodeAnnouncement {
     pub disk_short: bool,
     /// Its disk takes a second or longer to sync.
     pub disk_slow: bool,
+    /// It has found damage in its data.
+    pub data_damaged: bool,
+    /// Its report has problems, so the periodic survey asks it even if it holds no replicas.
+    pub has_problems: bool,
     /// `--missed-firings`. The owners of its app's reminders and jobs follow these rules.
     pub missed_firings: Arc<str>,
     /// Changes with the subscriptions to topics that the node serves. 0: it serves none.
@@ -94,6 +98,8 @@ impl Default for NodeAnnouncement {
             topics_over_budget: false,
             disk_short: false,
             disk_slow: false,
+            data_damaged: false,
+            has_problems: false,
             missed_firings: "".into(),
             subscriptions: 0,
         }
@@ -150,6 +156,10 @@ struct OwnAnnouncement {
     disk_short: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     disk_slow: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    data_damaged: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_problems: bool,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     missed_firings: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -190,6 +200,8 @@ impl NodeAnnouncement {
             topics_over_budget: self.topics_over_budget,
             disk_short: self.disk_short,
             disk_slow: self.disk_slow,
+            data_damaged: self.data_damaged,
+            has_problems: self.has_problems,
             missed_firings: short(&self.missed_firings),
             subscriptions: Some(self.subscriptions).filter(|digest| *digest != 0),
         };
@@ -258,6 +270,8 @@ impl NodeAnnouncement {
             topics_over_budget: me.topics_over_budget,
             disk_short: me.disk_short,
             disk_slow: me.disk_slow,
+            data_damaged: me.data_damaged,
+            has_problems: me.has_problems,
             missed_firings: me.missed_firings.into(),
             subscriptions: me.subscriptions.unwrap_or_default(),
         })

@@ -202,6 +202,8 @@ fn report(one: &SeenMember, presence: NodePresence) -> NodeReport {
         topics_over_budget: said.topics_over_budget,
         disk_short: said.disk_short,
         disk_slow: said.disk_slow,
+        data_damaged: said.data_damaged,
+        has_problems: said.has_problems,
         missed_firings: said.missed_firings.clone(),
         subscriptions: said.subscriptions,
     }

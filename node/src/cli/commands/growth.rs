@@ -71,8 +71,11 @@ async fn lists(context: &ClientContext<'_>, id: &str) -> anyhow::Result<bool> {
 fn id_of(nodes: &[Map<String, Value>], word: &str) -> anyhow::Result<String> {
     let has =
         |node: &Map<String, Value>, field: &str, text: &str| node.get(field).and_then(Value::as_str) == Some(text);
-    let mut found: Vec<_> =
-        nodes.iter().filter(|node| ["id", "name", "address"].iter().any(|field| has(node, field, word))).collect();
+    let has_short_name = |node: &Map<String, Value>| cell(node.get("name")).split('@').next() == Some(word);
+    let mut found: Vec<_> = nodes
+        .iter()
+        .filter(|node| has_short_name(node) || ["id", "name", "address"].iter().any(|field| has(node, field, word)))
+        .collect();
     if found.iter().any(|node| has(node, "state", "down")) {
         found.retain(|node| has(node, "state", "down"));
     }
@@ -157,7 +160,7 @@ async fn finish(context: &ClientContext<'_>, result: &str, out: &mut impl Write)
     writeln!(out, "{result}")?;
     let answer = operate::get(context, "/cluster/v1/nodes").await?;
     writeln!(out, "{}", operate::may_fail(&answer))?;
-    operate::notes(&answer, out)?;
+    operate::print_problems(&answer, out)?;
     Ok(0)
 }
 

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use callboard_admin::cluster::{ListedNode, ListedNodeState};
+use callboard_admin::cluster::{ListedNode, ListedNodeState, ListedProblem};
 use serde::Deserialize;
 
 use super::table::{counted, printable};
@@ -19,26 +19,17 @@ const MAX_NAMES: usize = 8;
 pub struct LaptopStatus {
     name: Option<String>,
     ephemeral: bool,
-    notes: Vec<String>,
+    problems: Vec<ListedProblem>,
 }
 
 impl LaptopStatus {
-    /// `deadlocks`: how many the cluster has.
-    pub fn lines(&self, nodes: &[ListedNode], deadlocks: usize) -> [String; 3] {
-        let (down, up): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| node.state == ListedNodeState::Down);
-        let silent_apps = up.iter().filter_map(|node| node.app.as_ref()).filter(|app| !app.healthy);
-        let troubles: Vec<_> = silent_apps
-            .map(|app| format!("app {} does not answer", app.id))
-            .chain(down.iter().map(|node| format!("node {} is down", node.name)))
-            .collect();
-        let is_well = troubles.is_empty() && self.notes.is_empty() && deadlocks == 0;
+    pub fn lines(&self, nodes: &[ListedNode]) -> [String; 3] {
+        let up: Vec<_> = nodes.iter().filter(|node| node.state != ListedNodeState::Down).collect();
         let first = format!(
-            "{}: {} in cluster {}{}{}.",
-            if is_well { "All is well" } else { "Not all is well" },
+            "{}: {} in cluster {}.",
+            verdict(&self.problems),
             counted(up.len(), "node runs", "nodes run"),
             self.name.as_deref().unwrap_or_default(),
-            if troubles.is_empty() { "" } else { ", but " },
-            some_of(troubles),
         );
         let data = match self.ephemeral {
             true => "Data: temporary (--ephemeral). It is gone when its node ends.",
@@ -46,6 +37,11 @@ impl LaptopStatus {
         };
         [printable(&first), printable(&apps(&up)), data.to_owned()]
     }
+}
+
+/// How the status of any cluster says whether its list of problems is empty.
+pub fn verdict(problems: &[ListedProblem]) -> &'static str {
+    if problems.is_empty() { "All is well" } else { "Not all is well" }
 }
 
 fn apps(nodes: &[&ListedNode]) -> String {
@@ -98,19 +94,13 @@ mod tests {
             "Apps: shop (actors: Cart, Order), till.",
             "Data: kept on disk, in one copy. For more copies, see `callboard help clusters`.",
         ];
-        assert_eq!(status().lines(&[node("shop", &["Cart", "Order"]), node("till", &[])], 0), expected);
-        assert!(LaptopStatus { ephemeral: true, ..status() }.lines(&[], 0)[2].contains("gone"));
+        assert_eq!(status().lines(&[node("shop", &["Cart", "Order"]), node("till", &[])]), expected);
+        assert!(LaptopStatus { ephemeral: true, ..status() }.lines(&[])[2].contains("gone"));
     }
 
     #[test]
     fn all_is_well_only_without_any_trouble() {
-        let silent = ListedNode { app: Some(ListedNodeApp { id: "shop".into(), healthy: false }), ..node("shop", &[]) };
-        let down = ListedNode { state: ListedNodeState::Down, app: None, ..node("till", &[]) };
-        assert_eq!(
-            status().lines(&[silent, down], 0)[0],
-            "Not all is well: 1 node runs in cluster default, but app shop does not answer, node till is down."
-        );
-        assert!(status().lines(&[], 1)[0].starts_with("Not all"));
-        assert!(LaptopStatus { notes: vec!["a note".into()], ..status() }.lines(&[], 0)[0].starts_with("Not all"));
+        let troubled = LaptopStatus { problems: vec![ListedProblem::default()], ..status() };
+        assert_eq!(troubled.lines(&[node("shop", &[])])[0], "Not all is well: 1 node runs in cluster default.");
     }
 }

@@ -7,15 +7,14 @@ use std::io::Write;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use callboard_admin::calls::{CallCycle, RunningCalls};
-use callboard_admin::cluster::{BackupAge, NodesAnswer};
+use callboard_admin::cluster::{BackupAge, ListedProblem, NodesAnswer};
 use clap::Args;
 use http::StatusCode;
 use serde_json::{Map, Value};
 
-use super::laptop_status::LaptopStatus;
+use super::laptop_status::{LaptopStatus, verdict};
 use super::table::{self, cell};
-use super::{ClientContext, CommandScope, OutputForm, ReportArgs, backup, calls};
+use super::{ClientContext, CommandScope, OutputForm, ReportArgs, backup};
 use crate::cli::client::{ApiEndpoint, ApiRequest};
 
 /// How long one request waits for the end of a drain. Then the command prints the progress.
@@ -24,8 +23,6 @@ pub const WAIT_SECONDS: u64 = 2;
 pub const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Most failed attempts in a row.
 pub const MAX_ATTEMPTS: u32 = 20;
-/// How many deadlocks the status shows.
-const DEADLOCKS_SHOWN: usize = 10;
 
 type JsonObject = Map<String, Value>;
 
@@ -55,9 +52,6 @@ pub async fn status(context: ClientContext<'_>, args: StatusArgs, out: &mut impl
     if form == OutputForm::Json {
         return json(&answer, out);
     }
-    let path = format!("/cluster/v1/calls?limit={}", DEADLOCKS_SHOWN + 1);
-    // A node of an older version does not know this request.
-    let cycles = context.read::<RunningCalls>(&path).await.unwrap_or_default().cycles;
     let count = |name: &str| answer.get("nodes").and_then(|nodes| nodes.get(name)?.as_u64()).unwrap_or(0);
     let backups = answer.get("backups").and_then(|list| serde_json::from_value::<Vec<BackupAge>>(list.clone()).ok());
     let backups = backups.iter().flatten().map(backup::status_line);
@@ -65,26 +59,19 @@ pub async fn status(context: ClientContext<'_>, args: StatusArgs, out: &mut impl
     if count("storage") == 1 {
         let nodes: NodesAnswer = context.read("/cluster/v1/nodes").await?;
         let status: LaptopStatus = serde_json::from_value(Value::Object(answer.clone()))?;
-        lines.extend(status.lines(&nodes.nodes, cycles.len()));
+        lines.extend(status.lines(&nodes.nodes));
         lines.extend(backups.map(|line| format!("Backup: {line}.")));
     } else {
         lines.extend(status_lines(&answer));
         lines.extend(zone_line(&answer));
         lines.extend(backups.map(|line| format!("Backup      {line}")));
-        if count("down") > 0 {
-            lines.push(format!("Down        {}", down(&get(context, "/cluster/v1/nodes").await?)));
-        }
+        lines.push(format!("{}.", verdict(&problems_in(&answer)?)));
     }
-    for line in lines.into_iter().chain(deadlock_lines(&cycles)) {
+    for line in lines {
         writeln!(out, "{line}")?;
     }
-    notes(&answer, out)?;
+    print_problems(&answer, out)?;
     Ok(0)
-}
-
-fn deadlock_lines(cycles: &[CallCycle]) -> Vec<String> {
-    let more = (cycles.len() > DEADLOCKS_SHOWN).then(|| "There are more; `callboard calls` lists them.".to_owned());
-    cycles.iter().take(DEADLOCKS_SHOWN).map(calls::cycle_line).chain(more).collect()
 }
 
 /// Asks until the status allows the next stop, and prints what it waits for. The node may still be starting.
@@ -122,9 +109,11 @@ fn may_stop(answer: &JsonObject) -> bool {
 }
 
 fn hindrances(answer: &JsonObject) -> String {
-    let down = format!("nodes that are down: {}", cell(answer.get("nodes").and_then(|nodes| nodes.get("down"))));
-    let notes = answer.get("notes").and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str);
-    notes.chain([down.as_str()]).collect::<Vec<_>>().join("; ")
+    let problems = problems_in(answer).unwrap_or_default();
+    if problems.is_empty() {
+        return "a node stops, or copies are moving".to_owned();
+    }
+    problems.iter().map(|problem| table::printable(&problem.what)).collect::<Vec<_>>().join("; ")
 }
 
 pub async fn nodes(context: &ClientContext<'_>, form: OutputForm, out: &mut impl Write) -> anyhow::Result<u8> {
@@ -136,7 +125,7 @@ pub async fn nodes(context: &ClientContext<'_>, form: OutputForm, out: &mut impl
     let rows: Vec<_> = table::rows_of(&answer, "nodes").iter().map(node_row).collect();
     table::print(out, &titles, &rows)?;
     writeln!(out, "\n* the node that answers. {}", may_fail(&answer))?;
-    notes(&answer, out)?;
+    print_problems(&answer, out)?;
     Ok(0)
 }
 
@@ -255,9 +244,17 @@ pub fn json(answer: &JsonObject, out: &mut impl Write) -> anyhow::Result<u8> {
     Ok(0)
 }
 
-pub fn notes(answer: &JsonObject, out: &mut impl Write) -> anyhow::Result<()> {
-    for note in answer.get("notes").and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str) {
-        writeln!(out, "Note: {note}.")?;
+fn problems_in(answer: &JsonObject) -> anyhow::Result<Vec<ListedProblem>> {
+    let list = answer.get("problems").cloned().unwrap_or_default();
+    serde_json::from_value(list).context("the node's answer has no list of problems")
+}
+
+pub fn print_problems(answer: &JsonObject, out: &mut impl Write) -> anyhow::Result<()> {
+    for ListedProblem { kind, severity, what, advice, since, count, .. } in problems_in(answer)? {
+        let count = if count > 0 { format!(", {count} in all") } else { String::new() };
+        writeln!(out, "\nProblem: {}.", table::printable(&what))?;
+        writeln!(out, "  Since: {since}{count} ({kind}, {severity})")?;
+        writeln!(out, "  To do: {}.", table::printable(&advice))?;
     }
     Ok(())
 }
@@ -292,12 +289,6 @@ fn status_lines(answer: &JsonObject) -> Vec<String> {
         ),
         may_fail(answer),
     ]
-}
-
-/// The names of the nodes that are down.
-fn down(answer: &JsonObject) -> String {
-    let is_down = |node: &JsonObject| node.get("state") == Some(&Value::from("down"));
-    names(&table::rows_of(answer, "nodes").into_iter().filter(is_down).collect::<Vec<_>>())
 }
 
 pub fn may_fail(answer: &JsonObject) -> String {
@@ -389,7 +380,7 @@ mod tests {
         let status = answer(
             r#"{"cluster":"c1","name":"shop","generation":0,"mtls":true,"node":{"id":"a","name":"n1"},"version":"1","moves":2,
                 "nodes":{"storage":3,"gateways":1,"up":3,"leaving":0,"down":1},"mayFail":1,
-                "partitions":{"total":16,"unowned":[3]},"notes":[]}"#,
+                "partitions":{"total":16,"unowned":[3]}}"#,
         );
         let lines = status_lines(&status);
         assert_eq!(
@@ -422,15 +413,6 @@ mod tests {
     }
 
     #[test]
-    fn nodes_that_are_down_are_named() {
-        let nodes = answer(
-            r#"{"nodes":[{"name":"a","state":"up"},{"name":"b","state":"down"},{"name":"c","state":"leaving"},
-                {"name":"d","state":"down"}]}"#,
-        );
-        assert_eq!(down(&nodes), "b, d");
-    }
-
-    #[test]
     fn the_answering_node_and_unhealthy_apps_are_marked() {
         let row = node_row(&answer(
             r#"{"id":"a","name":"n1","zone":"","address":"h:1","role":"storage","state":"up","this":true,
@@ -452,14 +434,5 @@ mod tests {
     #[test]
     fn the_progress_counts_replicas_of_the_placement_table() {
         assert_eq!(progress(&answer(r#"{"held":0,"placed":3,"led":0}"#)), "3 replicas left, 0 of them leading");
-    }
-
-    #[test]
-    fn the_status_says_when_it_leaves_out_deadlocks() {
-        let certainty = callboard_admin::calls::CycleCertainty::Certain;
-        let cycle = CallCycle { certainty, text: "a -> a".to_owned(), calls: Vec::new(), age_ms: 1_000 };
-        let cycles = vec![cycle; DEADLOCKS_SHOWN + 1];
-        assert_eq!(deadlock_lines(&cycles[1..]), ["Deadlock, for 1.0 s: a -> a"; DEADLOCKS_SHOWN]);
-        assert_eq!(deadlock_lines(&cycles)[DEADLOCKS_SHOWN..], ["There are more; `callboard calls` lists them."]);
     }
 }

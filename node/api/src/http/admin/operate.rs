@@ -2,7 +2,7 @@
 //!
 //! | request | answer |
 //! |---|---|
-//! | `GET status` | a summary of the cluster, with notes on problems |
+//! | `GET status` | a summary of the cluster, with its problems |
 //! | `GET nodes?sizes=true` | all registered nodes: address, role, state, and what they hold; `sizes` adds bytes |
 //! | `GET partitions` | all partitions: owner and epoch, leader, and the progress of each replica |
 //! | `GET moves` | partitions that are moving: from where, to where, and since when this node knows of it |
@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_admin::cluster::{BackupAge, ListedNodeDisk, ReplicasAnswer};
+use callboard_admin::cluster::{BackupAge, ListedNodeDisk, ListedProblem, NodeMention, ReplicasAnswer};
 use callboard_base::http::body::Body;
 use callboard_base::http::error::{ApiCode, ApiError, json as json_answer, no_content};
 use callboard_cluster::continuous_backup::{self, BackupReport};
@@ -32,7 +32,7 @@ use callboard_cluster::operators;
 use callboard_cluster::replica_count::{self, ReplicaProgress};
 use callboard_cluster::shared_store::SharedStore;
 use callboard_cluster::status::{
-    ClusterSurvey, GroupLine, MoveLine, NodeLine, NodeState, ReplicaLine, ReplicaSeat, group_name,
+    ClusterProblem, ClusterSurvey, GroupLine, MoveLine, NodeLine, NodeState, ReplicaLine, ReplicaSeat, group_name,
 };
 use callboard_cluster::{SHARED_STORE, SLOW_SYNC, keyring, recovery};
 use callboard_machine::meta::StoredRole;
@@ -67,9 +67,9 @@ pub fn check_addressee(path: &[&str], query: &QueryParameters) -> Result<(), Api
 pub async fn status(node: &Arc<NodeContext>) -> Response<Body> {
     let backups = continuous_backup::reports(&node.cluster.questions);
     let (survey, backups) = futures_util::future::join(node.cluster.survey(), backups).await;
-    let (summary, (backups, backup_notes)) = (survey.summary(), continuous_backup::summarize(backups));
-    let backups: Vec<_> = backups.into_iter().map(backup_age).collect();
-    let notes = [survey.notes(&summary), backup_notes].concat();
+    let summary = survey.summary();
+    let backups: Vec<_> = continuous_backup::summarize(backups).into_iter().map(backup_age).collect();
+    let problems = problems(node, &survey).await;
     let settings = survey.state.settings.as_ref();
     json_answer(
         json!({
@@ -98,25 +98,24 @@ pub async fn status(node: &Arc<NodeContext>) -> Response<Body> {
             "neededZones": summary.needed_zones,
             "mayStop": summary.may_stop && summary.unowned.is_empty(),
             "backups": backups,
-            "notes": notes,
-            "problems": problems(&survey),
+            "problems": problems,
         })
         .to_string(),
     )
 }
 
-fn problems(survey: &ClusterSurvey) -> Vec<Value> {
-    let mut listed = Vec::new();
-    for (node, report) in &survey.reports {
-        for problem in &report.problems {
-            listed.push(json!({
-                "kind": problem.kind.name(), "subject": problem.subject, "node": named(survey, *node),
-                "what": problem.what, "advice": problem.advice,
-                "since": problem.since.map(rfc3339), "count": problem.count,
-            }));
-        }
-    }
-    listed
+async fn problems(node: &NodeContext, survey: &ClusterSurvey) -> Vec<ListedProblem> {
+    let listed = |ClusterProblem { node, problem }| ListedProblem {
+        kind: problem.kind.name().to_owned(),
+        severity: problem.kind.severity().to_owned(),
+        node: node.map(|node| named(survey, node)),
+        subject: problem.subject,
+        what: problem.what,
+        advice: problem.advice,
+        since: problem.since.map(rfc3339).unwrap_or_default(),
+        count: problem.count,
+    };
+    node.cluster.problems(survey).await.into_iter().map(listed).collect()
 }
 
 fn backup_age(report: BackupReport) -> BackupAge {
@@ -134,8 +133,9 @@ pub async fn nodes(node: &Arc<NodeContext>, query: &QueryParameters) -> Response
     let (survey, sizes) = futures_util::future::join(node.cluster.survey(), sizes).await;
     let summary = survey.summary();
     let lines: Vec<_> = survey.nodes().iter().map(|line| node_json(&survey, line, &sizes)).collect();
+    let problems = problems(node, &survey).await;
     let answer = json!({
-        "nodes": lines, "storageNodes": summary.storage, "mayFail": summary.may_fail, "notes": survey.notes(&summary),
+        "nodes": lines, "storageNodes": summary.storage, "mayFail": summary.may_fail, "problems": problems,
     });
     json_answer(answer.to_string())
 }
@@ -365,8 +365,8 @@ fn refused(error: Error) -> ApiError {
     ApiError::new(code, error.to_string())
 }
 
-fn named(survey: &ClusterSurvey, node: NodeId) -> Value {
-    json!({ "id": survey.process_of(node).to_string(), "name": survey.name(node) })
+fn named(survey: &ClusterSurvey, node: NodeId) -> NodeMention {
+    NodeMention { id: survey.process_of(node).to_string(), name: survey.name(node) }
 }
 
 /// A partition is shown as its number.
@@ -395,7 +395,7 @@ fn disk(survey: &ClusterSurvey, line: &NodeLine, sizes: &BTreeMap<NodeId, DiskUs
 
 fn node_json(survey: &ClusterSurvey, line: &NodeLine, sizes: &BTreeMap<NodeId, DiskUsage>) -> Value {
     json!({
-        "id": line.node.to_string(), "name": line.name, "zone": line.zone, "address": line.address,
+        "id": line.node.to_string(), "name": survey.name(line.node), "zone": line.zone, "address": line.address,
         "role": match line.role { StoredRole::Storage => "storage", StoredRole::Gateway => "gateway" },
         "state": match line.state { NodeState::Up => "up", NodeState::Leaving => "leaving", NodeState::Down => "down" },
         "this": line.is_this, "sharedStore": line.has_shared_store,

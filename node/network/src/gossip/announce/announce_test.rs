@@ -25,6 +25,8 @@ fn sample() -> NodeAnnouncement {
         topics_over_budget: false,
         disk_short: false,
         disk_slow: false,
+        data_damaged: false,
+        has_problems: false,
         missed_firings: "".into(),
         subscriptions: 0,
     }
@@ -178,6 +180,8 @@ fn announcement() -> impl Strategy<Value = NodeAnnouncement> {
             topics_over_budget: recovery % 7 == 1,
             disk_short: recovery % 2 == 1,
             disk_slow: recovery % 3 == 1,
+            data_damaged: recovery % 3 == 1,
+            has_problems: recovery % 3 == 1,
             missed_firings: if recovery % 5 == 0 { "Cat=latest" } else { "" }.into(),
             subscriptions: recovery % 3,
         },

@@ -1,0 +1,88 @@
+//! Since when the problems exist that only a survey can see, such as a node that is down.
+//!
+//! Nodes with replicas survey the cluster all the time, and remember when they first saw each problem. The node that
+//! answers an operator asks a few of them. So all nodes name the same time, also gateways and nodes that have just started.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use callboard_base::clock;
+use callboard_network::questions::{NodeQuestion, NodeQuestions, QuestionHandlers};
+use callboard_types::Timestamp;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use super::lines::ClusterSurvey;
+use super::problems::ClusterProblem;
+
+/// How many nodes are asked.
+const ASKED: usize = 3;
+/// Further problems, and those with longer keys, count as new each time.
+const MAX_REMEMBERED: usize = 1_024;
+const MAX_KEY_BYTES: usize = 2_048;
+
+/// The keys of problems. The answer has a time for each, in microseconds of Unix time.
+#[derive(Serialize, Deserialize)]
+struct FirstSeenQuestion(BTreeSet<String>);
+
+impl NodeQuestion for FirstSeenQuestion {
+    const NAME: &'static str = "problems-first-seen";
+    type Answer = BTreeMap<String, i64>;
+}
+
+/// When this node has first seen, or was first asked about, each problem. Clones share it.
+#[derive(Clone, Default)]
+pub struct ProblemsFirstSeen(Arc<Mutex<BTreeMap<String, i64>>>);
+
+impl ProblemsFirstSeen {
+    /// Adds the answer of this node.
+    pub fn answer(&self, handlers: QuestionHandlers) -> QuestionHandlers {
+        let seen = self.clone();
+        handlers.on(move |FirstSeenQuestion(keys): FirstSeenQuestion| {
+            seen.add(keys);
+            seen.0.lock().clone()
+        })
+    }
+
+    /// Takes the result of a periodic survey, and forgets the problems that have ended.
+    pub fn observe(&self, problems: &[ClusterProblem]) {
+        let keys = undated(problems);
+        self.0.lock().retain(|key, _| keys.contains(key));
+        self.add(keys);
+    }
+
+    fn add(&self, keys: BTreeSet<String>) {
+        let now = clock::wall().as_micros();
+        let mut seen = self.0.lock();
+        for key in keys {
+            if seen.len() < MAX_REMEMBERED && key.len() <= MAX_KEY_BYTES {
+                seen.entry(key).or_insert(now);
+            }
+        }
+    }
+}
+
+/// Gives each problem of `survey` a beginning: the earliest that a node with a good clock knows, or else this moment.
+pub async fn date(problems: &mut [ClusterProblem], survey: &ClusterSurvey, questions: &NodeQuestions) {
+    let question = FirstSeenQuestion(undated(problems));
+    if question.0.is_empty() {
+        return;
+    }
+    let holders = survey.reports.iter().filter(|(_, report)| !report.groups.is_empty()).map(|(node, _)| *node);
+    let asked: Vec<_> = holders.filter(|node| !survey.clocks.contains_key(node)).take(ASKED).collect();
+    let answers = join_all(asked.into_iter().map(|node| questions.ask(node, &question))).await;
+    for one in problems.iter_mut().filter(|one| one.problem.since.is_none()) {
+        let key = key_of(one);
+        let earliest = answers.iter().flatten().filter_map(|seen| seen.get(&key).copied()).min();
+        one.problem.since = Some(earliest.map_or_else(clock::wall, Timestamp::from_micros));
+    }
+}
+
+fn undated(problems: &[ClusterProblem]) -> BTreeSet<String> {
+    problems.iter().filter(|one| one.problem.since.is_none()).map(key_of).collect()
+}
+
+fn key_of(one: &ClusterProblem) -> String {
+    format!("{} {} {}", one.problem.kind.name(), one.node.unwrap_or_default(), one.problem.subject)
+}

@@ -1,0 +1,70 @@
+//! Lists the problems that follow from this node's figures, and says by gossip whether the node has any problem.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use callboard_base::clock;
+use callboard_base::problems::{Problem, ProblemKind};
+use callboard_network::gossip::GossipHandle;
+use callboard_network::peer::LinkRoute;
+use callboard_pubsub_server::broker::Broker;
+
+use crate::continuous_backup::ContinuousBackup;
+use crate::joined_node::JoinedNode;
+
+/// Other nodes must learn of damage before they hand a group back to this one.
+const ANNOUNCE_EVERY: Duration = Duration::from_millis(400);
+const READ_FIGURES_EVERY: Duration = Duration::from_millis(1_200);
+
+/// The task that does both.
+pub struct OwnProblemWatch {
+    pub joined: Arc<JoinedNode>,
+    pub gossip: GossipHandle,
+    pub broker: Broker,
+    pub backup: Option<ContinuousBackup>,
+}
+
+impl OwnProblemWatch {
+    /// Runs until the node's tasks stop.
+    pub async fn run(self) {
+        let mut figures = clock::beats(READ_FIGURES_EVERY);
+        loop {
+            tokio::select! {
+                biased;
+                () = self.joined.tasks().stopping() => return,
+                _ = figures.tick() => self.read_figures(),
+                () = clock::next_beat(ANNOUNCE_EVERY) => {}
+            }
+        }
+    }
+
+    fn read_figures(&self) {
+        let problems = self.joined.tasks().problems();
+        problems.set(ProblemKind::EventsParked, self.parked_events());
+        if let Some(backup) = &self.backup {
+            backup.list_problems(problems);
+        }
+        let has_problems = !problems.list().is_empty() || self.has_blocked_link();
+        self.gossip.publish(|me| me.has_problems = has_problems);
+    }
+
+    fn has_blocked_link(&self) -> bool {
+        let view = self.gossip.view().borrow().clone();
+        let mut routes = self.joined.local.peers.routes().into_iter();
+        routes.any(|(node, route)| route != LinkRoute::Direct && view.is_up(node))
+            || !self.gossip.unheard_by_udp().is_empty()
+    }
+
+    fn parked_events(&self) -> Vec<Problem> {
+        let mut parked = Vec::new();
+        for line in self.broker.owned_topics().topics {
+            for group in line.groups.iter().filter(|group| group.parked > 0) {
+                let what = format!("the group {} has given up events of the topic {}", group.group, line.topic);
+                let advice = "deliver them again or discard them: see `callboard topics`";
+                let subject = format!("{}/{}/{}/{}", line.namespace, line.pubsub, line.topic, group.group);
+                parked.push(Problem::new(ProblemKind::EventsParked, what, advice).about(subject));
+            }
+        }
+        parked
+    }
+}

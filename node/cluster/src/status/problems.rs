@@ -1,0 +1,292 @@
+//! The one list of the cluster's problems: those that the nodes report, and those that only a survey can see. Pure.
+//!
+//! The status, the console, the metric and the log all show this list, and add nothing to it.
+
+use std::collections::BTreeSet;
+
+use callboard_base::problems::{Problem, ProblemKind};
+use callboard_engine::cluster::view::NodePresence;
+use callboard_machine::meta::StoredRole;
+use callboard_network::peer::LinkRoute;
+use callboard_types::{GroupId, NodeId};
+
+use super::lines::{ClusterSummary, ClusterSurvey, NodeState, group_name};
+use crate::clock_offsets::describe_offset;
+use crate::health::{ClusterHealth, CopyFlaw, SLOW_SYNC};
+use crate::shared_folder::SHARED_STORE;
+
+/// The most problems of one kind that are named. A wrong firewall rule may affect each pair of nodes.
+const MAX_OF_KIND: usize = 20;
+/// For these kinds it does not matter which nodes report them. Each subject is listed once.
+const OF_WHOLE_CLUSTER: [ProblemKind; 6] = [
+    ProblemKind::RestoreUnfinished,
+    ProblemKind::BackupFailing,
+    ProblemKind::BackupKeysDiffer,
+    ProblemKind::EventsParked,
+    ProblemKind::Deadlock,
+    ProblemKind::DeadlockSuspected,
+];
+
+/// A problem, and where it is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClusterProblem {
+    /// `None`: it concerns the whole cluster.
+    pub node: Option<NodeId>,
+    /// Its text names the node.
+    pub problem: Problem,
+}
+
+/// The problems that `survey` shows, the worst kind first. Only those that nodes have reported have a beginning.
+pub fn problems_of(survey: &ClusterSurvey) -> Vec<ClusterProblem> {
+    let summary = survey.summary();
+    let health = survey.health();
+    let mut search = ProblemSearch { survey, found: Vec::new() };
+    search.reported();
+    search.lost_writes();
+    search.majorities(&health);
+    search.leaders(&health, &summary);
+    search.nodes();
+    search.disks();
+    search.copies(&health);
+    search.links(&health);
+    search.of_cluster(few_copies(survey, &summary));
+    search.of_cluster(crate::upgrade::problem(&survey.state));
+    bounded(search.found)
+}
+
+/// Sorts the problems, merges those that are the same, and puts one line in place of the surplus of a kind.
+fn bounded(mut found: Vec<ClusterProblem>) -> Vec<ClusterProblem> {
+    let identity = |one: &ClusterProblem| (one.problem.kind, one.node, one.problem.subject.clone());
+    found.sort_by_cached_key(|one| (identity(one), one.problem.since));
+    found.dedup_by_key(|one| identity(one));
+    let mut listed = Vec::new();
+    for of_kind in found.chunk_by(|one, next| one.problem.kind == next.problem.kind) {
+        listed.extend(of_kind.iter().take(MAX_OF_KIND).cloned());
+        if let Some(next) = of_kind.get(MAX_OF_KIND) {
+            let kind = next.problem.kind;
+            let what = format!("further problems of the kind {}: {}", kind.name(), of_kind.len() - MAX_OF_KIND);
+            let problem = Problem::new(kind, what, "solve the listed ones first").about("(more)");
+            listed.push(ClusterProblem { node: None, problem });
+        }
+    }
+    listed
+}
+
+struct ProblemSearch<'a> {
+    survey: &'a ClusterSurvey,
+    found: Vec<ClusterProblem>,
+}
+
+impl ProblemSearch<'_> {
+    fn at(&mut self, node: NodeId, problem: Problem) {
+        self.found.push(ClusterProblem { node: Some(node), problem });
+    }
+
+    fn of_cluster(&mut self, problems: impl IntoIterator<Item = Problem>) {
+        self.found.extend(problems.into_iter().map(|problem| ClusterProblem { node: None, problem }));
+    }
+
+    fn reported(&mut self) {
+        let survey = self.survey;
+        for (node, report) in &survey.reports {
+            for problem in &report.problems {
+                if OF_WHOLE_CLUSTER.contains(&problem.kind) {
+                    self.of_cluster([problem.clone()]);
+                } else {
+                    let what = format!("on {}, {}", survey.name(*node), problem.what);
+                    self.at(*node, Problem { what, ..problem.clone() });
+                }
+            }
+            for (actor_type, count) in &report.waiting_reminders {
+                let what = format!(
+                    "{count} due reminders of the type {actor_type} wait on {}, because the turns of earlier ones have not ended",
+                    survey.name(*node)
+                );
+                let advice = "find the slow turns with `callboard calls`";
+                self.at(*node, Problem::new(ProblemKind::RemindersWaiting, what, advice).about(actor_type));
+            }
+        }
+    }
+
+    /// Acknowledged writes that a node lacks, or that only one node still has.
+    fn lost_writes(&mut self) {
+        let survey = self.survey;
+        for (node, report) in &survey.reports {
+            let name = || survey.name(*node);
+            if report.alarms.lacks_writes {
+                let what = format!(
+                    "{} has lost writes that it had confirmed, and votes only for nodes that have them",
+                    name()
+                );
+                let advice = "start the other nodes; if none has the writes, see `callboard help data`";
+                self.at(*node, Problem::new(ProblemKind::WritesLost, what, advice).about("log"));
+            }
+            if report.alarms.has_dropped_writes {
+                let what = format!(
+                    "the cluster has lost acknowledged writes that {} still has. That node keeps them, and does not \
+                     follow the others until its store is set aside",
+                    name()
+                );
+                self.at(*node, Problem::new(ProblemKind::WritesLost, what, "see `callboard help data`").about("store"));
+            }
+            for folder in &report.alarms.kept_stores {
+                let what = format!("the cluster has lost acknowledged writes. {} keeps them in {folder}", name());
+                let advice = "compare that data with the cluster's first: `callboard import` keeps rows that exist \
+                              unless it overwrites, and brings back deleted keys. See `callboard help data`";
+                self.at(*node, Problem::new(ProblemKind::WritesLost, what, advice).about(folder));
+            }
+        }
+    }
+
+    /// Groups without a majority, and the nodes that they wait for.
+    fn majorities(&mut self, health: &ClusterHealth) {
+        let survey = self.survey;
+        let waiting = || health.groups.iter().filter(|group| !group.has_majority);
+        let Some(groups) = group_names(waiting().map(|group| group.group)) else { return };
+        let voters: BTreeSet<NodeId> = waiting().flat_map(|group| &group.electorates).flatten().copied().collect();
+        let missing = voters.into_iter().filter(|node| !health.running.contains(node));
+        let named = |node| match survey.state.nodes.get(&node) {
+            Some(record) if record.name == SHARED_STORE => {
+                "the store that the nodes of a machine share (start one there without --data-dir and --node-name)"
+                    .to_owned()
+            }
+            Some(record) if !record.address.is_empty() => format!("{} ({})", record.name, record.address),
+            Some(_) | None => survey.name(node),
+        };
+        let missing: Vec<_> = missing.map(named).collect();
+        let what = format!("no majority is up of: {groups}. What they hold waits for: {}", missing.join(", "));
+        let advice = "start these nodes; if they are gone for good, `callboard recover` says how the cluster continues \
+                      without them";
+        self.of_cluster([Problem::new(ProblemKind::NoMajority, what, advice)]);
+    }
+
+    fn leaders(&mut self, health: &ClusterHealth, summary: &ClusterSummary) {
+        let advice =
+            "if this lasts for more than some seconds, solve the other problems, and read the logs of the nodes";
+        let unled = health.groups.iter().filter(|group| group.has_majority && !group.is_led);
+        if let Some(groups) = group_names(unled.map(|group| group.group)) {
+            let what = format!("no leader has reported for: {groups}");
+            self.of_cluster([Problem::new(ProblemKind::NoLeader, what, advice)]);
+        }
+        if let Some(groups) = group_names(summary.unowned.iter().copied()) {
+            let what = format!("partitions without a known owner: {groups}");
+            self.of_cluster([Problem::new(ProblemKind::NoOwner, what, advice)]);
+        }
+    }
+
+    fn nodes(&mut self) {
+        let survey = self.survey;
+        for line in survey.nodes() {
+            if line.state == NodeState::Down {
+                let name = survey.name(line.node);
+                let advice = format!("start it again; if it is gone for good, run `callboard remove {}`", line.node);
+                self.at(line.node, Problem::new(ProblemKind::NodeDown, format!("node {name} is down"), advice));
+            } else if let Some(app) = line.app.filter(|app| !app.healthy) {
+                let what = format!("app {} does not answer its node {}", app.id, survey.name(line.node));
+                let advice = "start the app, and check that it listens on the port of --app-port";
+                self.at(line.node, Problem::new(ProblemKind::AppDown, what, advice));
+            }
+        }
+        for node in &survey.silent {
+            let what = format!("node {} is up, but has not sent its report", survey.name(*node));
+            self.at(*node, Problem::new(ProblemKind::NodeSilent, what, "check its load, its network and its log"));
+        }
+        for (node, by) in &survey.clocks {
+            let off = describe_offset(*by);
+            let what = format!("the clock of {} is {off} the others', so it owns no partitions", survey.name(*node));
+            self.at(*node, Problem::new(ProblemKind::ClockOff, what, "set that clock"));
+        }
+    }
+
+    fn disks(&mut self) {
+        let survey = self.survey;
+        for (node, _) in survey.reports.iter().filter(|(_, report)| report.slowest_sync >= SLOW_SYNC) {
+            let what = format!(
+                "the disk of {} hangs or is slow: a sync takes a second or longer, so its copies do not count",
+                survey.name(*node)
+            );
+            self.at(*node, Problem::new(ProblemKind::DiskSlow, what, "check that disk, and what else uses it"));
+        }
+        let stores = |node| survey.state.nodes.get(&node).is_some_and(|record| record.role == StoredRole::Storage);
+        let short = survey.view.nodes().filter(|said| said.disk_short && said.presence != NodePresence::Down);
+        for node in short.map(|said| said.node).filter(|node| stores(*node)) {
+            let what = format!("the disk of {} is nearly full", survey.name(node));
+            let advice = "make room there. Until then, other nodes own its actors if most have room, and its copies \
+                          may fall behind";
+            self.at(node, Problem::new(ProblemKind::DiskShort, what, advice));
+        }
+    }
+
+    fn copies(&mut self, health: &ClusterHealth) {
+        let voters = health.groups.iter().flat_map(|group| &group.copies).filter(|copy| copy.votes);
+        let flaws: BTreeSet<_> = voters.filter_map(|copy| Some((copy.node, copy.flaw?))).collect();
+        for (node, flaw) in flaws {
+            let (subject, state) = match flaw {
+                CopyFlaw::Unheard => ("unheard", "have not answered their leaders lately"),
+                CopyFlaw::Behind => ("behind", "have not caught up"),
+                CopyFlaw::Restricted => ("restricted", "may not vote freely yet"),
+                // These are problems of other kinds, or show in the state of the node.
+                CopyFlaw::NoReport | CopyFlaw::SlowDisk | CopyFlaw::ShortDisk | CopyFlaw::Stopping => continue,
+            };
+            let what = format!("copies on {} {state}, so they do not count", self.survey.name(node));
+            let advice = "stop no other node meanwhile. If this lasts, read the log of that node";
+            self.at(node, Problem::new(ProblemKind::CopiesBehind, what, advice).about(subject));
+        }
+    }
+
+    fn links(&mut self, health: &ClusterHealth) {
+        let survey = self.survey;
+        for (node, report) in &survey.reports {
+            let name = || survey.name(*node);
+            for (other, route) in report.routes.iter().filter(|(other, _)| health.running.contains(*other)) {
+                let meanwhile = match route {
+                    LinkRoute::Direct => continue,
+                    LinkRoute::CallBack => "uses the connections of the other direction".to_owned(),
+                    LinkRoute::Relayed(relay) => format!("sends its messages through {}", survey.name(*relay)),
+                    LinkRoute::Unreachable => "does not reach that node".to_owned(),
+                };
+                let what =
+                    format!("node {} cannot connect to {} at {}", name(), survey.name(*other), survey.address(*other));
+                let advice = format!("open that TCP port. Until then, it {meanwhile}");
+                self.at(*node, Problem::new(ProblemKind::LinkBlocked, what, advice).about(other.to_string()));
+            }
+            let unheard = report.unheard_by_udp.iter().filter(|other| survey.reports.contains_key(*other));
+            let unheard: Vec<_> = unheard.take(MAX_OF_KIND).map(|other| survey.name(*other)).collect();
+            if !unheard.is_empty() {
+                let what = format!("node {} gets no gossip from {} over UDP", name(), unheard.join(", "));
+                let advice = format!("open {} for UDP, too", survey.address(*node));
+                self.at(*node, Problem::new(ProblemKind::LinkBlocked, what, advice).about("udp"));
+            }
+        }
+    }
+}
+
+/// One storage node is the usual case on a laptop, and no problem. Commands and console say it in their own words.
+fn few_copies(survey: &ClusterSurvey, summary: &ClusterSummary) -> Option<Problem> {
+    let replicas = survey.state.settings.as_ref().map_or(0, |settings| settings.replicas);
+    let few = |what: &str, advice: &str| Some(Problem::new(ProblemKind::FewCopies, what, advice));
+    match summary.storage {
+        1 => None,
+        storage @ (0 | 2) => few(
+            &format!(
+                "storage nodes: {storage}. Each write is on one disk, and if its node is lost, the actors there stop"
+            ),
+            "run three storage nodes. Then each write is on two disks, and other nodes take over within 3 seconds",
+        ),
+        _ if replicas < 3 => few(
+            "the cluster keeps one copy of its data: no partition survives the loss of its node",
+            "run `callboard replicas 3`",
+        ),
+        _ if summary.fewest_voters < 3 => few(
+            "not every group has three voters yet: losing one node may stop actors until it is back",
+            "stop no node until `callboard status --wait` returns",
+        ),
+        _ => None,
+    }
+}
+
+/// `None`: there are no groups.
+fn group_names(groups: impl Iterator<Item = GroupId>) -> Option<String> {
+    let names: Vec<_> = groups.map(group_name).collect();
+    (!names.is_empty()).then(|| names.join(", "))
+}
