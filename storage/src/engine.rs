@@ -312,6 +312,13 @@ pub trait StateDb: StateView + 'static {
     fn reclaim(&self) {}
     /// Gives the disk of all deleted, replaced and expired rows back. Otherwise as [`LogDb::compact`].
     fn compact(&self, _go_on: &dyn Fn() -> bool) {}
+    /// Records whether the node's data has known damage. The mark survives a restart. A marked store compacts nothing,
+    /// because RocksDB refuses all writes once a compaction has met damage. It may block.
+    fn mark_damaged(&self, _is_damaged: bool) {}
+    /// Whether the store has that mark, or a read of this process has met damage.
+    fn is_damaged(&self) -> bool {
+        false
+    }
     /// Bytes written since the last completed [`StateDb::flush`]. The flusher decides by this number. It is an upper
     /// bound, because the store may have written some of them to disk by itself.
     fn unflushed_bytes(&self) -> u64;

@@ -10,6 +10,8 @@
 //!    to `place-left`; else it keeps its store (`at_start`);
 //! 3. at the next start it sets its store aside, and joins the cluster as a new node in place of the old one (`place`).
 //!
+//! Until then its copies do not count (`health`), and it hands each group that it leads to a sound voter (`placement`).
+//!
 //! If the store does not open, the node asks the nodes that the file `place` names.
 //!
 //! A node that runs with an older copy of its data does the same. It gets what it lacks at once. But if the copy has

@@ -1,7 +1,8 @@
 //! Which copies count, and so how many nodes may fail. Pure: this decides by the reports of the nodes, and asks no node.
 //!
 //! A copy counts if its group could rely on it at once: its leader has heard from it lately, it is nearly current, its
-//! node answers, its disk syncs and has room, and it may vote. A group without a reporting leader has no spare copy.
+//! node answers, its disk syncs and has room, it has no known damage, and it may vote.
+//! A group without a reporting leader has no spare copy.
 //! Gossip can only take a copy out, and never makes one count.
 //!
 //! The status, the readiness probe, the moves of a drain, the metrics and the log all use this rule. It errs on one side:
@@ -43,6 +44,8 @@ pub enum CopyFlaw {
     ShortDisk,
     /// Its node is about to stop.
     Stopping,
+    /// Its node has found damage in its data. It votes, but may be unable to serve.
+    Damaged,
 }
 
 /// One member of a group.
@@ -152,7 +155,8 @@ impl ClusterHealth {
     pub fn unready(&self, node: NodeId, history: ProbeHistory) -> Option<CopyFlaw> {
         // A group that waits for other nodes says nothing about this one, which serves the rest.
         let copies = || self.groups.iter().filter(|group| group.has_majority).flat_map(|group| &group.copies);
-        let hinders = |copy: &CopyHealth| copy.flaw.filter(|flaw| *flaw != CopyFlaw::ShortDisk);
+        let hinders =
+            |copy: &CopyHealth| copy.flaw.filter(|flaw| !matches!(flaw, CopyFlaw::ShortDisk | CopyFlaw::Damaged));
         let own = copies().filter(|copy| copy.node == node && (copy.votes || history == ProbeHistory::NeverReady));
         let flaw = own.filter_map(hinders).min()?;
         let voters = || copies().filter(|copy| copy.votes && copy.node != node);
@@ -258,11 +262,12 @@ impl HealthEvidence<'_> {
         if report.slowest_sync >= SLOW_SYNC {
             return Some(CopyFlaw::SlowDisk);
         }
-        of_copy(report).or_else(|| {
+        let flaw = of_copy(report).or_else(|| {
             let said = self.view.node(node)?;
             let is_stopping = said.presence == NodePresence::Leaving;
             is_stopping.then_some(CopyFlaw::Stopping).or(said.disk_short.then_some(CopyFlaw::ShortDisk))
-        })
+        });
+        flaw.or(report.is_damaged().then_some(CopyFlaw::Damaged))
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use callboard_actors::PartitionOwners;
 use callboard_actors::protocol::report::{self, GroupReport, StatusReport};
-use callboard_base::problems::NodeProblems;
+use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 use callboard_engine::cluster::view::ClusterView;
 use callboard_network::gossip::GossipHandle;
 use callboard_network::node_client::NodeClient;
@@ -96,14 +96,20 @@ impl OwnReporter {
 
     /// `waited`: what [`Self::try_disk`] has just returned.
     pub fn report(&self, waited: Duration) -> StatusReport {
-        StatusReport {
+        let own = own_report(&self.groups, &self.owners);
+        let mut report = StatusReport {
             slowest_sync: self.groups.slowest_sync().max(waited),
             routes: self.peers.routes().into_iter().filter(|(_, route)| *route != LinkRoute::Direct).collect(),
             unheard_by_udp: self.gossip.get().map(GossipHandle::unheard_by_udp).unwrap_or_default(),
             neighbour: self.process.neighbour_of(self.peers.identity().node).map(|other| other.node),
             problems: self.problems.list(),
-            ..own_report(&self.groups, &self.owners)
+            ..own
+        };
+        // Once the check of the data has listed the damage, its advice is more exact.
+        if !report.is_damaged() {
+            report.problems.extend(own.problems);
         }
+        report
     }
 }
 
@@ -114,9 +120,16 @@ pub fn own_report(groups: &Groups, owners: &PartitionOwners) -> StatusReport {
         GroupId::Partition(partition) => owners.get(partition)?.serving_state().ok().map(|state| state.epoch()),
     };
     let keys = groups.meta().state().keys.as_ref().map_or(0, |keys| keys.version);
+    let damage = groups.is_damaged().then(|| damage_problem("stop no other node while this one checks its data"));
+    let problems = Vec::from_iter(damage);
     let alarms = groups.data_alarms();
     let groups = groups.statuses().iter().map(|status| GroupReport::of(status, epoch(status.group))).collect();
     let waiting_reminders = owners.waiting_reminders();
     let version = env!("CARGO_PKG_VERSION").to_owned();
-    StatusReport { version, groups, keys, waiting_reminders, alarms, ..StatusReport::default() }
+    StatusReport { version, groups, keys, waiting_reminders, alarms, problems, ..StatusReport::default() }
+}
+
+/// The problem of a node that has found damage.
+pub fn damage_problem(advice: &str) -> Problem {
+    Problem::new(ProblemKind::DamagedCopy, "data on disk is damaged, so its copies do not count", advice)
 }

@@ -179,7 +179,8 @@ fn next_leader(status: &GroupStatus, view: &ClusterView) -> Option<(GroupId, Nod
     let voters = status.voters.iter().flatten().copied().filter(|replica| is_heard(status, *replica));
     let placed = voters.filter_map(|replica| Some((*status.members.get(&replica)?, replica, status.lag(replica)?)));
     let able = placed.filter(|(node, replica, _)| has_healthy_disk(view, *node) && keeps_up(status, *replica));
-    able.min_by_key(|(_, _, lag)| *lag).map(|(node, replica, _)| (status.group, node, replica))
+    let sound = able.filter(|(node, _, _)| view.node(*node).is_some_and(|report| !report.data_damaged));
+    sound.min_by_key(|(_, _, lag)| *lag).map(|(node, replica, _)| (status.group, node, replica))
 }
 
 #[cfg(test)]

@@ -95,7 +95,8 @@ impl StateFlusher {
         let _one = self.round.lock().await;
         self.meter.reset();
         let replicas = self.replicas.borrow().clone();
-        self.flush(&replicas).await?;
+        // A damaged store makes nothing more durable, so the logs keep all that it lacks. The node is still needed to vote.
+        self.flush(&replicas).await.or_else(|error| if error.is_damage() { Ok(()) } else { Err(error) })?;
         let keep_bytes = self.policy.share(replicas.iter().map(|replica| replica.log.measured_bytes()).collect());
         for replica in &replicas {
             self.purge(replica, keep_bytes).await;

@@ -432,8 +432,15 @@ impl Groups {
         *self.inner.kept_stores.lock() = folders;
     }
 
+    /// Whether this node has replicas, and knows of damage in its data.
+    pub fn is_damaged(&self) -> bool {
+        let replicas = self.inner.replicas.borrow();
+        let has_witness = replicas.iter().any(|replica| replica.state.is_witness());
+        has_witness || (!replicas.is_empty() && self.inner.stores.state.is_damaged())
+    }
+
     /// Reads all data of this node from the disk, at most `bytes_per_second`, and fails at the first damaged place.
-    /// Ends early when the returned future is dropped.
+    /// Ends early when the returned future is dropped. The store remembers the result over a restart.
     ///
     /// # Errors
     ///
@@ -447,8 +454,15 @@ impl Groups {
                 std::thread::sleep(Duration::from_micros(bytes.saturating_mul(1_000_000) / bytes_per_second.max(1)));
                 waits.strong_count() > 0
             };
-            log.verify(&mut go_on)?;
-            state.verify(&mut go_on)
+            // The check may take long, and a read may have met damage already.
+            state.mark_damaged(state.is_damaged());
+            let found = log.verify(&mut go_on).and_then(|()| state.verify(&mut go_on));
+            match &found {
+                Ok(()) if waits.strong_count() > 0 => state.mark_damaged(false),
+                Err(error) if error.is_damage() => state.mark_damaged(true),
+                Ok(()) | Err(_) => {}
+            }
+            found
         });
         let read = reading.await;
         drop(waiting);

@@ -3,16 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_machine::partition::{ClaimCommand, PartitionCommand, PartitionResponse, RestoreHold};
-use callboard_storage::StateDb;
+use callboard_machine::partition::{self, ClaimCommand, PartitionCommand, PartitionResponse, RestoreHold};
+use callboard_storage::{Error, StateDb};
 use callboard_types::{GroupId, NodeId, PartitionId, ReplicaId, Timestamp};
 use tokio::sync::watch;
 
 use super::owner_lease::{LeaseSource, OwnerLease};
 use super::replica::GroupReplica;
 use crate::error::ProposeError;
+use crate::state::partition_tables::{PartitionHeader, PartitionTables};
 use crate::state::reader::PartitionReader;
 use crate::state::state_machine::LiveHeader;
+use crate::state::write_batch::WriteBatch;
 use crate::type_config::{LogProposal, ProposalAnswer};
 
 /// One partition's replica on this node. Clones share it.
@@ -95,10 +97,14 @@ impl PartitionReplica {
     ///
     /// # Errors
     ///
-    /// `NotReady`: nothing was proposed. `Unknown`: the command may be in the log. `Stopped`: the group has ended. A
-    /// command that the machine refuses is no error here, but an answer.
+    /// `NotReady`: nothing was proposed. `Unknown`: the command may be in the log. `Stopped`: the group has ended, or
+    /// the command needs damaged rows. A command that the machine refuses is no error here, but an answer.
     pub async fn propose(&self, command: impl Into<Arc<PartitionCommand>>) -> Result<PartitionResponse, ProposeError> {
-        match self.source.replica.propose(LogProposal::Partition(command.into())).await?.answer {
+        let command = command.into();
+        if self.is_damaged() {
+            self.dry_run(&command).map_err(|error| ProposeError::Stopped(error.to_string()))?;
+        }
+        match self.source.replica.propose(LogProposal::Partition(command)).await?.answer {
             ProposalAnswer::Partition(response) => Ok(response),
             answer @ (ProposalAnswer::Blank | ProposalAnswer::Meta(_) | ProposalAnswer::Registry(_)) => {
                 Err(self.foreign(&answer))
@@ -115,6 +121,22 @@ impl PartitionReplica {
     pub async fn confirm(&self) -> Result<(), ProposeError> {
         // Boxed: it is large, and would be a part of the future of every read.
         Box::pin(self.source.replica.confirm()).await
+    }
+
+    /// Whether the store of this replica has known damage.
+    pub fn is_damaged(&self) -> bool {
+        self.db.is_damaged()
+    }
+
+    /// Applies the command to a batch that is never stored. In the log, a command that needs damaged rows would stop all
+    /// later writes of this copy, which may be the only one.
+    fn dry_run(&self, command: &PartitionCommand) -> Result<(), Error> {
+        let row_prefix = self.source.replica.state.row_prefix();
+        let index = self.applied_index() + 1;
+        let mut header = PartitionHeader::read(&*self.db, row_prefix)?;
+        let mut rows = WriteBatch::new(self.db.clone());
+        let mut tables = PartitionTables { rows: &mut rows, header: &mut header, row_prefix, index };
+        partition::apply(&mut tables, index, command).map(drop)
     }
 
     fn foreign(&self, answer: &ProposalAnswer) -> ProposeError {

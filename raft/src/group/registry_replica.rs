@@ -30,9 +30,9 @@ pub struct RegistryReplica {
 }
 
 impl Groups {
-    /// The registry's replica on this node.
+    /// The registry's replica on this node. A witness does not count: its node must get the rows from the others.
     pub fn registry(&self) -> Option<RegistryReplica> {
-        let replica = self.inner.replica(GROUP)?;
+        let replica = self.inner.replica(GROUP).filter(|replica| !replica.state.is_witness())?;
         let (feed, db) = (self.inner.registry_feed.clone(), self.inner.stores.state.clone());
         Some(RegistryReplica { replica, feed, db })
     }

@@ -360,6 +360,7 @@ impl GroupReplica {
 
     /// Waits until the proposal has been applied.
     pub async fn propose(&self, proposal: LogProposal) -> Result<ProposalOutcome, ProposeError> {
+        self.check_applies()?;
         let full = || ProposeError::NotReady { group: self.group, leader: None };
         let place = self.places.clone().try_acquire_owned().map_err(|_| full())?;
         if let Some(gate) = self.gate.as_ref().filter(|gate| gate.is_closed()) {
@@ -374,7 +375,7 @@ impl GroupReplica {
                 Ok(ProposalOutcome { answer: data, term: term_of(&log_id) })
             }
             Some(Ok(Err(error))) => Err(refused(error, self.group)),
-            // The Raft core ended while it had the proposal.
+            // The Raft core ended while it had the proposal, or the replica has become a witness.
             Some(Err(_)) | None => Err(ProposeError::Unknown),
         }
     }
@@ -383,7 +384,7 @@ impl GroupReplica {
     /// was committed before has been applied here.
     pub async fn confirm(&self) -> Result<(), ProposeError> {
         match self.answered(self.raft.ensure_linearizable(ReadPolicy::ReadIndex)).await {
-            Some(Ok(_applied)) => Ok(()),
+            Some(Ok(_applied)) => self.check_applies(),
             Some(Err(RaftError::APIError(_not_leading))) => {
                 Err(ProposeError::NotReady { group: self.group, leader: None })
             }
@@ -414,6 +415,14 @@ impl GroupReplica {
             Some(answer) => answer.map_err(|error| error.to_string()),
             None => Err(ENDED.to_owned()),
         }
+    }
+
+    /// A witness may win an election, because it may have the longest log. It then only passes that log on.
+    fn check_applies(&self) -> Result<(), ProposeError> {
+        if self.state.is_witness() {
+            return Err(ProposeError::NotReady { group: self.group, leader: None });
+        }
+        Ok(())
     }
 
     /// Whether a proposal waits for its outcome.

@@ -117,6 +117,8 @@ impl GroupReplica {
         let expected = self.growth.lock().expected(metrics.current_term);
         let coalesced = self.coalesced_ack(metrics.current_term).filter(|_| leads).map(|sent| sent.elapsed());
         let younger = |own: Duration| coalesced.map_or(own, |coalesced| coalesced.min(own));
+        // openraft takes the entries that a witness skips for applied.
+        let applied = if self.state.is_witness() { self.state.last_applied() } else { metrics.last_applied };
         GroupStatus {
             group: self.group,
             expected: expected.unwrap_or_else(|| last.as_ref().map_or(0, |last| last.index)),
@@ -139,7 +141,7 @@ impl GroupReplica {
             // The metrics may lag behind what was already answered.
             last_log: last.as_ref().map_or(0, |last| last.index),
             last_term: last.as_ref().map_or(0, term_of),
-            applied: metrics.last_applied.map_or(0, |id| id.index),
+            applied: applied.map_or(0, |id| id.index),
             matched: matched
                 .map(|(replica, matched)| (ReplicaId(*replica), matched.map_or(0, |id| id.index)))
                 .collect(),

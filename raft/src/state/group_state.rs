@@ -56,6 +56,8 @@ pub struct GroupState {
     held: Mutex<bool>,
     /// Whether a read has met damaged data. openraft passes on only the text of an error.
     has_met_damage: AtomicBool,
+    /// See [`GroupState::become_witness`].
+    is_witness: AtomicBool,
 }
 
 impl GroupState {
@@ -64,7 +66,27 @@ impl GroupState {
         let durable = Mutex::new(applied.clone());
         let (row_prefix, held) = (AtomicU64::new(row_prefix), Mutex::new(true));
         let has_met_damage = AtomicBool::new(false);
-        Self { group, replica, row_prefix, applied: Mutex::new(applied), durable, held, has_met_damage }
+        Self {
+            group,
+            replica,
+            row_prefix,
+            applied: Mutex::new(applied),
+            durable,
+            held,
+            has_met_damage,
+            is_witness: AtomicBool::new(false),
+        }
+    }
+
+    /// An entry cannot be applied, because the state is damaged. Until its next start, the replica is a witness: it votes
+    /// and keeps the log, but applies and proposes nothing. `applied` stays, so none of the later entries is purged.
+    pub fn become_witness(&self, damage: &Error) {
+        self.is_witness.store(true, Ordering::Release);
+        tracing::error!(group = %self.group, %damage, "this copy applies no more writes; it still votes and keeps the log");
+    }
+
+    pub fn is_witness(&self) -> bool {
+        self.is_witness.load(Ordering::Acquire)
     }
 
     /// An error of a store, for openraft. Remembers whether it was damage.

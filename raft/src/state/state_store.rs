@@ -65,6 +65,22 @@ impl StateStore {
         self.tap = Some(tap);
     }
 
+    /// Runs one step of an apply. `None`: the replica is a witness, or the step has met damage and has made it one. The
+    /// batch is then never stored. An error would end the node, and its groups may need its vote.
+    fn unless_damaged<T>(&mut self, step: impl FnOnce(&mut Self) -> Result<T, Error>) -> io::Result<Option<T>> {
+        if self.state.is_witness() {
+            return Ok(None);
+        }
+        match step(self) {
+            Ok(done) => Ok(Some(done)),
+            Err(error) if error.is_damage() => {
+                self.state.become_witness(&error);
+                Ok(None)
+            }
+            Err(error) => Err(self.state.io_error(error)),
+        }
+    }
+
     fn apply_entry(
         &mut self,
         rows: &mut WriteBatch,
@@ -164,19 +180,25 @@ impl RaftStateMachine<TypeConfig> for StateStore {
         let mut pending = 0;
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
-            let answer = self.apply_entry(&mut rows, &mut applied, entry);
-            let answer = answer.map_err(|error| self.state.io_error(error))?;
+            let is_command = matches!(entry.payload, EntryPayload::Normal(_));
+            let Some(answer) = self.unless_damaged(|store| store.apply_entry(&mut rows, &mut applied, entry))? else {
+                // A command gets no answer, so its outcome is unknown. A change of the members needs no state.
+                if let Some(responder) = responder.filter(|_| !is_command) {
+                    responder.send(ProposalAnswer::Blank);
+                }
+                continue;
+            };
             answers.extend(responder.map(|responder| (responder, answer)));
             pending += 1;
             if rows.bytes() >= MAX_BATCH_BYTES || pending >= MAX_BATCH_ENTRIES {
-                self.store(&mut rows, &mut applied, &mut answers).map_err(|error| self.state.io_error(error))?;
+                self.unless_damaged(|store| store.store(&mut rows, &mut applied, &mut answers))?;
                 pending = 0;
                 // Many entries may be ready, and the thread must also send heartbeats.
                 tokio::task::yield_now().await;
             }
         }
         if pending > 0 {
-            self.store(&mut rows, &mut applied, &mut answers).map_err(|error| self.state.io_error(error))?;
+            self.unless_damaged(|store| store.store(&mut rows, &mut applied, &mut answers))?;
         }
         Ok(())
     }

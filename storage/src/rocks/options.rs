@@ -141,8 +141,17 @@ pub fn state_family(memory: &StoreMemory) -> Options {
     options
 }
 
-pub fn state_families(memory: &StoreMemory, expiry: &Arc<ExpiryFilter>) -> Vec<ColumnFamilyDescriptor> {
-    let mut state = state_family(memory);
+pub fn state_families(
+    memory: &StoreMemory,
+    expiry: &Arc<ExpiryFilter>,
+    is_damaged: bool,
+) -> Vec<ColumnFamilyDescriptor> {
+    let family = || {
+        let mut options = state_family(memory);
+        options.set_disable_auto_compactions(is_damaged);
+        options
+    };
+    let mut state = family();
     let expiry = expiry.clone();
     state.set_compaction_filter("callboard.expired", move |_level, key: &[u8], row: &[u8]| {
         match expiry.is_over(key, row) {
@@ -152,8 +161,8 @@ pub fn state_families(memory: &StoreMemory, expiry: &Arc<ExpiryFilter>) -> Vec<C
     });
     vec![
         ColumnFamilyDescriptor::new(STATE, state),
-        ColumnFamilyDescriptor::new(REMINDERS, state_family(memory)),
-        ColumnFamilyDescriptor::new(SYSTEM, state_family(memory)),
+        ColumnFamilyDescriptor::new(REMINDERS, family()),
+        ColumnFamilyDescriptor::new(SYSTEM, family()),
     ]
 }
 

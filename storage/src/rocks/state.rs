@@ -11,7 +11,7 @@ use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use callboard_types::Timestamp;
@@ -29,6 +29,8 @@ use crate::{CacheLookup, Error, KeyValue, StateBatch, StateDb, StateTable, State
 const POINT_DELETES: usize = 256;
 /// Size of one file for an ingest.
 const INGEST_FILE_BYTES: u64 = 64 << 20;
+/// This file, among those of RocksDB, is the mark of [`StateDb::mark_damaged`].
+const DAMAGE_MARK: &str = "DAMAGED";
 
 pub struct RocksState {
     inner: Arc<RocksStateInner>,
@@ -40,6 +42,7 @@ pub struct RocksState {
     flushing: Mutex<()>,
     ingests: AtomicU64,
     deleted: DeletedRanges,
+    has_damage_mark: AtomicBool,
     write: WriteOptions,
 }
 
@@ -69,7 +72,8 @@ impl RocksState {
         open: &OpenOptions,
     ) -> Result<Self, Error> {
         let expiry = Arc::new(ExpiryFilter::new(open.wall_clock.clone()));
-        let families = options::state_families(memory, &expiry);
+        let is_damaged = directory.state().join(DAMAGE_MARK).exists();
+        let families = options::state_families(memory, &expiry, is_damaged);
         let db = DB::open_cf_descriptors(&options::state_db(memory, open.open_files), directory.state(), families)
             .map_err(|error| unopened("open the state store", &directory.state(), error))?;
         let (read, cached_read) = (ReadOptions::default(), options::cached_read());
@@ -82,6 +86,7 @@ impl RocksState {
             flushing: Mutex::new(()),
             ingests: AtomicU64::new(0),
             deleted: DeletedRanges::default(),
+            has_damage_mark: AtomicBool::new(is_damaged),
             write: options::state_write(),
         })
     }
@@ -201,7 +206,32 @@ impl StateDb for RocksState {
         Ok(())
     }
 
+    fn mark_damaged(&self, is_damaged: bool) {
+        if self.has_damage_mark.swap(is_damaged, Ordering::AcqRel) == is_damaged {
+            return;
+        }
+        let mark = self.directory.state().join(DAMAGE_MARK);
+        let written =
+            if is_damaged { fs::File::create(mark).and_then(|file| file.sync_all()) } else { fs::remove_file(mark) };
+        if let Err(error) = written {
+            tracing::warn!(%error, "the next start will not know whether the data is damaged");
+        }
+        let option = [("disable_auto_compactions", if is_damaged { "true" } else { "false" })];
+        for table in StateTable::ALL {
+            if let Err(error) = self.inner.db.set_options_cf(self.inner.family(table), &option) {
+                tracing::warn!(%error, "the compactions of the state store cannot be switched on or off");
+            }
+        }
+    }
+
+    fn is_damaged(&self) -> bool {
+        self.has_damage_mark.load(Ordering::Acquire) || crate::damaged_places() > 0
+    }
+
     fn reclaim(&self) {
+        if self.has_damage_mark.load(Ordering::Acquire) {
+            return;
+        }
         self.deleted.compact(&self.inner.db, self.inner.family(StateTable::State));
     }
 

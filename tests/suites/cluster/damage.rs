@@ -13,10 +13,12 @@ use callboard_tests::wait::{TIMEOUT, eventually};
 use serde_json::{Value, json};
 
 use crate::CAT;
+use crate::problems::{listed, of_kind, status};
 use crate::state::ORDERS;
 
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 const KEYS: usize = 40;
+const CHECK_INTERVAL: &str = "CALLBOARD_DATA_CHECK_INTERVAL";
 
 /// Random values, which take space on disk even when they are compressed. `partition_key` gets the key of an item.
 fn random_items(partition_key: fn(&str) -> &str) -> Vec<Value> {
@@ -129,6 +131,112 @@ async fn a_node_that_starts_with_damaged_data_gets_it_from_the_others() {
         file
     })
     .await;
+}
+
+/// A cluster with `items`, whose node 0 has found damage in many of them, and cannot reset. Also returns the items
+/// with their ETags.
+async fn with_lasting_damage(nodes: usize, items: &[Value]) -> (Cluster, Vec<Value>) {
+    let mut cluster = Cluster::prepared(&vec![json!({"entities": [CAT]}); nodes], LOOPBACK, |_, setup| {
+        setup.resource("orders.yaml", ORDERS)
+    })
+    .await;
+    save(cluster.node(0), items).await;
+    let conditional = with_etags(cluster.node(0), items).await;
+    let node = cluster.node_mut(0);
+    node.terminate();
+    node.wait_end(TIMEOUT).await;
+    node.change(|setup| setup.env(CHECK_INTERVAL, "1s"));
+    node.restart_ready().await;
+    cluster.settled().await;
+    let node = cluster.node(0);
+    damage_at(node, |size| (size / 4..size * 3 / 4).step_by(8 << 10).collect());
+    node.wait_log("the data of this node is damaged", TIMEOUT).await;
+    // A node that still has the damaged store of its last reset does not reset again.
+    fs::create_dir(node.data().join("damaged")).expect("make a folder");
+    expect_not_counted(node).await;
+    (cluster, conditional)
+}
+
+async fn expect_not_counted(node: &Node) {
+    let status = status(node).await;
+    let problem = of_kind(&status, "damaged-copy").unwrap_or_else(|| panic!("{status}"));
+    assert_eq!((&problem["node"]["name"], &status["mayFail"]), (&json!("app-0"), &json!(0)));
+}
+
+async fn until_others_own_all(node: &Node) {
+    eventually(2 * TIMEOUT, "sound copies own all partitions", async || {
+        let answer = node.get("/cluster/v1/partitions").within(TIMEOUT).send().await.json();
+        let is_sound = |row: &Value| row["owner"].is_object() && row["owner"]["name"] != "app-0";
+        answer["partitions"].as_array()?.iter().all(is_sound).then_some(())
+    })
+    .await;
+}
+
+async fn until_advised(node: &Node, advice: &str) {
+    let is_advised = async || text_of(&listed(node, "damaged-copy").await["advice"]).contains(advice).then_some(());
+    eventually(TIMEOUT, advice, is_advised).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_copy_owns_nothing_and_still_votes() {
+    let items = random_items(|_| "all");
+    let (mut cluster, conditional) = with_lasting_damage(3, &items).await;
+    until_others_own_all(cluster.node(2)).await;
+    until_advised(cluster.node(2), "the other nodes have all data").await;
+    expect_not_counted(cluster.node(2)).await;
+
+    // These writes need the log of node 0, which cannot apply them.
+    cluster.kill(2);
+    until_others_own_all(cluster.node(1)).await;
+    let changed = |mut item: Value| {
+        item["value"] = json!("changed");
+        item
+    };
+    let items: Vec<_> = conditional.into_iter().map(changed).collect();
+    save(cluster.node(1), &items).await;
+    cluster.node(0).wait_log("this copy applies no more writes", TIMEOUT).await;
+
+    // Node 2 lacks these writes. So only node 0 can be elected, and must pass them on, also after its own crash.
+    cluster.kill(1);
+    cluster.kill(0);
+    cluster.node_mut(0).start_again();
+    cluster.node_mut(2).restart_ready().await;
+    until_others_own_all(cluster.node(2)).await;
+    expect_saved(cluster.node(2), &items).await;
+    until_advised(cluster.node(2), "start the nodes that are down").await;
+    assert!(!cluster.node(0).log().contains("restore a backup"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn of_two_nodes_the_sound_one_gets_all_votes() {
+    let items = random_items(|_| "all");
+    let (cluster, _) = with_lasting_damage(2, &items).await;
+    until_others_own_all(cluster.node(1)).await;
+    expect_saved(cluster.node(0), &items).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_only_copy_serves_what_it_can_and_remembers_its_damage() {
+    let (mut cluster, conditional) = with_lasting_damage(1, &random_items(|_| "all")).await;
+    let node = cluster.node_mut(0);
+    until_advised(node, "restore a backup").await;
+    let mut written = Vec::new();
+    for item in conditional {
+        if node.post("/v1.0/state/orders").json(&[&item]).within(TIMEOUT).send().await.status == 204 {
+            written.push(item);
+        }
+    }
+    assert!((1..KEYS).contains(&written.len()), "{} writes have succeeded", written.len());
+    node.change(|setup| setup.env(CHECK_INTERVAL, "0s"));
+    // Each stop writes a table. RocksDB would compact four of them, meet the damage, and refuse all writes.
+    for _ in 0..4 {
+        node.terminate();
+        node.wait_end(TIMEOUT).await;
+        node.restart().await;
+        expect_not_counted(node).await;
+        expect_saved(node, &written).await;
+        save(node, &with_etags(node, &written).await).await;
+    }
 }
 
 /// `harm` gets a stopped node of a cluster and the `items` that were saved there. It damages a file of the node and starts

@@ -42,6 +42,8 @@ const BEGIN_LIMIT: Duration = Duration::from_millis(750);
 /// milliseconds, and the calls of the partition wait meanwhile.
 const FIRST_CLAIM_PAUSE: Duration = Duration::from_millis(3);
 const LONGEST_CLAIM_PAUSE: Duration = Duration::from_millis(50);
+/// A damaged copy that is elected claims this late. If a sound copy lives, the node has handed the group to it by then.
+const DAMAGED_CLAIM_DELAY: Duration = Duration::from_secs(2);
 
 /// The owner of one partition. It exists as long as the node holds a replica, and owns the partition only while it has
 /// a state.
@@ -99,6 +101,9 @@ impl PartitionOwner {
                 return;
             }
             self.context.clock.is_good().await;
+            if self.partition.is_damaged() {
+                tokio::time::sleep(DAMAGED_CLAIM_DELAY).await;
+            }
             // A claim and a hand-over exclude each other. A hand-over that comes during a claim waits until the epoch
             // has begun, because only then are there turns that it can drain.
             let claiming = self.claim_lock.clone().lock_owned().await;

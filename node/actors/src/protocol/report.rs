@@ -87,6 +87,11 @@ pub struct ReplicaReport {
 }
 
 impl StatusReport {
+    /// Whether the node knows of damage in its data. All its replicas share their files, so none of them is sound.
+    pub fn is_damaged(&self) -> bool {
+        self.problems.iter().any(|problem| problem.kind == ProblemKind::DamagedCopy)
+    }
+
     /// The report of the node's replica of this group. `None` if it holds none.
     pub fn group(&self, group: GroupId) -> Option<&GroupReport> {
         self.groups.iter().find(|report| report.group == group)

@@ -5,8 +5,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_actors::protocol::report::StatusReport;
 use callboard_base::clock;
+use callboard_base::problems::{NodeProblems, ProblemKind};
 use callboard_base::tasks::{ShutdownSignal, Tasks};
+use callboard_engine::Instant;
 use callboard_engine::cluster::view::{ClusterView, NodePresence};
 use callboard_machine::meta::StoredRole;
 use callboard_network::meta::MetaClient;
@@ -17,9 +20,9 @@ use futures_util::future::join_all;
 use tokio::sync::watch;
 
 use super::place::{DAMAGED, FOUND, FormerPlace, KEPT, PLACE, ignore_missing, kept_stores, may_reset, write_place};
-use super::redundancy::{GroupsAre, can_spare};
+use super::redundancy::{DamageRemedy, GroupsAre, can_spare};
 use crate::disk::write_line;
-use crate::reports::ReportClient;
+use crate::reports::{ReportClient, damage_problem};
 
 /// How often the node checks whether a read has found damage.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
@@ -32,7 +35,7 @@ const UP_FOR: Duration = Duration::from_secs(10);
 /// The same for a node that has already asked the others in vain and has kept its data.
 const KEEPS_FOR: Duration = Duration::from_secs(3_600);
 /// Pause between two questions of a running node to the others.
-const ASK_AGAIN: Duration = Duration::from_secs(30);
+const ASK_AGAIN: Duration = Duration::from_secs(3);
 
 /// Watches the data of a running node.
 #[derive(Clone)]
@@ -48,21 +51,33 @@ pub struct DataCheck {
     pub shutdown: ShutdownSignal,
 }
 
+/// Damage that the node has found, and still has.
+#[derive(Clone, Copy)]
+struct PendingRepair {
+    /// The node does not restart for a reset before this time.
+    restart_at: Instant,
+    /// When it asks the other nodes next.
+    ask_at: Instant,
+    /// What their last answers have shown.
+    remedy: Option<DamageRemedy>,
+}
+
 impl DataCheck {
     /// Checks the data of this node from time to time, and when a read has found damage.
     pub async fn run(self, tasks: Tasks) {
         tokio::select! {
             biased;
             () = tasks.stopping() => {}
-            () = self.find_damage() => {}
+            () = self.find_damage(tasks.problems()) => {}
         }
     }
 
-    async fn find_damage(&self) {
+    async fn find_damage(&self, problems: &NodeProblems) {
         let every = self.config.data_check;
         let mut next = clock::monotonic().saturating_add(every.min(FIRST_CHECK));
         let mut met = callboard_storage::damaged_places();
         let mut place = None;
+        let mut repair: Option<PendingRepair> = None;
         self.groups.set_kept_stores(kept_stores(&self.dir));
         loop {
             clock::next_beat(LOOK_AGAIN).await;
@@ -74,51 +89,71 @@ impl DataCheck {
                 self.restart_for_older_data().await;
             }
             let is_due = !every.is_zero() && clock::monotonic() >= next;
-            if !is_due && callboard_storage::damaged_places() == met {
-                continue;
+            let is_suspect = self.groups.is_damaged() || callboard_storage::damaged_places() != met;
+            let checks = match &repair {
+                None => is_due || is_suspect,
+                Some(repair) => is_due && repair.remedy != Some(DamageRemedy::Reset),
+            };
+            if checks {
+                let is_damaged = self.verify().await;
+                met = callboard_storage::damaged_places();
+                next = clock::monotonic().saturating_add(every);
+                repair = is_damaged.then(|| repair.unwrap_or_else(|| self.plan_repair()));
             }
-            let found = self.groups.verify(BYTES_PER_SECOND).await;
-            met = callboard_storage::damaged_places();
-            next = clock::monotonic().saturating_add(every);
-            match found {
-                Ok(()) => {
-                    callboard_storage::forget_damaged_places();
-                    met = 0;
-                    self.forget_damaged().await;
-                }
-                Err(error) if error.is_damage() => self.restart_for_damage(&error).await,
-                // For example, RocksDB has just replaced a file.
-                Err(error) => tracing::debug!(%error, "the data on disk is not checked"),
+            match &mut repair {
+                Some(repair) => self.try_repair(repair, problems).await,
+                None => problems.clear(ProblemKind::DamagedCopy, ""),
             }
         }
     }
 
-    /// Waits until the other nodes have everything that this one has. Then it restarts this node, which requests
-    /// the reset while it drains.
-    async fn restart_for_damage(&self, damage: &callboard_storage::Error) {
-        let kept = self.dir.join(KEPT);
-        if !self.may_reset() {
-            tracing::error!(
-                %damage,
-                "the data of this node is damaged, and it has no room for a second copy or has begun anew lately: restore a backup"
-            );
-            return std::future::pending().await;
-        }
-        tokio::time::sleep(if kept.exists() { KEEPS_FOR } else { UP_FOR }).await;
-        let mut is_said = false;
-        while !self.others_have_everything(GroupsAre::AboutToMove).await {
-            if !is_said {
-                tracing::error!(%damage, "the data of this node is damaged, and the other nodes do not have all of it: restore a backup");
-                is_said = true;
+    /// Reads all data, and returns whether the node has damage.
+    async fn verify(&self) -> bool {
+        match self.groups.verify(BYTES_PER_SECOND).await {
+            Ok(()) => {
+                callboard_storage::forget_damaged_places();
+                // A witness stays one, even if the damaged file is gone.
+                if !self.groups.is_damaged() {
+                    self.forget_damaged().await;
+                }
             }
-            tokio::time::sleep(ASK_AGAIN).await;
+            Err(error) if error.is_damage() => return true,
+            // For example, RocksDB has just replaced a file.
+            Err(error) => tracing::debug!(%error, "the data on disk is not checked"),
         }
-        if self.shutdown.graceful.is_cancelled() {
-            // The node was told to stop meanwhile. It asks the others at its next start.
+        self.groups.is_damaged()
+    }
+
+    fn plan_repair(&self) -> PendingRepair {
+        let now = clock::monotonic();
+        let wait = if self.dir.join(KEPT).exists() { KEEPS_FOR } else { UP_FOR };
+        PendingRepair { restart_at: now.saturating_add(wait), ask_at: now, remedy: None }
+    }
+
+    /// Tells the operator what the damage needs. If the other nodes have everything, it restarts this node, which requests
+    /// the reset while it drains.
+    async fn try_repair(&self, repair: &mut PendingRepair, problems: &NodeProblems) {
+        let now = clock::monotonic();
+        if now < repair.ask_at {
             return;
         }
-        tracing::warn!(%damage, "the data of this node is damaged, and the other nodes have all of it: it starts again without its data");
-        self.shutdown.restart();
+        repair.ask_at = now.saturating_add(ASK_AGAIN);
+        let reports = self.reports_of_others().await;
+        let mut remedy = DamageRemedy::of(&self.meta.state(), self.node, &reports);
+        if remedy == DamageRemedy::Reset && !self.may_reset() {
+            remedy = DamageRemedy::ResetByHand;
+        }
+        problems.raise(damage_problem(remedy.advice()));
+        if repair.remedy.replace(remedy) != Some(remedy) {
+            tracing::error!("the data of this node is damaged: {}", remedy.advice());
+        }
+        // A node that was told to stop asks the others at its next start.
+        if remedy == DamageRemedy::Reset && now >= repair.restart_at && !self.shutdown.graceful.is_cancelled() {
+            tracing::warn!(
+                "the data of this node is damaged, and the other nodes have all of it: it starts again without its data"
+            );
+            self.shutdown.restart();
+        }
     }
 
     /// Whether the node has lost writes that it had confirmed. With `--unsafe-no-sync`, each power cut does that.
@@ -141,7 +176,7 @@ impl DataCheck {
     /// For a node that has drained: if its data is damaged or older and no group needs it, this writes down the request for a
     /// reset. The next start decides on it.
     pub async fn request_reset_if_needed(&self) {
-        let is_sound = callboard_storage::damaged_places() == 0 && !self.has_older_data();
+        let is_sound = callboard_storage::damaged_places() == 0 && !self.groups.is_damaged() && !self.has_older_data();
         if is_sound || !self.may_reset() {
             return;
         }
@@ -203,13 +238,17 @@ impl DataCheck {
     }
 
     async fn others_have_everything(&self, moved: GroupsAre) -> bool {
-        let (state, me) = (self.meta.state(), self.node);
+        let reports = self.reports_of_others().await;
+        can_spare(&self.meta.state(), self.node, &reports, moved)
+    }
+
+    async fn reports_of_others(&self) -> BTreeMap<NodeId, StatusReport> {
+        let me = self.node;
         let view = self.view.borrow().clone();
         let others = view.nodes().filter(|report| report.node != me && report.presence == NodePresence::Up);
         let asked =
             others.map(|report| async { Some((report.node, self.reports.ask_with_retries(report.node).await?)) });
-        let reports = join_all(asked).await.into_iter().flatten().collect();
-        can_spare(&state, me, &reports, moved)
+        join_all(asked).await.into_iter().flatten().collect()
     }
 
     /// Removes a store that was damaged, once the cluster has all its replicas again.

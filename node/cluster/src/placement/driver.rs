@@ -19,9 +19,10 @@ use parking_lot::Mutex;
 
 use super::changes::wait_for_change;
 use super::gossiped::GossipedNodes;
-use super::leadership::GroupLeadership;
+use super::leadership::{GroupLeadership, is_heard};
 use super::rows::{observed, wanted};
 use crate::clock_offsets::clocks_off;
+use crate::health::keeps_up;
 use crate::joined_node::JoinedNode;
 
 /// How long a node leads a group before it gives way to the preferred leader. The move of a replica may need two
@@ -59,6 +60,15 @@ impl GroupDriver {
                 };
                 let now = clock::monotonic();
                 let led = now.saturating_since(*leads_since.entry(group).or_insert(now));
+                if let Some((node, replica)) = self.sound_successor(&status, &off) {
+                    let leadership = self.leadership.clone();
+                    self.begin(group, &busy, async move {
+                        if let Err(error) = leadership.hand_over(group, node, replica).await {
+                            tracing::debug!(%group, %error, "this node still leads, although its data is damaged");
+                        }
+                    });
+                    continue;
+                }
                 if !is_recent(&state, (self.joined.node(), self.node_start), &status) {
                     continue;
                 }
@@ -68,6 +78,8 @@ impl GroupDriver {
                     // An idle copy on a disk that hangs looks current. It must not get a vote.
                     seen.behind.retain(|node, _| !self.gossip.is_disk_slow(*node));
                 }
+                // A damaged voter must not get the leadership.
+                seen.behind.retain(|node, _| !(seen.voters.contains(node) && self.gossip.is_damaged(*node)));
                 let step = match step::next(&wanted(row), &seen, limits) {
                     // The replicas are where the row says: this is committed first, then the leadership moves.
                     StepDecision::Settled | StepDecision::Prefer(_) if !row.is_settled() => None,
@@ -85,27 +97,52 @@ impl GroupDriver {
                     }
                     StepDecision::Step(step) => Some(step),
                 };
-                if busy.lock().insert(group) {
-                    let (driver, row, busy) = (self.clone(), row.clone(), busy.clone());
-                    self.joined.tasks().spawn(TaskKind::Work, "step", async move {
-                        match step {
-                            Some(step) => driver.take_step(group, &row, &status, step).await,
-                            None => {
-                                let _ = driver
-                                    .joined
-                                    .meta
-                                    .propose(MetaCommand::Settled { group, version: row.version })
-                                    .await;
-                            }
+                let driver = self.clone();
+                let row = row.clone();
+                self.begin(group, &busy, async move {
+                    match step {
+                        Some(step) => driver.take_step(group, &row, &status, step).await,
+                        None => {
+                            drop(driver.joined.meta.propose(MetaCommand::Settled { group, version: row.version }).await)
                         }
-                        busy.lock().remove(&group);
-                    });
-                }
+                    }
+                });
             }
             if !wait_for_change(&self.joined, &mut changes).await {
                 return;
             }
         }
+    }
+
+    /// Runs `step` in a task, unless the last step of the group has not ended.
+    fn begin(
+        &self,
+        group: GroupId,
+        busy: &Arc<Mutex<BTreeSet<GroupId>>>,
+        step: impl Future<Output = ()> + Send + 'static,
+    ) {
+        if busy.lock().insert(group) {
+            let busy = busy.clone();
+            self.joined.tasks().spawn(TaskKind::Work, "step", async move {
+                step.await;
+                busy.lock().remove(&group);
+            });
+        }
+    }
+
+    /// If this node's data is damaged: the voter that is to lead in its place. `off` are the nodes with wrong clocks.
+    fn sound_successor(&self, status: &GroupStatus, off: &BTreeMap<NodeId, i64>) -> Option<(NodeId, ReplicaId)> {
+        // A change of the voters must end first.
+        let [voters] = status.voters.as_slice() else { return None };
+        if !self.joined.groups().is_damaged() {
+            return None;
+        }
+        let is_current = |replica| replica != status.replica && is_heard(status, replica) && keeps_up(status, replica);
+        let can_own =
+            |node| !self.gossip.is_damaged(node) && !self.gossip.is_stopping(node) && !off.contains_key(&node);
+        let voters = voters.iter().filter_map(|replica| Some((*status.members.get(replica)?, *replica)));
+        let able = voters.filter(|(node, replica)| is_current(*replica) && can_own(*node));
+        able.min_by_key(|(node, replica)| (self.gossip.is_disk_slow(*node), status.lag(*replica)))
     }
 
     /// Takes one step with a group that this node leads. After a failure the next look finds the same step again.

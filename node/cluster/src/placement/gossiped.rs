@@ -36,6 +36,10 @@ impl GossipedNodes {
         self.view.borrow().node(node).is_some_and(|report| report.disk_slow)
     }
 
+    pub fn is_damaged(&self, node: NodeId) -> bool {
+        self.view.borrow().node(node).is_some_and(|report| report.data_damaged)
+    }
+
     pub fn observe(&self, nodes: &mut LivenessTracker, state: &MetaState) {
         nodes.observe(clock::monotonic(), state.nodes.keys().copied(), |node| self.is_live(node));
     }

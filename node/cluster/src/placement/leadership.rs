@@ -176,6 +176,9 @@ impl GroupLeadership {
         let is_slow = |replica: &ReplicaId| {
             status.members.get(replica).and_then(|node| view.node(*node)).is_some_and(|said| said.disk_slow)
         };
+        let is_damaged = |replica: &ReplicaId| {
+            status.members.get(replica).and_then(|node| view.node(*node)).is_some_and(|said| said.data_damaged)
+        };
         let able = |replica: &ReplicaId| {
             let keeps_up = is_heard(&status, *replica) && keeps_up(&status, *replica);
             *replica != status.replica && keeps_up && (!is_slow(replica) || is_slow(&status.replica))
@@ -195,7 +198,7 @@ impl GroupLeadership {
                 let first = partition.0 as usize % voters.len();
                 voters.rotate_left(first);
             }
-            voters.into_iter().min_by_key(lag)
+            voters.into_iter().min_by_key(|replica| (is_damaged(replica), lag(replica)))
         };
         let Some((replica, node)) = next.and_then(|next| Some((next, *status.members.get(&next)?))) else { return };
         let handed = if decides_alone {

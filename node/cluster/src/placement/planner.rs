@@ -45,7 +45,7 @@ impl PlacementPlanner {
             let status = self.joined.groups().status(GroupId::Meta).filter(GroupStatus::is_leader);
             if let Some(status) = status {
                 let now = clock::monotonic();
-                let stops = |node| self.stops(node, &state);
+                let stops = |node| self.stops(node, &state) || self.has_damaged_only_votes(node, &state);
                 let is_replaced = |node| is_replaced(&state, node, |other| self.gossip.is_live(other));
                 let standing = |nodes: &LivenessTracker, node| match is_replaced(node) {
                     // It must not count as a node that could come back: groups would wait for it.
@@ -94,6 +94,11 @@ impl PlacementPlanner {
             let replicas = replaced(row, table.row(partition)?, state.next_replica)?;
             Some(MetaCommand::Place { partition, version: row.version + 1, replicas })
         })
+    }
+
+    /// Where groups have one voter, a damaged node gives its votes to a node with a copy, as one that stops does.
+    fn has_damaged_only_votes(&self, node: NodeId, state: &MetaState) -> bool {
+        self.gossip.is_damaged(node) && state.meta.voters().count() == 1
     }
 
     /// Whether a storage node is about to stop. This node knows that of itself before gossip does.

@@ -54,6 +54,10 @@ pub(crate) fn losses(
                 losses.stranded.extend(latest.map(|(copy, report)| (group, (copy.node, report.replica))));
             }
             (GroupFate::Alone(node), _) => {
+                // Of the copies with the latest entry, a sound one comes first.
+                let last = copies.iter().map(|(copy, _)| copy.last).max();
+                let mut equal = copies.iter().filter(|(copy, _)| Some(copy.last) == last).map(|(copy, _)| copy.node);
+                let node = equal.find(|node| !reports[node].is_damaged()).unwrap_or(node);
                 let replica = copies.iter().find(|(copy, _)| copy.node == node).map(|(_, report)| report.replica);
                 losses.alone.extend(replica.map(|replica| (group, (node, replica))));
             }

@@ -319,6 +319,30 @@ fn slow(survey: &mut ClusterSurvey, nodes: &[u64]) {
     nodes.iter().for_each(|node| report(survey, *node).slowest_sync = SLOW_SYNC);
 }
 
+fn damage(survey: &mut ClusterSurvey, node: u64) {
+    report(survey, node).problems.push(crate::reports::damage_problem("wait"));
+}
+
+#[test]
+fn a_node_gives_up_its_data_only_if_a_sound_copy_is_left() {
+    use crate::damaged_data::redundancy::{GroupsAre, can_spare};
+    let mut survey = down(three(), &[1]);
+    for (damaged, is_spare) in [(2, true), (3, false)] {
+        damage(&mut survey, damaged);
+        assert_eq!(can_spare(&survey.state, NodeId(1), &survey.reports, GroupsAre::Moved), is_spare);
+    }
+}
+
+#[test]
+fn of_two_equal_copies_a_recovery_takes_the_sound_one() {
+    let mut survey = down(three(), &[1]);
+    for node in [2, 3] {
+        copy(&mut survey, node).members = members(&[1, 2, 3, 4, 5], &[]);
+    }
+    damage(&mut survey, 2);
+    assert_eq!(crate::recovery::losses(&survey.state, &survey.reports, 1).unwrap().alone[&P0].0, NodeId(3));
+}
+
 fn route(survey: &mut ClusterSurvey, from: u64, to: u64, route: LinkRoute) {
     report(survey, from).routes.insert(NodeId(to), route);
 }
@@ -365,6 +389,8 @@ fn a_copy_counts_only_by_what_it_has_done_lately() {
         (|s| route(s, 2, 3, LinkRoute::Relayed(NodeId(1))), 0, &[], "through n1"),
         (|s| route(s, 3, 2, LinkRoute::Unreachable), 0, &[], "n3 cannot connect to n2"),
         (|s| route(s, 2, 9, LinkRoute::Unreachable), 1, &[], ""),
+        (|s| damage(s, 3), 0, &[], "on n3, data on disk is damaged"),
+        (|s| damage(s, 1), 0, &[], "on n1, data on disk is damaged"),
         (relayed_gateway, 1, &[], "n4 cannot connect to n3"),
     ];
     for (at, (fault, may_fail, not_ready, note)) in cases.iter().enumerate() {

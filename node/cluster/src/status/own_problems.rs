@@ -35,6 +35,7 @@ impl OwnProblemWatch {
                 _ = figures.tick() => self.read_figures(),
                 () = clock::next_beat(ANNOUNCE_EVERY) => {}
             }
+            self.gossip.publish(|me| me.data_damaged = self.joined.groups().is_damaged());
         }
     }
 

@@ -226,7 +226,11 @@ impl ProblemSearch<'_> {
                 CopyFlaw::Behind => ("behind", "have not caught up"),
                 CopyFlaw::Restricted => ("restricted", "may not vote freely yet"),
                 // These are problems of other kinds, or show in the state of the node.
-                CopyFlaw::NoReport | CopyFlaw::SlowDisk | CopyFlaw::ShortDisk | CopyFlaw::Stopping => continue,
+                CopyFlaw::NoReport
+                | CopyFlaw::SlowDisk
+                | CopyFlaw::ShortDisk
+                | CopyFlaw::Stopping
+                | CopyFlaw::Damaged => continue,
             };
             let what = format!("copies on {} {state}, so they do not count", self.survey.name(node));
             let advice = "stop no other node meanwhile. If this lasts, read the log of that node";

@@ -140,6 +140,7 @@ impl ClusterSurveyor {
                 CopyFlaw::Behind => "the copies on this node have not caught up",
                 CopyFlaw::Restricted => "this node may not vote yet: it has just started, or has lost entries",
                 CopyFlaw::ShortDisk => "the disk of this node is nearly full",
+                CopyFlaw::Damaged => "the data of this node is damaged",
                 CopyFlaw::Stopping => "the node is stopping",
             };
             let now = clock::monotonic();
