@@ -21,7 +21,7 @@ use callboard_engine::placement::bucket;
 use callboard_registry_core::restore_mark::{
     OpenRestore, RestoreMark, RestorePhase, RestorePlan, RestoreRequest, RestoreTarget,
 };
-use callboard_types::{Timestamp, is_of_topics, target_namespace};
+use callboard_types::{Timestamp, is_of_actor_keys, is_of_topics, target_namespace};
 use chrono::DateTime;
 use clap::Args;
 use parking_lot::Mutex;
@@ -241,7 +241,8 @@ async fn load(
         // This blocks on files. The command has nothing else to do meanwhile.
         let Some(row) = rows.next() else { break };
         let row = row?;
-        if open.keeps_topics && matches!(&row, BackupRecord::State { actor, .. } if is_of_topics(&actor.namespace)) {
+        if open.keeps_topics && matches!(&row, BackupRecord::State { actor, .. } if belongs_to_topics(&actor.namespace))
+        {
             continue;
         }
         unseen.see(&row);
@@ -251,6 +252,11 @@ async fn load(
         }
     }
     loader.finish_showing(|fraction| line.show("Restoring reminders and the registry", fraction, "")).await
+}
+
+/// Whether a restore without topics leaves these rows out. The idempotency keys of actors are restored.
+fn belongs_to_topics(namespace: &str) -> bool {
+    is_of_topics(target_namespace(namespace))
 }
 
 fn summary(totals: &LoadTotals) -> String {
@@ -264,7 +270,10 @@ impl UnseenNames {
     }
 
     fn see(&mut self, row: &BackupRecord) {
-        if let BackupRecord::State { actor, .. } | BackupRecord::Reminder { actor, .. } = row {
+        // An actor of which the backup has only idempotency keys is not replaced.
+        if let BackupRecord::State { actor, .. } | BackupRecord::Reminder { actor, .. } = row
+            && !is_of_actor_keys(&actor.namespace)
+        {
             self.types.remove(&*actor.actor_type);
             self.ids.remove(&*actor.actor_id);
         }
@@ -299,11 +308,7 @@ impl RestoredRows {
     fn has(&self, name: &RecordName) -> bool {
         match name {
             RecordName::Reminder { .. } if self.without_reminders => false,
-            RecordName::State { actor, .. }
-                if self.without_topics && is_of_topics(target_namespace(&actor.namespace)) =>
-            {
-                false
-            }
+            RecordName::State { actor, .. } if self.without_topics && belongs_to_topics(&actor.namespace) => false,
             RecordName::ActorType { .. } | RecordName::Registry { .. } => self.is_whole(),
             RecordName::State { actor, .. } | RecordName::Reminder { actor, .. } => {
                 let namespace = target_namespace(&actor.namespace);
@@ -328,6 +333,8 @@ mod tests {
     fn topics_can_be_left_out_and_an_undo_has_none() {
         let cat = ActorKey::new("default", "Cat", "tom");
         let shard = callboard_types::TopicKey::new("default", "pubsub", "orders").shard(0).place();
+        let keys = [&shard, &cat].map(callboard_types::keys_place);
+        assert_eq!(keys.map(|place| belongs_to_topics(&place.namespace)), [true, false]);
         let names = [shard, callboard_types::marks_place(&cat), cat];
         let names = names.map(|actor| RecordName::State { actor, key: String::new() });
         let kept = |rows: RestoredRows| names.each_ref().map(|name| rows.has(name));
@@ -351,6 +358,8 @@ mod tests {
         let (types, ids) = (["Cat", "Dog"].map(str::to_owned).to_vec(), ["tom", "felics"].map(str::to_owned).to_vec());
         let mut unseen = UnseenNames::of(&RestoredRows { types, ids, ..RestoredRows::default() });
         let value = StateValue { value: Bytes::new(), expires_at: None, revision: 1 };
+        let keys = callboard_types::keys_place(&ActorKey::new("default", "Dog", "felics"));
+        unseen.see(&BackupRecord::State { actor: keys, key: "k".to_owned(), value: value.clone() });
         unseen.see(&BackupRecord::State { actor: ActorKey::new("default", "Cat", "tom"), key: "k".to_owned(), value });
         assert_eq!(unseen.flags(), "--type Dog, --id felics");
         assert_eq!(UnseenNames::of(&RestoredRows::default()).flags(), "");

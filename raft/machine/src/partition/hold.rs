@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use callboard_types::ActorKey;
+use callboard_types::{ActorKey, target_namespace};
 
 use super::command::ActorOp;
 use super::topic::TopicOp;
@@ -40,13 +40,13 @@ pub enum HoldScope {
 }
 
 impl RestoreHold {
-    /// Whether clients may neither read nor call this actor or bucket.
+    /// Whether clients may neither read nor call this actor or bucket. The idempotency keys of an actor belong to it.
     pub fn covers(&self, actor: &ActorKey) -> bool {
         match &self.scope {
             HoldScope::Released => false,
             HoldScope::Whole => true,
             HoldScope::Actors { namespace, types, ids } => {
-                **namespace == *actor.namespace
+                namespace.as_str() == target_namespace(&actor.namespace)
                     && types.contains(&*actor.actor_type)
                     && (ids.is_empty() || ids.contains(&*actor.actor_id))
             }
@@ -57,7 +57,7 @@ impl RestoreHold {
     /// so do the consumer groups of apps that start.
     pub fn refuses(&self, actor: &ActorKey, ops: &[ActorOp]) -> bool {
         let uses_rows = |op: &ActorOp| {
-            matches!(op, ActorOp::Upsert { .. } | ActorOp::Delete { .. } | ActorOp::Expect { .. })
+            matches!(op, ActorOp::Upsert { .. } | ActorOp::Delete { .. } | ActorOp::Expect { .. } | ActorOp::Key(_))
                 || matches!(op, ActorOp::PutReminder { .. } | ActorOp::DeleteReminder { .. } | ActorOp::DeleteActor)
                 || matches!(op, ActorOp::Topic { op: TopicOp::Publish { .. } | TopicOp::Seen { .. }, .. })
         };
@@ -73,5 +73,24 @@ impl RestoreHold {
     pub(super) fn may_replace(&self, stored: &Self) -> bool {
         let order = |hold: &Self| (hold.run, hold.scope == HoldScope::Released);
         order(self) >= order(stored)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use callboard_types::keys_place;
+
+    use super::super::idempotency::{IdempotencyKey, KeyOp};
+    use super::super::samples::cat;
+    use super::*;
+
+    #[test]
+    fn only_the_undo_of_an_actor_writes_its_idempotency_keys() {
+        let types = BTreeSet::from(["cat".to_owned()]);
+        let scope = HoldScope::Actors { namespace: "default".to_owned(), types, ids: BTreeSet::new() };
+        let hold = RestoreHold { run: 5, scope };
+        assert_eq!([Some(5), None].map(|run| hold.admits(run, &keys_place(&cat()))), [true, false]);
+        let key = Box::new(IdempotencyKey { id: "a".to_owned(), fingerprint: String::new(), window_micros: 1 });
+        assert!(hold.refuses(&cat(), &[ActorOp::Key(KeyOp::Use { key, answer: None, max_keys: 1 })]));
     }
 }
