@@ -347,7 +347,8 @@ impl GatedTurn {
         }
         let owns = commits.lease.confirmed(confirm).await;
         owns.map_err(|_over| Error::Unknown("another node may own the partition by now".into()))?;
-        Ok(response)
+        // A refusal waits, too: it may say that the first attempt has taken effect.
+        if let Some(KeyedCall::Answered(answer)) = self.keyed.take() { *answer } else { Ok(response) }
     }
 
     /// Ends a turn whose call runs again under another activation. Returns when the earlier commits have ended.
@@ -376,17 +377,15 @@ impl GatedTurn {
         self.hold(turn_events::seen_row(mark), turn_events::seen_op(mark)).map(|()| response)
     }
 
-    /// Adds the key and the answer to the writes of the turn, if the app has answered with success. A call that has not
-    /// reached the app gets the answer of its key.
-    fn use_key(&mut self, response: Response<Bytes>) -> Result<Response<Bytes>, Error> {
-        match &mut self.keyed {
-            Some(KeyedCall::Answered(answer)) => std::mem::replace(&mut **answer, Ok(response)),
+    /// Adds the key and the answer to the writes of the turn, if the app has answered with success.
+    fn use_key(&self, response: Response<Bytes>) -> Result<Response<Bytes>, Error> {
+        match &self.keyed {
             Some(KeyedCall::First(key)) if is_success(&response) => {
                 let row = turn_keys::key_row(key);
                 let op = turn_keys::answer_op(key, &response);
                 self.hold(row, op).map(|()| response)
             }
-            Some(KeyedCall::First(_)) | None => Ok(response),
+            Some(KeyedCall::First(_) | KeyedCall::Answered(_)) | None => Ok(response),
         }
     }
 

@@ -48,7 +48,10 @@ async fn a_repetition_gets_the_first_answer_only_when_that_is_durable_with_its_w
     stage.not_asked_by(&mut call).await;
     let mut repeat = keyed(&stage, "a", "x");
     stage.not_asked_by(&mut repeat).await;
+    let mut other = keyed(&stage, "a", "y");
+    stage.not_asked_by(&mut other).await;
     stage.memory.release_commits();
+    stage.answered_unasked(other).await.expect_err("the key is in use");
     for call in [call, repeat] {
         assert_eq!(stage.answered_unasked(call).await.expect("an answer").status(), 201);
     }
