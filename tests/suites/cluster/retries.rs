@@ -109,6 +109,11 @@ async fn a_call_with_a_key_runs_once_over_http_and_grpc() {
     assert_eq!(reason(&reused.expect_err("another method")), REUSED);
     grpc.invoke_actor(with_key(in_message, "b")).await.expect_err("two keys");
     assert_eq!(app.count("/actors/cat/tom/method/"), 1);
+    for (user, count) in [("ann", "1"), ("bob", "2"), ("ann", "1")] {
+        let mut asked = with_key(call(CAT, "felix", "add"), "a");
+        asked.metadata_mut().insert("callboard-idempotency-user", user.parse().expect("a value"));
+        assert_eq!(grpc.invoke_actor(asked).await.expect("an answer").into_inner().data, count);
+    }
 
     keyed(&node, "tom", "fail", "b").send().await.expect(500);
     assert_eq!(add(&node, "tom", "b").await, (2, false), "a failed turn leaves no write and no key");

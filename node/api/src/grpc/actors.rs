@@ -12,7 +12,6 @@ use callboard_base::clock;
 use callboard_base::http::error::{ApiCode, ApiError};
 use callboard_base::http::grpc::headers::timeout;
 use callboard_base::http::grpc::{Code as GrpcCode, packed};
-use callboard_base::http::internal_headers::IDEMPOTENCY_KEY;
 use callboard_base::http::trace_context::{BAGGAGE, ROOM, TRACEPARENT, TRACESTATE};
 use callboard_engine::reminder::ReminderRequest;
 use callboard_engine::reminder::timer::TimerRequest;
@@ -58,12 +57,16 @@ pub async fn invoke(
         }
     }
     let traced = headers.clone();
-    for key in metadata.get_all(IDEMPOTENCY_KEY) {
-        headers.try_append(IDEMPOTENCY_KEY, key.clone()).map_err(|_| idempotency::invalid_key())?;
+    let key_headers = idempotency::KEY_HEADERS;
+    for name in &key_headers {
+        for value in metadata.get_all(name) {
+            headers.try_append(name, value.clone()).map_err(|_| idempotency::invalid_key())?;
+        }
     }
     for (name, value) in asked.metadata {
         // Other metadata is left out if it is no valid header. Without its key, the call could run twice.
-        if idempotency::names_key(&name) && HeaderValue::try_from(&value).is_err() {
+        let is_of_key = key_headers.iter().any(|header| name.eq_ignore_ascii_case(header.as_str()));
+        if is_of_key && HeaderValue::try_from(&value).is_err() {
             return Err(idempotency::invalid_key());
         }
         if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value))

@@ -18,6 +18,8 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 const CLIENT: HeaderName = HeaderName::from_static("callboard-idempotency-client");
 /// The user whom the caller has authenticated. The credentials may then change between two attempts.
 const USER: HeaderName = HeaderName::from_static("callboard-idempotency-user");
+/// The headers that name a key and its caller.
+pub const KEY_HEADERS: [HeaderName; 3] = [IDEMPOTENCY_KEY, CLIENT, USER];
 const MAX_KEY_BYTES: usize = 255;
 
 /// A valid key, as the caller has sent it.
