@@ -49,6 +49,7 @@ async fn remind(node: &Node, name: &str, context: Option<&str>) -> Answer {
 async fn expect_refused(node: &Node, context: Option<&str>, why: &str) {
     save(node, "felix", "slow", context).await.expect_error(400, "ERR_ACTOR_INSTANCE_MISSING", why);
     remind(node, "slow", context).await.expect_error(500, "ERR_ACTOR_REMINDER_CREATE", why);
+    send(node.delete(&format!("/v1.0{FELIX}/timers/slow")), context).await.expect_error(409, "ERR_CONFLICT", why);
 }
 
 async fn problem(node: &Node, kind: &str) -> Value {

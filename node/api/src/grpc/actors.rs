@@ -248,8 +248,11 @@ pub async fn put_timer(
 }
 
 /// Succeeds even if there is no such timer.
-pub async fn delete_timer(node: &NodeContext, asked: UnregisterActorTimerRequest) -> Result<(), ApiError> {
+pub async fn delete_timer(
+    node: &NodeContext,
+    source: WriteSource,
+    asked: UnregisterActorTimerRequest,
+) -> Result<(), ApiError> {
     let actor = own_actor(node, &asked.actor_type, &asked.actor_id)?;
-    node.actors.delete_timer(&actor, &asked.name);
-    Ok(())
+    api::timers::delete(node, &actor, source, &asked.name)
 }

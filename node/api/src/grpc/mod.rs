@@ -268,7 +268,7 @@ impl GrpcApiInner {
                 unary::answer(limit, body, |asked| actors::put_timer(node, source(), asked)).await
             }
             DaprMethod::UnregisterActorTimer => {
-                unary::answer(limit, body, |asked| actors::delete_timer(node, asked)).await
+                unary::answer(limit, body, |asked| actors::delete_timer(node, source(), asked)).await
             }
             DaprMethod::GetState => stores::answer(span, limit, body, |asked| state::get(node, asked)).await,
             DaprMethod::GetBulkState => stores::answer(span, limit, body, |asked| state::get_bulk(node, asked)).await,

@@ -62,8 +62,7 @@ pub async fn handle(
         }
         // Succeeds even if there is no such timer.
         ActorRoute::DeleteTimer { name, .. } => {
-            node.actors.delete_timer(&actor, &name);
-            Ok(no_content())
+            api::timers::delete(node, &actor, source(&request), &name).map(|()| no_content())
         }
         ActorRoute::DeleteActor { .. } => {
             let _place = calls.of_actor_type(request.version(), &actor.actor_type)?;

@@ -1,7 +1,7 @@
 //! The operations on timers. As in Dapr, they are possible only for types that this node's app hosts.
 
 use callboard_actors::WriteSource;
-use callboard_base::http::error::ApiError;
+use callboard_base::http::error::{ApiCode, ApiError};
 use callboard_engine::parse::names;
 use callboard_engine::reminder::timer::TimerRequest;
 use callboard_types::ActorKey;
@@ -24,4 +24,11 @@ pub async fn put(
     }
     node.actors.check_source(actor, source).map_err(|error| errors::PUT_TIMER.failed(error))?;
     node.actors.put_timer(actor, name, request).map_err(|error| errors::PUT_TIMER.failed(error))
+}
+
+/// A turn that was cut off may not delete the timer of a later one.
+pub fn delete(node: &NodeContext, actor: &ActorKey, source: WriteSource, name: &str) -> Result<(), ApiError> {
+    node.actors.check_source(actor, source).map_err(|error| ApiError::new(ApiCode::Conflict, error.to_string()))?;
+    node.actors.delete_timer(actor, name);
+    Ok(())
 }
