@@ -42,6 +42,7 @@ impl OwnProblemWatch {
     fn read_figures(&self) {
         let problems = self.joined.tasks().problems();
         problems.set(ProblemKind::EventsParked, self.parked_events());
+        problems.set(ProblemKind::GroupAbsent, self.broker.absent_groups());
         if let Some(backup) = &self.backup {
             backup.list_problems(problems);
         }
