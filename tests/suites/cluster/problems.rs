@@ -68,3 +68,9 @@ async fn all_nodes_show_one_list_and_tell_the_nodes_of_one_app_apart() {
     eventually(TIMEOUT, "all is well", async || printed(cluster.node(0)).contains("All is well").then_some(())).await;
     until_counted(cluster.node(1), "node-down", 0).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_log_that_is_not_synced_is_a_problem() {
+    let cluster = Cluster::each_as(&[(&["--unsafe-no-sync"], json!({ "entities": [CAT] }))]).await;
+    listed(cluster.node(0), "unsafe-setting").await;
+}

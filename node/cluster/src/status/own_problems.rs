@@ -43,11 +43,18 @@ impl OwnProblemWatch {
         let problems = self.joined.tasks().problems();
         problems.set(ProblemKind::EventsParked, self.parked_events());
         problems.set(ProblemKind::GroupAbsent, self.broker.absent_groups());
+        problems.set(ProblemKind::UnsafeSetting, self.unsynced_log());
         if let Some(backup) = &self.backup {
             backup.list_problems(problems);
         }
         let has_problems = !problems.list().is_empty() || self.has_blocked_link();
         self.gossip.publish(|me| me.has_problems = has_problems);
+    }
+
+    fn unsynced_log(&self) -> Option<Problem> {
+        let is_unsafe = !self.joined.local.config.sync_log && !self.joined.groups().partitions().is_empty();
+        let what = "the log is not synced, so a power cut loses acknowledged writes";
+        is_unsafe.then(|| Problem::new(ProblemKind::UnsafeSetting, what, "start the node without --unsafe-no-sync"))
     }
 
     fn has_blocked_link(&self) -> bool {
