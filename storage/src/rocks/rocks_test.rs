@@ -420,6 +420,21 @@ fn a_compaction_removes_rows_that_expired_over_an_hour_ago_by_both_clocks() {
 }
 
 #[test]
+fn a_store_with_known_damage_takes_no_step_of_a_compaction() {
+    let dir = tempfile::tempdir().unwrap();
+    let state = open(dir.path(), &OpenOptions::default()).unwrap().state;
+    for is_damaged in [true, false] {
+        state.mark_damaged(is_damaged);
+        let has_begun = std::cell::Cell::new(false);
+        state.compact(&|| {
+            has_begun.set(true);
+            true
+        });
+        assert_eq!(has_begun.get(), !is_damaged);
+    }
+}
+
+#[test]
 fn a_row_that_is_only_on_disk_is_a_miss_until_it_was_read() {
     let dir = tempfile::tempdir().unwrap();
     let state = open(dir.path(), &OpenOptions::default()).unwrap().state;

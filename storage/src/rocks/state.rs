@@ -236,6 +236,7 @@ impl StateDb for RocksState {
     }
 
     fn compact(&self, go_on: &dyn Fn() -> bool) {
+        let go_on = || !self.has_damage_mark.load(Ordering::Acquire) && go_on();
         // An expired row has no tombstone. Only a pass over the last level finds it.
         let last_level = if self.expiry.begin_sweep() {
             BottommostLevelCompaction::IfHaveCompactionFilter
@@ -243,7 +244,7 @@ impl StateDb for RocksState {
             BottommostLevelCompaction::Skip
         };
         for name in [options::STATE, options::REMINDERS, options::SYSTEM] {
-            compact_family(&self.inner.db, name, last_level, go_on);
+            compact_family(&self.inner.db, name, last_level, &go_on);
         }
     }
 
