@@ -118,12 +118,6 @@ async function fill() {
   await ask("POST", `${mary}/timers/refresh-prices`, { dueTime: "10m", period: "10m" });
   await ask("POST", `${actor("Stock", "tea")}/reminders/count`, { dueTime: "5s", period: "R100/PT5S" }, 1);
   await ask("POST", `${actor("Account", "ada")}/reminders/statement`, { dueTime: "72h", period: "720h" }, 2);
-  await ask(
-    "POST",
-    `${actor("Order", "of-mary")}/reminders/send-invoice`,
-    { dueTime: "0s", failurePolicy: { drop: {} } },
-    1,
-  );
   await ask("POST", "/v1.0-alpha1/jobs/nightly-report", { schedule: "@every 24h", data: {} }, 1);
   await ask("POST", "/v1.0-alpha1/jobs/renew-sitemap", { schedule: "@every 1h", data: {} });
   // The nodes keep calls of over two seconds apart, so the slow calls of a busy machine do not push this one out.

@@ -131,7 +131,12 @@ async function findsAndChangesAnActor() {
   await misses("#state tbody tr", "coupon");
 }
 
+// A dropped reminder is a problem for an hour, so no later step sees "All is well".
 async function firesRemindersAndJobs() {
+  const once = { dueTime: "0s", failurePolicy: { drop: {} } };
+  await ask("POST", `${actor("Order", "of-mary")}/reminders/send-invoice`, once, 1);
+  await follow("nav a", "Overview", "overview");
+  await sees("#verdict", "reminders of Order were dropped");
   await follow("nav a", "Reminders and jobs", "reminders");
   await Promise.all([sees("#schedule", "Account/ada"), sees("#schedule", "nightly-report")]);
   await picture("reminders", "narrow");
@@ -360,12 +365,12 @@ async function aReaderHasNoButtons() {
 const TOUR = [
   logsInByTheLink,
   findsAndChangesAnActor,
-  firesRemindersAndJobs,
   readsSlowAndFailedCalls,
   readsServicesAndSetsConfiguration,
   tracesAProxy,
   seesTheLoad,
   seesADeadlock,
+  firesRemindersAndJobs,
   seesANodeDieAndReturn,
   seesScriptTagsAsText,
   drainsANode,
