@@ -221,6 +221,10 @@ impl ActorRouter {
             self.counters.failed(&error);
             // The turn had begun before a planned move cut it off, so the call may wait for a turn once more.
             if let (OwnerError::Cut(_), ActorRequest::Turn(turn)) = (&error, &mut request) {
+                let has_flag = self.catalog.last_config(actor).is_some_and(|config| config.commit_at_turn_end);
+                if !has_flag && !turn.needs_gate() {
+                    turn.report_second_run(self.tasks.problems());
+                }
                 (*turn, was_cut) = (Arc::new(turn.again()), true);
             }
             let error = if was_cut { after_cut(error) } else { error };

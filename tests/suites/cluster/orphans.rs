@@ -53,11 +53,7 @@ async fn expect_refused(node: &Node, context: Option<&str>, why: &str) {
 }
 
 async fn problem(node: &Node, kind: &str) -> Value {
-    eventually(TIMEOUT, &format!("the status lists {kind}"), async || {
-        let status = node.get("/cluster/v1/status").send().await.expect(200).json();
-        status["problems"].as_array()?.iter().find(|problem| problem["kind"] == kind).cloned()
-    })
-    .await
+    eventually(TIMEOUT, &format!("the status lists {kind}"), async || node.listed_problem(kind).await).await
 }
 
 /// Each event of `meals` is a turn of felix.

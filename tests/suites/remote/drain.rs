@@ -154,6 +154,13 @@ async fn by_default_a_turn_is_cut_after_two_seconds_and_runs_at_the_next_host() 
 
 /// actors/dissemination/drain/timeout.go
 #[tokio::test]
+async fn a_call_that_has_run_again_is_a_listed_problem() {
+    assert_eq!(fate("drain-default").await.runs, (1, 1));
+    let node = stage().await.node(0);
+    eventually(TIMEOUT, "the status lists it", async || node.listed_problem("calls-repeated").await).await;
+}
+
+#[tokio::test]
 async fn a_turn_shorter_than_its_drain_time_is_not_cut() {
     has_ended(&fate("drain-5s").await);
 }

@@ -184,6 +184,8 @@ impl TurnRunner {
                     return Box::pin(gated.finish(started, end, answer, CONFIRM)).await;
                 }
                 Box::pin(gated.abandon()).await;
+            } else if dispatched.is_none() {
+                turn.report_second_run(self.tasks.problems());
             }
             let Some((answer, end)) = dispatched else {
                 tracked.restarts();

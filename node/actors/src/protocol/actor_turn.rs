@@ -7,6 +7,7 @@ use std::time::Duration;
 use callboard_base::clock;
 use callboard_base::http::held::HeldMemory;
 use callboard_base::http::trace_context::SpanContext;
+use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 use callboard_engine::Instant;
 use callboard_engine::actor::mailbox::{ReentrancyId, RequestKind};
 use callboard_machine::partition::idempotency::IdempotencyKey;
@@ -81,6 +82,17 @@ impl ActorTurn {
     /// Whether the turn must run behind an output gate, whatever its type is.
     pub(crate) fn needs_gate(&self) -> bool {
         self.event.is_some() || self.key.is_some()
+    }
+
+    /// Reports that the call runs again after a turn without a gate was cut off. What that turn has saved stays.
+    /// Reminders and timers are not reported: they promise only to fire at least once.
+    pub(crate) fn report_second_run(&self, problems: &NodeProblems) {
+        if self.kind == RequestKind::Call {
+            let actor_type = &*self.actor.actor_type;
+            let what = format!("calls of {actor_type} were cut off and ran again, so they may have two effects");
+            let advice = "give turns a longer drain time, or use idempotency keys or --commit-at-turn-end";
+            problems.record(Problem::new(ProblemKind::CallsRepeated, what, advice).about(actor_type), 1);
+        }
     }
 
     /// The same request for another turn. Its wait for the turn begins now.

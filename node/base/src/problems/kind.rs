@@ -86,6 +86,8 @@ kinds! {
     RemindersWaiting = "reminders-waiting", critical: false;
     /// Acknowledged writes were discarded with a turn that failed.
     WritesDiscarded = "writes-discarded", critical: false;
+    /// Calls have run again after their turns were cut off, so they may have had their effect twice.
+    CallsRepeated = "calls-repeated", critical: false;
     /// Actors stay away from an app process that may still run their handlers.
     ActorsQuarantined = "actors-quarantined", critical: false;
     /// The hosts of an actor type disagree on `--commit-at-turn-end`.
