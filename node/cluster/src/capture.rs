@@ -18,18 +18,18 @@ use callboard_base::clock;
 use callboard_engine::cluster::view::{ClusterView, NodePresence};
 use callboard_machine::cut::{LeaderMark, cut_ends};
 use callboard_machine::meta::{MetaState, PROTOCOL_2, StoredRole};
+use callboard_machine::partition::HoldScope;
 use callboard_network::node_client::{LinkError, NodeClient};
 use callboard_network::peer::{PeerFailure, PeerHandlers, PeerRequest};
 use callboard_proto::calls as wire;
-use callboard_raft::Groups;
-use callboard_registry_core::restore::holds_all;
-use callboard_registry_server::ServiceRegistry;
+use callboard_raft::{Groups, PartitionReplica};
 use callboard_types::{NodeId, PartitionId, Timestamp};
-use futures_util::future::{BoxFuture, FutureExt, join_all};
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::joined_node::JoinedNode;
+use crate::restore_watch::led_holds;
 
 /// How long nodes keep their changes after a cut. A driver that fails is replaced within this time.
 const CAPTURE_LEASE: Duration = Duration::from_secs(120);
@@ -50,16 +50,14 @@ pub struct ClusterSource {
     links: Arc<dyn NodeClient>,
     meta: watch::Receiver<Arc<MetaState>>,
     view: watch::Receiver<Arc<ClusterView>>,
-    /// Whether a restore holds all data.
-    is_restoring: Arc<dyn Fn() -> BoxFuture<'static, bool> + Send + Sync>,
     /// The recovery generation with which this node has started. Its copy of the meta state may be behind that.
     generation: u64,
     /// The leaders of the last cut. They are asked first, because they have applied all of it.
     leaders: Arc<Mutex<BTreeMap<PartitionId, NodeId>>>,
 }
 
-/// The end of each log in a cut, and the time at which all holds lasted.
-type TimedEnds = (BTreeMap<PartitionId, u64>, Timestamp);
+/// The end of each log in a cut, the time at which all holds lasted, and the highest revision.
+type TimedEnds = (BTreeMap<PartitionId, u64>, Timestamp, u64);
 
 #[async_trait]
 impl BackupSource for ClusterSource {
@@ -69,17 +67,13 @@ impl BackupSource for ClusterSource {
             let (Some(cluster), Some(settings)) = (state.cluster, &state.settings) else {
                 return Err(SourceError::Unavailable("this node does not know its cluster yet".to_owned()));
             };
-            if let Some((ends, at)) = self.try_cut(&state, limit).await? {
-                // Half of a restore must not become the latest backup.
-                if (self.is_restoring)().await {
-                    return Err(SourceError::Refused("no backup is made until the restore has ended".to_owned()));
-                }
+            if let Some((ends, at, highest)) = self.try_cut(&state, limit).await? {
                 return Ok(ClusterCut {
                     cluster: cluster.to_string(),
                     cluster_name: settings.name.clone(),
                     history: self.history(&state),
                     at_micros: at.as_micros(),
-                    highest: ends.values().copied().max().unwrap_or(0),
+                    highest: ends.values().copied().fold(highest, u64::max),
                     ends: ends.into_iter().map(|(log, end)| (log.0, end)).collect(),
                 });
             }
@@ -127,24 +121,9 @@ impl BackupSource for ClusterSource {
 }
 
 impl ClusterSource {
-    pub(crate) fn new(
-        joined: &JoinedNode,
-        view: watch::Receiver<Arc<ClusterView>>,
-        registry: Arc<ServiceRegistry>,
-    ) -> Self {
+    pub(crate) fn new(joined: &JoinedNode, view: watch::Receiver<Arc<ClusterView>>) -> Self {
         let generation = joined.local.peers.identity().recovery_generation;
-        let is_restoring = Arc::new(move || {
-            let registry = registry.clone();
-            async move { registry.read_rows(holds_all).await == Some(true) }.boxed()
-        });
-        Self {
-            links: joined.links.clone(),
-            meta: joined.meta.watch(),
-            view,
-            is_restoring,
-            generation,
-            leaders: Arc::default(),
-        }
+        Self { links: joined.links.clone(), meta: joined.meta.watch(), view, generation, leaders: Arc::default() }
     }
 
     /// One attempt of a cut. `None`: it is void.
@@ -160,8 +139,13 @@ impl ClusterSource {
             return Ok(None);
         }
         let confirmed: BTreeMap<_, _> = confirmed.into_iter().map(|(log, (_, mark))| (log, mark)).collect();
+        // Half of a restore must not become the latest backup.
+        if released.iter().any(|(_, answer)| answer.is_restoring) {
+            return Err(SourceError::Refused("no backup is made until the restore has ended".to_owned()));
+        }
+        let highest = released.iter().map(|(_, answer)| answer.highest_revision).max().unwrap_or(0);
         let released: Vec<_> = released.iter().flat_map(|(_, answer)| answer.marks.iter().map(decode_mark)).collect();
-        Ok(cut_ends(&confirmed, &released).map(|ends| (ends, at)))
+        Ok(cut_ends(&confirmed, &released).map(|ends| (ends, at, highest)))
     }
 
     /// The first step of a cut. It holds nothing back, so a log without a leader delays no write of other logs.
@@ -303,6 +287,8 @@ pub(crate) fn serve(handlers: PeerHandlers, groups: &Groups) -> PeerHandlers {
 
 async fn answer_step(groups: Groups, step: wire::CutStep) -> Result<wire::CutMarks, PeerFailure> {
     let limit = Duration::from_millis(step.limit_ms.into());
+    // This is read first: the restore may end as soon as the cut is released.
+    let is_restoring = led_holds(&groups).iter().any(|hold| hold.scope == HoldScope::Whole);
     let marks = match step.phase() {
         wire::CutPhase::Prepare => groups.prepare_cut(limit).await,
         wire::CutPhase::Hold if groups.hold_for_cut(step.cut, limit) => Vec::new(),
@@ -312,7 +298,8 @@ async fn answer_step(groups: Groups, step: wire::CutStep) -> Result<wire::CutMar
     };
     let encode =
         |(log, mark): (PartitionId, LeaderMark)| wire::CutMark { partition: log.0, term: mark.term, index: mark.index };
-    Ok(wire::CutMarks { marks: marks.into_iter().map(encode).collect() })
+    let highest_revision = groups.partitions().iter().map(PartitionReplica::highest_revision).max().unwrap_or(0);
+    Ok(wire::CutMarks { marks: marks.into_iter().map(encode).collect(), highest_revision, is_restoring })
 }
 
 async fn answer_scan(groups: Groups, scan: wire::BackupScan) -> Result<wire::BackupRows, PeerFailure> {

@@ -216,7 +216,7 @@ impl ClusterMember {
             departure: NodeDeparture::new(joined.clone(), surveyor.clone(), leadership.clone()),
             recovery: recovery_coordinator(&joined, &gossip, reports.clone(), participant),
             data_check: data_check(&joined, &gossip, reports.clone()),
-            backup_source: ClusterSource::new(&joined, gossip.view(), registry.clone()),
+            backup_source: ClusterSource::new(&joined, gossip.view()),
             surveyor,
             joined: joined.clone(),
             gossip: gossip.clone(),

@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use callboard_base::problems::{Problem, ProblemKind};
 use callboard_base::tasks::Tasks;
+use callboard_machine::partition::RestoreHold;
+use callboard_raft::{Groups, PartitionReplica};
 use callboard_registry_core::restore;
 use callboard_registry_core::restore_mark::OpenRestore;
 use callboard_registry_server::ServiceRegistry;
@@ -21,6 +23,11 @@ pub(crate) async fn follow(registry: Arc<ServiceRegistry>, tasks: Tasks) {
             Ok(()) = changes.changed() => {}
         }
     }
+}
+
+/// The holds of the partitions that this node leads. A follower may be far behind.
+pub(crate) fn led_holds(groups: &Groups) -> Vec<Arc<RestoreHold>> {
+    groups.partitions().iter().filter(|partition| *partition.leading().borrow()).map(PartitionReplica::hold).collect()
 }
 
 fn problem(open: &OpenRestore) -> Problem {

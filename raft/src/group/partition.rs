@@ -155,6 +155,11 @@ impl PartitionReplica {
         self.source.live.hold()
     }
 
+    /// No applied entry has a higher revision.
+    pub fn highest_revision(&self) -> u64 {
+        self.applied_index().saturating_add(self.source.live.revision_offset())
+    }
+
     /// Index of the last applied entry; 0 before the first one.
     pub fn applied_index(&self) -> u64 {
         self.source.replica.state.applied_index().unwrap_or(0)

@@ -5,7 +5,7 @@
 //! that an observer never sees an effect without its rows.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use callboard_machine::meta::{MetaCommand, MetaKey, MetaState};
@@ -35,6 +35,7 @@ pub trait ApplyObserver: Send + Sync + 'static {
 /// The part of a partition's header that other tasks may read without reading rows. It changes when a batch is stored.
 pub struct LiveHeader {
     clock: AtomicI64,
+    revision_offset: AtomicU64,
     hold: RwLock<Arc<RestoreHold>>,
     ownership: watch::Sender<Option<PartitionOwnership>>,
 }
@@ -42,12 +43,22 @@ pub struct LiveHeader {
 impl LiveHeader {
     /// The header of a partition that was never claimed. [`StateMachine::load`] fills it.
     pub fn new() -> Arc<Self> {
-        Arc::new(Self { clock: AtomicI64::new(0), hold: RwLock::default(), ownership: watch::Sender::new(None) })
+        Arc::new(Self {
+            clock: AtomicI64::new(0),
+            revision_offset: AtomicU64::new(0),
+            hold: RwLock::default(),
+            ownership: watch::Sender::new(None),
+        })
     }
 
     /// The highest proposer clock applied.
     pub fn clock(&self) -> Timestamp {
         Timestamp::from_micros(self.clock.load(Ordering::Acquire))
+    }
+
+    /// The revision of an entry is its index plus this number.
+    pub fn revision_offset(&self) -> u64 {
+        self.revision_offset.load(Ordering::Acquire)
     }
 
     /// What the latest restore holds.
@@ -67,6 +78,7 @@ impl LiveHeader {
 
     fn publish(&self, header: &PartitionHeader) {
         self.clock.store(header.clock.as_micros(), Ordering::Release);
+        self.revision_offset.store(header.revision_offset, Ordering::Release);
         self.hold.write().clone_from(&header.hold);
         self.ownership.send_if_modified(|owner| {
             let changed = *owner != header.ownership;

@@ -49,7 +49,6 @@ fn source(answer: impl Fn(u32, Bytes) -> Result<Vec<u8>, LinkError> + Send + Syn
     let (cluster, nodes) = (Some(ClusterId(1)), BTreeMap::from([(NodeId(1), older)]));
     let state = MetaState { cluster, settings: Some(settings), partitions, nodes, ..MetaState::default() };
     ClusterSource {
-        is_restoring: Arc::new(|| Box::pin(async { false })),
         links: Arc::new(ScriptedCaptureNodes(answer)),
         meta: watch::channel(Arc::new(state)).1,
         view: watch::channel(Arc::default()).1,
@@ -70,7 +69,8 @@ async fn cut_without(silent: wire::CutPhase) -> (Option<Vec<u64>>, usize) {
         let phase = wire::CutStep::decode(body).unwrap().phase();
         seen.lock().push((node, phase));
         let index = if phase == wire::CutPhase::Release { 20 + u64::from(node) } else { 10 };
-        let marks = wire::CutMarks { marks: vec![wire::CutMark { partition: node, term: 3, index }] };
+        let marks =
+            wire::CutMarks { marks: vec![wire::CutMark { partition: node, term: 3, index }], ..Default::default() };
         if (node, phase) == (1, silent) { Err(lost()) } else { Ok(marks.encode_to_vec()) }
     });
     let ends: Option<Vec<u64>> = source.cut().await.ok().map(|cut| cut.ends.into_values().collect());
@@ -85,6 +85,19 @@ async fn a_cut_needs_each_answer_of_each_leader_and_a_dead_one_costs_no_hold() {
     assert_eq!(cut_without(wire::CutPhase::Prepare).await, (None, 0));
     assert_eq!(cut_without(wire::CutPhase::Hold).await, (None, HOLD_LIMITS.len()));
     assert_eq!(cut_without(wire::CutPhase::Release).await, (None, HOLD_LIMITS.len()));
+}
+
+#[tokio::test]
+async fn a_cut_has_the_highest_revision_and_is_refused_if_one_leader_is_restoring() {
+    let with_restore_at = |held: Option<u32>| {
+        source(move |node, _| {
+            let marks = vec![wire::CutMark { partition: node, term: 3, index: 10 }];
+            let highest_revision = 500 - u64::from(node);
+            Ok(wire::CutMarks { marks, highest_revision, is_restoring: held == Some(node) }.encode_to_vec())
+        })
+    };
+    assert_eq!(with_restore_at(None).cut().await.ok().map(|cut| cut.highest), Some(500));
+    assert!(matches!(with_restore_at(Some(1)).cut().await, Err(SourceError::Refused(_))));
 }
 
 #[tokio::test]
