@@ -287,7 +287,13 @@ impl ClusterMember {
         }
         tasks.spawn(TaskKind::Service, "operator-tokens", self.operator_tokens.clone().follow());
         tasks.spawn(TaskKind::Service, "protocol", crate::upgrade::follow(joined.clone()));
-        tasks.spawn(TaskKind::Service, "restore", crate::restore_watch::follow(self.registry.clone(), tasks.clone()));
+        let restores = crate::restore_watch::follow(
+            self.registry.clone(),
+            joined.groups().clone(),
+            self.actors.clone(),
+            tasks.clone(),
+        );
+        tasks.spawn(TaskKind::Service, "restore", restores);
         if let Some(backup) = self.backup.clone() {
             let duty = backup.run(joined.clone(), self.questions.clone(), self.backup_source.clone());
             tasks.spawn(TaskKind::Service, "backup", duty);

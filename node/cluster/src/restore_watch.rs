@@ -1,28 +1,73 @@
 //! Lists a restore that has not ended as a problem. Each node does so from its own copy of the registry.
+//!
+//! A recovery may lose the mark in the registry, or the hold of a partition. The leader of the partition notices both.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use callboard_actors::Actors;
+use callboard_base::clock;
 use callboard_base::problems::{Problem, ProblemKind};
 use callboard_base::tasks::Tasks;
-use callboard_machine::partition::RestoreHold;
+use callboard_machine::partition::{HoldScope, RestoreHold};
 use callboard_raft::{Groups, PartitionReplica};
 use callboard_registry_core::restore;
-use callboard_registry_core::restore_mark::OpenRestore;
+use callboard_registry_core::restore_mark::{OpenRestore, RestoreMark, RestorePhase};
 use callboard_registry_server::ServiceRegistry;
 use callboard_types::Timestamp;
 
-/// Follows the mark of restores until the tasks stop.
-pub(crate) async fn follow(registry: Arc<ServiceRegistry>, tasks: Tasks) {
+const CHECK_HOLDS_EVERY: Duration = Duration::from_secs(1);
+
+/// Follows the mark of restores and the holds until the tasks stop.
+pub(crate) async fn follow(registry: Arc<ServiceRegistry>, groups: Groups, actors: Actors, tasks: Tasks) {
     let mut changes = registry.watch();
     loop {
-        let open = restore::mark(&registry.rows()).open;
-        tasks.problems().set(ProblemKind::RestoreUnfinished, open.as_ref().map(problem));
+        let mark = restore::mark(&registry.rows());
+        let holds = led_holds(&groups);
+        let listed = mark.open.as_ref().map(problem).or_else(|| unmarked_problem(&holds));
+        tasks.problems().set(ProblemKind::RestoreUnfinished, listed);
+        if missing_hold(&mark, &holds).is_some() {
+            tokio::select! {
+                biased;
+                () = tasks.stopping() => return,
+                () = Box::pin(hold_again(&registry, &groups, &actors)) => {}
+            }
+        }
         tokio::select! {
             biased;
             () = tasks.stopping() => return,
             Ok(()) = changes.changed() => {}
+            () = clock::next_beat(CHECK_HOLDS_EVERY) => {}
         }
     }
+}
+
+async fn hold_again(registry: &ServiceRegistry, groups: &Groups, actors: &Actors) {
+    // An old copy of the registry may name a restore that has ended.
+    if !registry.catch_up().await {
+        return;
+    }
+    let mark = restore::mark(&registry.rows());
+    let Some(hold) = missing_hold(&mark, &led_holds(groups)) else { return };
+    // The partitions that still have their hold refuse this one. The next round checks the result.
+    let _ = actors.set_hold(hold).await;
+}
+
+/// The hold for a partition that has lost its own. It has lost rows, too, so the number is below that of the run: the
+/// partition takes rows only from a repeated command.
+fn missing_hold(mark: &RestoreMark, holds: &[Arc<RestoreHold>]) -> Option<RestoreHold> {
+    let open = mark.open.as_ref().filter(|open| open.phase == RestorePhase::Loading)?;
+    let run = mark.run.saturating_sub(1);
+    let is_missing = holds.iter().any(|hold| hold.run < run && hold.scope == HoldScope::Released);
+    is_missing.then(|| RestoreHold { run, scope: open.plan.scope() })
+}
+
+/// The problem of holds for which the registry has no open restore.
+fn unmarked_problem(holds: &[Arc<RestoreHold>]) -> Option<Problem> {
+    let what = "a restore that the registry does not know holds data: requests for that data get status 503";
+    let advice = "run its command again with --overwrite, or give it up with `callboard restore --abandon`";
+    let is_held = holds.iter().any(|hold| hold.scope != HoldScope::Released);
+    is_held.then(|| Problem::new(ProblemKind::RestoreUnfinished, what, advice))
 }
 
 /// The holds of the partitions that this node leads. A follower may be far behind.
@@ -35,4 +80,33 @@ fn problem(open: &OpenRestore) -> Problem {
     let what = format!("the restore of {} has not ended: requests for {held} get status 503", open.plan);
     let advice = "if its command has stopped, run it again, or give it up with `callboard restore --abandon`";
     Problem::new(ProblemKind::RestoreUnfinished, what, advice).since(Timestamp::from_micros(open.since))
+}
+
+#[cfg(test)]
+mod tests {
+    use callboard_registry_core::restore_mark::{MarkChange, RunStep};
+
+    use super::*;
+
+    fn holds(run: u64, scope: HoldScope) -> [Arc<RestoreHold>; 1] {
+        [Arc::new(RestoreHold { run, scope })]
+    }
+
+    #[test]
+    fn a_hold_without_a_mark_is_a_problem() {
+        assert!(unmarked_problem(&holds(9, HoldScope::Whole)).is_some());
+        assert!(unmarked_problem(&holds(9, HoldScope::Released)).is_none());
+    }
+
+    #[test]
+    fn an_empty_partition_is_held_again_only_while_rows_are_loaded() {
+        let after = |mark: RestoreMark, step| mark.changed(MarkChange::Of(9, step), 9).unwrap();
+        let begun = RestoreMark::default().changed(MarkChange::Begin(Box::default()), 9).unwrap();
+        let loading = after(begun, RunStep::Accept { keeps_topics: false });
+        let empty = holds(0, HoldScope::Released);
+        assert_eq!(missing_hold(&loading, &empty), Some(RestoreHold { run: 8, scope: HoldScope::Whole }));
+        assert_eq!(missing_hold(&loading, &holds(8, HoldScope::Whole)), None);
+        assert_eq!(missing_hold(&loading, &holds(9, HoldScope::Released)), None);
+        assert_eq!(missing_hold(&after(loading, RunStep::Complete), &empty), None);
+    }
 }
