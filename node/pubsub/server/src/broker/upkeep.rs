@@ -37,6 +37,8 @@ pub(super) enum UpkeepEnd {
 
 impl ShardUpkeep {
     pub async fn run(self, log: &ShardLog) -> Result<UpkeepEnd, Error> {
+        // During a restore, cursors and groups may still be missing. A plan from such rows would delete needed events.
+        let may_delete = log.epoch.begin_work().map(drop);
         let shard = log.shard.clone();
         let read = log.epoch.read(move |reader| {
             let progress = reader.shard(&shard)?;
@@ -48,8 +50,11 @@ impl ShardUpkeep {
         if !self.opened.iter().all(|group| progress.groups.contains_key(group)) {
             return Ok(UpkeepEnd::CursorGone);
         }
+        may_delete?;
         let topic = &log.shard.topic;
         let registry = log.context.registry(topic).await?;
+        // A restore may have begun meanwhile.
+        drop(log.epoch.begin_work()?);
         let facts = RetentionFacts {
             topic: &topic.name,
             progress: &progress,
