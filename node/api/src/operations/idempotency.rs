@@ -25,6 +25,8 @@ const MAX_KEY_BYTES: usize = 255;
 /// A valid key, as the caller has sent it.
 pub struct GivenKey<'a> {
     text: Vec<u8>,
+    client: Vec<u8>,
+    user: Vec<u8>,
     headers: &'a HeaderMap,
 }
 
@@ -33,32 +35,44 @@ impl<'a> GivenKey<'a> {
     ///
     /// # Errors
     ///
-    /// The key is empty or too long, or the request has different keys.
+    /// The key is empty or too long, or the request has different keys, clients or users.
     pub fn of_call(headers: &'a HeaderMap) -> Result<Option<Self>, ApiError> {
         Self::of(headers, &[])
     }
 
-    /// As [`Self::of_call`], for a publish. Most SDKs can only send metadata, so the key may be there. It is removed,
-    /// because subscribers get the metadata.
+    /// As [`Self::of_call`], for a publish. Most SDKs can only send metadata, so the key, the client and the user
+    /// may be there. They are removed, because subscribers get the metadata.
     pub fn of_publish(headers: &'a HeaderMap, metadata: &mut EventMetadata) -> Result<Option<Self>, ApiError> {
         let names: Vec<String> = metadata.keys().filter(|name| names_key(name)).cloned().collect();
-        let given: Vec<String> = names.iter().filter_map(|name| metadata.remove(name)).collect();
+        let given: Vec<_> = names.iter().filter_map(|name| metadata.remove_entry(name)).collect();
         Self::of(headers, &given)
     }
 
-    fn of(headers: &'a HeaderMap, others: &[String]) -> Result<Option<Self>, ApiError> {
-        let mut given = values(headers, IDEMPOTENCY_KEY).chain(others.iter().map(String::as_bytes));
-        let Some(text) = given.next() else { return Ok(None) };
-        if text.is_empty() || text.len() > MAX_KEY_BYTES || given.any(|other| other != text) {
+    fn of(headers: &'a HeaderMap, metadata: &[(String, String)]) -> Result<Option<Self>, ApiError> {
+        let single = |name: HeaderName| -> Result<Option<Vec<u8>>, ApiError> {
+            let entries = metadata.iter().filter(|(entry, _)| entry.eq_ignore_ascii_case(name.as_str()));
+            let mut given = values(headers, name.clone()).chain(entries.map(|(_, value)| value.as_bytes()));
+            let first = given.next();
+            if given.any(|other| Some(other) != first) {
+                return Err(ApiError::bad_request(format!(
+                    "a request may have one idempotency key, but the values of {name} differ"
+                )));
+            }
+            Ok(first.map(<[u8]>::to_vec))
+        };
+        let Some(text) = single(IDEMPOTENCY_KEY)? else { return Ok(None) };
+        if text.is_empty() || text.len() > MAX_KEY_BYTES {
             return Err(invalid_key());
         }
-        Ok(Some(Self { text: text.to_vec(), headers }))
+        let client = single(CLIENT)?.unwrap_or_default();
+        let user = single(USER)?.unwrap_or_default();
+        Ok(Some(Self { text, client, user, headers }))
     }
 
     /// The key of a call that the app `caller` makes. `request`: its method, query and body.
     pub fn for_call(&self, caller: &str, request: [&[u8]; 3], window: Duration) -> IdempotencyKey {
         let credentials = values(self.headers, AUTHORIZATION).chain(values(self.headers, COOKIE));
-        let has_user = values(self.headers, USER).any(|user| !user.is_empty());
+        let has_user = !self.user.is_empty();
         self.for_request(caller, request.into_iter().chain(credentials.filter(|_| !has_user)), window)
     }
 
@@ -69,8 +83,8 @@ impl<'a> GivenKey<'a> {
         parts: impl Iterator<Item = &'p [u8]>,
         window: Duration,
     ) -> IdempotencyKey {
-        let client = values(self.headers, CLIENT).next().unwrap_or_default();
-        let user = values(self.headers, USER).next().unwrap_or_default();
+        let client = self.client.as_slice();
+        let user = self.user.as_slice();
         IdempotencyKey {
             id: fingerprint([caller.as_bytes(), client, user, &self.text]),
             // The key salts the digest of the credentials.
@@ -80,9 +94,9 @@ impl<'a> GivenKey<'a> {
     }
 }
 
-/// Whether an entry of metadata with this name is an idempotency key.
+/// Whether an entry of metadata with this name is an idempotency key, its client or its user.
 pub fn names_key(name: &str) -> bool {
-    name.eq_ignore_ascii_case(IDEMPOTENCY_KEY.as_str())
+    KEY_HEADERS.into_iter().any(|header| name.eq_ignore_ascii_case(header.as_str()))
 }
 
 pub fn invalid_key() -> ApiError {
@@ -126,6 +140,18 @@ mod tests {
             (key("shop", "1", &[(USER, "a"), (AUTHORIZATION, "a")]), false, true),
         ] {
             assert_eq!((other.id == first.id, other.fingerprint == first.fingerprint), (is_same_key, is_same_request));
+        }
+    }
+
+    #[test]
+    fn the_metadata_of_a_publish_names_client_and_user_as_headers_do() {
+        for name in [CLIENT, USER] {
+            let headers: HeaderMap = [(IDEMPOTENCY_KEY, HeaderValue::from_static("k"))].into_iter().collect();
+            let mut metadata = EventMetadata::from([(name.as_str().to_uppercase(), "a".to_owned())]);
+            let given = GivenKey::of_publish(&headers, &mut metadata).expect("it is valid").expect("a key");
+            let found = given.for_request("shop", std::iter::empty(), Duration::ZERO);
+            assert_eq!(found.id, key("shop", "1", &[(name, "a")]).id);
+            assert!(metadata.is_empty(), "subscribers would get {metadata:?}");
         }
     }
 }
