@@ -102,10 +102,17 @@ impl DiskUpkeep {
             )
         });
         problems.set(ProblemKind::TopicBudgetFull, over_budget);
-        let full = self.disk.is_full().then(|| {
+        let what = if self.disk.is_full() {
+            Some("the disk is full, so the copies on it take no new data")
+        } else {
+            self.disk
+                .has_group_without_room()
+                .then_some("writes are refused, because too few copies have room on their disks")
+        };
+        let full = what.map(|what| {
             Problem::new(
                 ProblemKind::DiskFull,
-                "the disk is full, so the copies on it take no new data",
+                what,
                 "delete state, purge topics, remove other files, or enlarge the disk; writes return by themselves",
             )
         });

@@ -80,6 +80,7 @@ async fn a_node_whose_disk_is_nearly_full_refuses_writes_that_need_space_and_kee
     })
     .await;
     refused.expect_error(503, "ERR_OVERLOADED", "nearly full");
+    eventually(TIMEOUT, "a critical problem", async || node.listed_problem("disk-full").await).await;
     let service = json!({"service": {"serviceName": "shop", "appId": "a", "version": "1.0.0"}});
     let refused = node.post("/v4/default/registry/microservices").json(&service).send().await.expect(500);
     assert!(refused.text().contains("nearly full"), "{}", refused.text());

@@ -155,6 +155,11 @@ impl DiskRoom {
             || self.0.limited.read().without_room.contains(&group)
     }
 
+    /// Whether a group that this node leads has no room on most of its copies. Another leader would refuse writes, too.
+    pub fn has_group_without_room(&self) -> bool {
+        !self.0.limited.read().without_room.is_empty()
+    }
+
     /// Notes a write that is on its way to the disk.
     pub fn expect(&self, bytes: u64) -> PendingBytes {
         self.0.in_flight.fetch_add(bytes, Ordering::Relaxed);
