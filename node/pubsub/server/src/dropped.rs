@@ -25,7 +25,8 @@ pub(crate) fn record(problems: &NodeProblems, topic: &TopicKey, cause: DropCause
         DropCause::NoRoute(group) => (
             format!("{group}/no-route"),
             format!("the group {group} has dropped events of the topic {topic}, because no rule matches them"),
-            "give the subscription a default route or a deadLetterTopic",
+            "to keep such events, give the subscription a deadLetterTopic; if its rules are meant as a filter, add a \
+             default route that answers 200. This problem ends an hour after the last such event",
         ),
         DropCause::GroupRemoved(group) => (
             format!("{group}/removed"),
