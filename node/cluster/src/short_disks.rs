@@ -8,6 +8,7 @@
 //! - On a full disk, the copies take no more data from other nodes, and get the rest later (`Groups::set_full`). This
 //!   is only so for groups that can store without this copy.
 //! - Where the topics are over their budget on the node of one copy, the owner refuses events for shards with a backlog.
+//!   At the hard limit there, it refuses all events.
 
 use callboard_base::clock;
 use std::sync::Arc;
@@ -65,6 +66,7 @@ impl ShortDiskWatch {
             let is_slow = self.is_slow();
             self.gossip.publish(|me| {
                 me.topics_over_budget = disk.topic_pressure() > TopicPressure::WithinBudget;
+                me.topics_at_limit = disk.topic_pressure() == TopicPressure::AtLimit;
                 me.disk_short = disk.is_short();
                 me.disk_slow = is_slow;
             });
@@ -94,9 +96,7 @@ impl ShortDiskWatch {
             if !can_store(&status, view) {
                 limited.without_room.insert(status.group);
             }
-            if is_over_topic_budget(&status, view) {
-                limited.over_topic_budget.insert(status.group);
-            }
+            limited.topic_pressure.insert(status.group, topic_pressure(&status, view));
         }
         limited
     }
@@ -153,11 +153,16 @@ fn has_healthy_disk(view: &ClusterView, node: NodeId) -> bool {
     has_room(view, node) && view.node(node).is_some_and(|report| !report.disk_slow)
 }
 
-/// Whether the topics have used their share of the disk of a copy. A short disk does not count: its copy may not get the
-/// purge that would end this.
-fn is_over_topic_budget(status: &GroupStatus, view: &ClusterView) -> bool {
-    let is_over = |node: NodeId| view.node(node).is_some_and(|report| report.topics_over_budget);
-    status.members.values().any(|node| has_room(view, *node) && is_over(*node))
+/// The highest pressure of topics on the disk of a copy. A short disk does not count: its copy may not get the purge that
+/// would end this.
+fn topic_pressure(status: &GroupStatus, view: &ClusterView) -> TopicPressure {
+    let reports = status.members.values().filter(|node| has_room(view, **node)).filter_map(|node| view.node(*node));
+    let pressures = reports.map(|report| match (report.topics_at_limit, report.topics_over_budget) {
+        (true, _) => TopicPressure::AtLimit,
+        (false, true) => TopicPressure::OverBudget,
+        (false, false) => TopicPressure::WithinBudget,
+    });
+    pressures.max().unwrap_or(TopicPressure::WithinBudget)
 }
 
 /// Whether most copies have room.
@@ -217,6 +222,7 @@ mod tests {
                 recovery: 0,
                 owns: BTreeMap::new(),
                 topics_over_budget: false,
+                topics_at_limit: false,
                 disk_short: short.contains(&node),
                 disk_slow: slow.contains(&node),
                 data_damaged: false,

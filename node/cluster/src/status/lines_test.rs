@@ -46,6 +46,7 @@ fn heard(node: u64, presence: NodePresence) -> Arc<NodeReport> {
         recovery: 0,
         owns: BTreeMap::new(),
         topics_over_budget: false,
+        topics_at_limit: false,
         disk_short: false,
         disk_slow: false,
         data_damaged: false,

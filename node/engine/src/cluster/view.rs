@@ -54,6 +54,8 @@ pub struct NodeReport {
     pub owns: BTreeMap<PartitionId, Epoch>,
     /// The topics have used their share of its disk.
     pub topics_over_budget: bool,
+    /// The topics have reached the hard limit of its disk, so no shard with a copy there takes events.
+    pub topics_at_limit: bool,
     /// Its disk is nearly full.
     pub disk_short: bool,
     /// Its disk takes a second or longer to sync.
@@ -330,6 +332,7 @@ mod tests {
             recovery: 0,
             owns: BTreeMap::new(),
             topics_over_budget: false,
+            topics_at_limit: false,
             disk_short: false,
             disk_slow: false,
             data_damaged: false,

@@ -67,6 +67,8 @@ pub struct NodeAnnouncement {
     pub owned: BTreeMap<PartitionId, Epoch>,
     /// The topics have used their share of its disk.
     pub topics_over_budget: bool,
+    /// The topics have reached the hard limit of its disk, so no shard with a copy there takes events.
+    pub topics_at_limit: bool,
     /// The node's disk is nearly full.
     pub disk_short: bool,
     /// Its disk takes a second or longer to sync.
@@ -96,6 +98,7 @@ impl Default for NodeAnnouncement {
             types: BTreeMap::new(),
             owned: BTreeMap::new(),
             topics_over_budget: false,
+            topics_at_limit: false,
             disk_short: false,
             disk_slow: false,
             data_damaged: false,
@@ -153,6 +156,8 @@ struct OwnAnnouncement {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     topics_over_budget: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    topics_at_limit: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     disk_short: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     disk_slow: bool,
@@ -198,6 +203,7 @@ impl NodeAnnouncement {
             peer: self.peer.iter().take(MAX_ADDRESSES).map(|address| short(address)).collect(),
             app: self.app.as_ref().map(|app| AppText { id: short(&app.id), healthy: app.healthy }),
             topics_over_budget: self.topics_over_budget,
+            topics_at_limit: self.topics_at_limit,
             disk_short: self.disk_short,
             disk_slow: self.disk_slow,
             data_damaged: self.data_damaged,
@@ -268,6 +274,7 @@ impl NodeAnnouncement {
             types,
             owned,
             topics_over_budget: me.topics_over_budget,
+            topics_at_limit: me.topics_at_limit,
             disk_short: me.disk_short,
             disk_slow: me.disk_slow,
             data_damaged: me.data_damaged,

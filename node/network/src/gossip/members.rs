@@ -200,6 +200,7 @@ fn report(one: &SeenMember, presence: NodePresence) -> NodeReport {
         recovery: said.recovery,
         owns: said.owned.clone(),
         topics_over_budget: said.topics_over_budget,
+        topics_at_limit: said.topics_at_limit,
         disk_short: said.disk_short,
         disk_slow: said.disk_slow,
         data_damaged: said.data_damaged,

@@ -11,7 +11,7 @@
 //! Topics stop earlier ([`TopicPressure`]), so that state and actors go on.
 
 use callboard_base::clock;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::DirEntry;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -58,8 +58,8 @@ struct DiskSpace {
 pub struct LimitedGroups {
     /// Most of their copies have no room.
     pub without_room: BTreeSet<GroupId>,
-    /// The topics on the node of one of their copies are over their budget.
-    pub over_topic_budget: BTreeSet<GroupId>,
+    /// The highest pressure on the nodes of their copies.
+    pub topic_pressure: BTreeMap<GroupId, TopicPressure>,
 }
 
 /// How much the topics have taken of their room: the space that would be free above the reserve without them.
@@ -174,7 +174,7 @@ impl DiskRoom {
     /// The same for a group that this node leads. The disks of its other copies count, too.
     pub fn topic_pressure_for(&self, group: GroupId) -> TopicPressure {
         let own = self.topic_pressure();
-        if self.0.limited.read().over_topic_budget.contains(&group) { own.max(TopicPressure::OverBudget) } else { own }
+        self.0.limited.read().topic_pressure.get(&group).map_or(own, |others| own.max(*others))
     }
 
     /// Sets the size of the events in all copies on this node.
@@ -282,12 +282,21 @@ mod tests {
     fn topics_may_take_as_much_as_they_leave_free_on_the_disk_of_each_copy() {
         use TopicPressure::{AtLimit, OverBudget, WithinBudget};
         let room = small_disk();
-        room.set_limited(LimitedGroups { over_topic_budget: [GroupId::Meta].into(), ..LimitedGroups::default() });
+        room.set_limited(LimitedGroups {
+            topic_pressure: [(GroupId::Meta, OverBudget)].into(),
+            ..LimitedGroups::default()
+        });
         for (mib, own) in [(0, WithinBudget), (100, WithinBudget), (101, OverBudget), (300, OverBudget), (301, AtLimit)]
         {
             room.set_topic_bytes(mib << 20);
             assert_eq!(room.topic_pressure(), own, "{mib} MiB");
             assert_eq!(room.topic_pressure_for(GroupId::Meta), own.max(OverBudget), "{mib} MiB");
         }
+        room.set_topic_bytes(0);
+        room.set_limited(LimitedGroups {
+            topic_pressure: [(GroupId::Meta, AtLimit)].into(),
+            ..LimitedGroups::default()
+        });
+        assert_eq!(room.topic_pressure_for(GroupId::Meta), AtLimit, "a follower has a smaller disk");
     }
 }
