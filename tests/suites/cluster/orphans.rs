@@ -193,8 +193,8 @@ async fn a_failed_turn_keeps_the_reminder_of_another_trace_and_lists_one_without
     gate.let_through(1);
 
     let dropped = eventually(TIMEOUT, "a reminder is listed as dropped", async || {
-        let listed = node.get("/cluster/v1/reminders").send().await.expect(200).json();
-        listed["dropped"].as_array().filter(|dropped| !dropped.is_empty()).cloned()
+        let listed = node.get("/cluster/v1/firings/dropped").send().await.expect(200).json();
+        listed["rows"].as_array().filter(|dropped| !dropped.is_empty()).cloned()
     })
     .await;
     assert_eq!(dropped.iter().map(|row| &row["name"]).collect::<Vec<_>>(), ["plain"]);

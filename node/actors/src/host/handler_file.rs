@@ -9,7 +9,7 @@
 //!
 //! ```text
 //!   header   version:1  slots:8  boot id:36
-//!   record   flags:1  actor:8  trace:16  mark:4  chain:8  milliseconds since boot:8        numbers are big-endian
+//!   record   milliseconds since boot:8  flags:1  actor:8  trace:16  mark:4  chain:8        numbers are big-endian
 //! ```
 
 use std::fs::{File, OpenOptions};
@@ -40,8 +40,11 @@ const REPEATED: u8 = 8;
 /// What an earlier process has left.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum RecordedHandlers {
-    /// Each with the time since boot at which it was written. Its state is `Running` if it may have run then.
-    Listed(Vec<(AppHandler, Duration)>),
+    /// The state of a handler is `Running` if it may still run. `written`: the time since boot of the last change.
+    Listed {
+        handlers: Vec<AppHandler>,
+        written: Duration,
+    },
     /// The machine has restarted since.
     OfEarlierBoot,
     Missing,
@@ -121,6 +124,7 @@ fn header(slots: usize) -> Vec<u8> {
 
 fn encode(handler: Option<&AppHandler>) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(RECORD_BYTES);
+    bytes.put_u64(clock::since_boot().as_millis() as u64);
     if let Some(&AppHandler { actor, context, is_gated, is_repeated, state }) = handler {
         let flag = |flag: u8, is_set: bool| if is_set { flag } else { 0 };
         let may_run = state != HandlerState::CutOff;
@@ -129,7 +133,6 @@ fn encode(handler: Option<&AppHandler>) -> Vec<u8> {
         bytes.put_u128(context.turn.map_or(0, |turn| turn.trace));
         bytes.put_u32(context.turn.map_or(0, |turn| turn.mark));
         bytes.put_u64(context.chain.unwrap_or(0));
-        bytes.put_u64(clock::since_boot().as_millis() as u64);
     }
     sealed(bytes)
 }
@@ -148,26 +151,28 @@ fn decode(bytes: &[u8]) -> Option<RecordedHandlers> {
         return Some(RecordedHandlers::OfEarlierBoot);
     }
     let mut handlers = Vec::new();
+    let mut written = Duration::ZERO;
     for _ in 0..slots {
-        handlers.extend(decode_record(records.next()??));
+        let mut record = records.next()??;
+        written = written.max(Duration::from_millis(record.get_u64()));
+        handlers.extend(decode_handler(record));
     }
-    Some(RecordedHandlers::Listed(handlers))
+    Some(RecordedHandlers::Listed { handlers, written })
 }
 
 /// `None` if the slot is free.
-fn decode_record(mut record: &[u8]) -> Option<(AppHandler, Duration)> {
+fn decode_handler(mut record: &[u8]) -> Option<AppHandler> {
     let flags = Some(record.get_u8()).filter(|flags| flags & USED != 0)?;
     let actor = ActorDigest(record.get_u64());
     let turn = Some(TurnMark { trace: record.get_u128(), mark: record.get_u32() }).filter(|turn| turn.trace != 0);
     let chain = Some(record.get_u64()).filter(|chain| *chain != 0);
-    let handler = AppHandler {
+    Some(AppHandler {
         actor,
         context: TurnContext { turn, chain },
         is_gated: flags & GATED != 0,
         is_repeated: flags & REPEATED != 0,
         state: if flags & MAY_RUN != 0 { HandlerState::Running } else { HandlerState::CutOff },
-    };
-    Some((handler, Duration::from_millis(record.get_u64())))
+    })
 }
 
 #[cfg(test)]
@@ -191,8 +196,8 @@ mod tests {
         let (file, slots) = HandlerFile::create(path.clone(), &[RUNNING, cut_off]).expect("it opens");
         file.write(0, None);
         file.write(file.grow(slots) - 1, Some(&RUNNING));
-        let RecordedHandlers::Listed(read) = HandlerFile::read(&path) else { panic!("no list") };
-        assert_eq!(read.iter().map(|(handler, _)| *handler).collect::<Vec<_>>(), [cut_off, RUNNING]);
+        let RecordedHandlers::Listed { handlers, .. } = HandlerFile::read(&path) else { panic!("no list") };
+        assert_eq!(handlers, [cut_off, RUNNING]);
     }
 
     #[test]

@@ -1,10 +1,8 @@
 //! What an earlier process of this node may have left in the app: instances of actors, and handlers that still run.
 
-use std::cell::LazyCell;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
-use std::time::Duration;
 
 use callboard_engine::actor::fence::{ActivationFence, FenceLimits};
 use callboard_engine::actor::handlers::{ActorDigest, AppHandler, HandlerState, TurnContext};
@@ -47,14 +45,14 @@ impl LeftActors {
     ///
     /// The journal cannot be read, or one of the files cannot be opened for writing. Damage is only logged.
     pub fn read(folder: &Path, age: FolderAge, app: Option<&AppConfig>, limits: FenceLimits) -> io::Result<Self> {
-        let (journal, fence) = ActivationJournal::open(folder.join(JOURNAL), limits)?;
+        let (mut journal, mut fence) = ActivationJournal::open(folder.join(JOURNAL), limits)?;
         let path = folder.join(HANDLERS);
-        let local_app = app.and_then(loopback_address);
-        let listed = match HandlerFile::read(&path) {
-            RecordedHandlers::Listed(listed) => of_present_process(listed, local_app),
+        let recorded = HandlerFile::read(&path);
+        let has_ended = !fence.is_empty() && has_app_ended(&recorded, app);
+        let mut listed = match recorded {
+            RecordedHandlers::Listed { handlers, .. } => handlers,
             RecordedHandlers::Missing if age == FolderAge::New && fence.is_empty() => Vec::new(),
-            // The app has ended with the machine.
-            RecordedHandlers::OfEarlierBoot if app.is_none() || local_app.is_some() => Vec::new(),
+            RecordedHandlers::OfEarlierBoot if is_on_this_machine(app) => Vec::new(),
             RecordedHandlers::Missing | RecordedHandlers::OfEarlierBoot | RecordedHandlers::Damaged => {
                 tracing::info!(path = %path.display(), "the list of the app's running handlers is lost");
                 let context = TurnContext::default();
@@ -62,21 +60,33 @@ impl LeftActors {
                 vec![AppHandler { actor: ActorDigest::ALL, context, is_gated: false, is_repeated: false, state }]
             }
         };
+        if has_ended {
+            // Some SDKs crash on a `DELETE` of an actor that their process has never had.
+            fence.app_gone();
+            journal.clear();
+            drop(journal.take_write());
+            listed.iter_mut().for_each(|handler| handler.state = HandlerState::CutOff);
+        }
         let (file, slots) = HandlerFile::create(path, &listed)?;
         Ok(Self { journal, fence, handlers: LeftHandlers { file, slots, listed } })
     }
 }
 
-/// Ends the handlers that are older than the app's process: the app has restarted while the node was down.
-fn of_present_process(listed: Vec<(AppHandler, Duration)>, app: Option<SocketAddr>) -> Vec<AppHandler> {
-    let app_started = LazyCell::new(|| app.and_then(port_holder::listener_started));
-    let checked = |(mut handler, written): (AppHandler, Duration)| {
-        if handler.state == HandlerState::Running && app_started.is_some_and(|started| written < started) {
-            handler.state = HandlerState::CutOff;
+/// Whether the process that got the recorded requests has ended while the node was down.
+fn has_app_ended(recorded: &RecordedHandlers, app: Option<&AppConfig>) -> bool {
+    let Some(address) = app.and_then(loopback_address) else { return false };
+    match recorded {
+        RecordedHandlers::Listed { written, .. } => {
+            port_holder::listener_started(address).is_some_and(|started| *written < started)
         }
-        handler
-    };
-    listed.into_iter().map(checked).collect()
+        RecordedHandlers::OfEarlierBoot => true,
+        RecordedHandlers::Missing | RecordedHandlers::Damaged => false,
+    }
+}
+
+/// An app without a port is assumed to be.
+fn is_on_this_machine(app: Option<&AppConfig>) -> bool {
+    app.is_none_or(|app| loopback_address(app).is_some())
 }
 
 fn loopback_address(app: &AppConfig) -> Option<SocketAddr> {
