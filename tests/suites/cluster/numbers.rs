@@ -75,11 +75,12 @@ async fn numbers_rise_on_an_older_copy_of_the_data_and_after_an_import() {
 #[tokio::test(flavor = "multi_thread")]
 async fn after_a_recovery_each_new_event_reaches_its_actor() {
     let prepare = |at: usize, setup: Setup| {
-        let setup = with_locks(setup).arg(format!("--node-name=app-{at}")).arg("--replicas=1");
+        let setup = with_locks(setup).arg(format!("--node-name=app-{at}"));
         subscribed(setup, "meals", json!({"actorType": CAT, "actorMethod": "eat", "actorId": "event.data.cat"}))
     };
     let configs = vec![json!({"entities": [CAT]}); 3];
     let mut cluster = Cluster::prepared(&configs, Ipv4Addr::LOCALHOST.into(), prepare).await;
+    run(cluster.node(0), &["replicas", "1", "--accept-one-copy"]);
     let cats = ids("cat", 40);
     let feed = async |cluster: &Cluster, meal: u64| {
         let events = cats.iter().map(|cat| (cat.clone(), json!({"cat": cat, "meal": meal})));
