@@ -189,9 +189,8 @@ struct LatestCopies {
     partitions: BTreeMap<ClusterId, u32>,
 }
 
-/// How recent a copy is: the recovery generation of its cluster, the clock of its last command, and its index in the
-/// log.
-type CopyPosition = (u64, Timestamp, u64);
+/// How recent a copy is: the recovery generation of its cluster, and the revision of its last entry.
+type CopyPosition = (u64, u64);
 
 impl LatestCopies {
     /// Adds the partitions of a copy. If `is_wanted` is false, its partitions are only compared with others and not
@@ -202,7 +201,7 @@ impl LatestCopies {
         self.partitions.insert(cluster, state.settings.as_ref().map_or(0, |settings| settings.partitions));
         for partition in copy.partitions() {
             let reader = partition.reader();
-            let position = (state.recovery_generation, reader.clock().unwrap_or_default(), partition.applied_index());
+            let position = (state.recovery_generation, reader.revision().unwrap_or_default());
             let place = (cluster, partition.id());
             if self.copies.get(&place).is_none_or(|(known, ..)| *known < position) {
                 self.copies.insert(place, (position, reader, is_wanted));
