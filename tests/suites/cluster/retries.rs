@@ -230,7 +230,7 @@ async fn each_client_of_a_route_has_keys_of_its_own() {
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_belong_to_their_app_and_survive_a_fail_over_and_a_restore() {
     let prepare = |at: usize, setup: Setup| setup.named(["zoo", "zoo", "vet"][at]).arg(format!("--node-name=app-{at}"));
-    let configs = [json!({"entities": [CAT]}), json!({"entities": [CAT]}), json!({})];
+    let configs = vec![json!({"entities": [CAT]}); 3];
     let mut cluster = Cluster::prepared(&configs, Ipv4Addr::LOCALHOST.into(), prepare).await;
     cluster.cast(|_at, app, node| counts(app, node));
     let cats = ids("cat", 8);
