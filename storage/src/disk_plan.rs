@@ -44,6 +44,11 @@ impl DiskPlan {
         STORES * (self.flush() + self.compaction())
     }
 
+    /// What a store needs beyond the reserve, if its next compaction writes so many bytes.
+    pub fn debt(self, next_compaction: u64) -> u64 {
+        next_compaction.saturating_sub(self.compaction())
+    }
+
     /// The largest ballast: a flush and a compaction of one store.
     pub fn ballast(self) -> u64 {
         self.flush() + self.compaction()
@@ -73,7 +78,7 @@ impl DiskPlan {
         8 * self.write_buffer()
     }
 
-    /// What one compaction writes. RocksDB may exceed it for level 0, while writes come faster than it compacts.
+    /// What one compaction writes. While writes come faster than RocksDB compacts, it is more: see [`Self::debt`].
     pub(crate) fn compaction(self) -> u64 {
         LEVEL_0_FILES * self.write_buffer() + self.base_level()
     }

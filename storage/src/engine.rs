@@ -100,6 +100,10 @@ pub trait LogDb: Send + Sync + 'static {
     ///
     /// The store cannot be read.
     fn groups(&self) -> Result<Vec<GroupId>, Error>;
+    /// About how much free disk the next compaction needs. It does not read the disk.
+    fn next_compaction_bytes(&self) -> u64 {
+        0
+    }
     /// Gives the disk of purged entries back. It blocks for long, and ends early if `go_on` returns `false`.
     fn compact(&self, _go_on: &dyn Fn() -> bool) {}
     /// Reads everything from the disk, and fails at the first damaged place. Calls `go_on` with the number of bytes
@@ -310,6 +314,10 @@ pub trait StateDb: StateView + 'static {
     fn flush(&self) -> Result<(), Error>;
     /// Gives the disk of trimmed events back, if there are many. It belongs after a flush, and may block for seconds.
     fn reclaim(&self) {}
+    /// As [`LogDb::next_compaction_bytes`].
+    fn next_compaction_bytes(&self) -> u64 {
+        0
+    }
     /// Gives the disk of all deleted, replaced and expired rows back. Otherwise as [`LogDb::compact`].
     fn compact(&self, _go_on: &dyn Fn() -> bool) {}
     /// Records whether the node's data has known damage. The mark survives a restart. A marked store compacts nothing,

@@ -150,7 +150,8 @@ impl DiskUpkeep {
                 measured_at = applied;
                 store = bytes_in(&dir.join(STORE));
             }
-            let wanted = BallastFacts { plan, held, store, free, free_before }.wanted();
+            let debt = self.joined.groups().compaction_debt(plan);
+            let wanted = BallastFacts { plan, held, store, debt, free, free_before }.wanted();
             if wanted < held || (wanted > held && grows_from <= clock::monotonic()) {
                 let dir = dir.clone();
                 if let Ok(Err(error)) = tokio::task::spawn_blocking(move || ballast::resize(&dir, wanted)).await {

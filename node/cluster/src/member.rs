@@ -147,7 +147,8 @@ impl ClusterMember {
         let joined = Arc::new(joined);
 
         let app = start_app(&joined);
-        let disk = DiskRoom::watch(joined.local.dir.clone(), joined.tasks());
+        let stores = joined.groups().clone();
+        let disk = DiskRoom::watch(joined.local.dir.clone(), move |plan| stores.compaction_debt(plan), joined.tasks());
         let context = owner_context(&joined, start_host(&joined, app.clone(), left), handover, disk.clone())?;
         let (hosts, clock, session) = (context.hosts.clone(), context.clock.clone(), context.session);
         let actors = Actors::start(

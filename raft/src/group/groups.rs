@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_machine::meta::{ClusterSettings, MetaState, NodeRecord};
-use callboard_storage::{Error, LogDb, LogWrite, LogWriter, StorePair, WriterConfig, WriterStats};
+use callboard_storage::{DiskPlan, Error, LogDb, LogWrite, LogWriter, StorePair, WriterConfig, WriterStats};
 use callboard_types::{ClusterId, GroupId, NodeId, PartitionId, ReplicaId, Timestamp};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Semaphore, watch};
@@ -333,6 +333,12 @@ impl Groups {
     /// Says what the replicas here do not take from other nodes, because the disk is full.
     pub fn set_full(&self, refused: RefusedData) {
         *self.inner.full.write() = refused;
+    }
+
+    /// The bytes that the next compactions of both stores need beyond the reserve of `plan`.
+    pub fn compaction_debt(&self, plan: DiskPlan) -> u64 {
+        let stores = &self.inner.stores;
+        plan.debt(stores.log.db.next_compaction_bytes()) + plan.debt(stores.state.next_compaction_bytes())
     }
 
     /// An upper bound for the bytes of rows that the next flush writes.

@@ -188,6 +188,10 @@ impl LogDb for MarkedLog {
         self.log.groups()
     }
 
+    fn next_compaction_bytes(&self) -> u64 {
+        self.log.next_compaction_bytes()
+    }
+
     fn compact(&self, go_on: &dyn Fn() -> bool) {
         self.log.compact(go_on);
     }

@@ -316,6 +316,10 @@ impl LogDb for RocksLog {
         Ok(self.groups.read().keys().copied().collect())
     }
 
+    fn next_compaction_bytes(&self) -> u64 {
+        reclaim::next_compaction_bytes(&self.db, self.log())
+    }
+
     fn compact(&self, go_on: &dyn Fn() -> bool) {
         reclaim::compact_family(&self.db, options::LOG, BottommostLevelCompaction::Skip, go_on);
     }

@@ -91,3 +91,18 @@ pub fn compact_family(db: &DB, name: &str, last_level: BottommostLevelCompaction
         start = end;
     }
 }
+
+/// About how many bytes the next compaction of level 0 writes: that level, the rows that are not flushed yet, and the
+/// level below. No option of RocksDB limits this compaction. Under load we measured seven times the planned size.
+pub fn next_compaction_bytes(db: &DB, family: &ColumnFamily) -> u64 {
+    let number = |name: &str| db.property_int_value_cf(family, name).ok().flatten().unwrap_or(0);
+    let base_level = number("rocksdb.base-level");
+    // After its head, the table has a line for each level: its number, its files, and their MiB.
+    let table = db.property_value_cf(family, "rocksdb.levelstats").ok().flatten().unwrap_or_default();
+    let merged_mib = |line: &str| {
+        let mut cells = line.split_whitespace().map_while(|cell| cell.parse::<u64>().ok());
+        cells.next().filter(|level| [0, base_level].contains(level))?;
+        cells.nth(1)
+    };
+    (table.lines().filter_map(merged_mib).sum::<u64>() << 20) + number("rocksdb.cur-size-all-mem-tables")
+}

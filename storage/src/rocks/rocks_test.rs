@@ -75,6 +75,7 @@ fn the_disk_of_trimmed_events_is_given_back_without_further_writes() {
         state.write(batch).unwrap();
         state.flush().unwrap();
     }
+    assert!((39..44).contains(&(state.next_compaction_bytes() >> 20)), "both files are in level 0");
     let on_disk = || -> u64 {
         let files = fs::read_dir(dir.path().join("state")).unwrap();
         files.filter_map(|file| file.ok()?.metadata().ok()).map(|file| file.len()).sum()

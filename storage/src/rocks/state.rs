@@ -20,7 +20,7 @@ use rocksdb::{BottommostLevelCompaction, ColumnFamily, DB, ReadOptions, SstFileW
 
 use super::directory::{LockedDirectory, unopened};
 use super::expiry::ExpiryFilter;
-use super::reclaim::{DeletedRanges, compact_family};
+use super::reclaim::{DeletedRanges, compact_family, next_compaction_bytes};
 use super::view::StateSnapshot;
 use super::{OpenOptions, options, verify};
 use crate::{CacheLookup, Error, KeyValue, StateBatch, StateDb, StateTable, StateView, keyspace};
@@ -233,6 +233,12 @@ impl StateDb for RocksState {
             return;
         }
         self.deleted.compact(&self.inner.db, self.inner.family(StateTable::State));
+    }
+
+    fn next_compaction_bytes(&self) -> u64 {
+        // The store runs one compaction at a time.
+        let sizes = StateTable::ALL.map(|table| next_compaction_bytes(&self.inner.db, self.inner.family(table)));
+        sizes.into_iter().max().unwrap_or(0)
     }
 
     fn compact(&self, go_on: &dyn Fn() -> bool) {

@@ -74,8 +74,8 @@ async fn until_problem(node: &Node, kind: &str, is_listed: bool) {
 
 /// Sends numbered requests until each writer has met `refusal` many times in a row. Returns the acknowledged numbers.
 async fn flood(most_mib: usize, refusal: &str, request: impl Fn(usize) -> Outgoing) -> Vec<usize> {
-    /// A node accepts more while its compactions free room.
-    const REFUSALS: usize = 50;
+    // A node accepts more when its compactions have ended, and they take longer on a larger disk.
+    let most_refusals = most_mib / 3;
     let next = AtomicUsize::new(0);
     let writer = async |_| {
         let mut stored = Vec::new();
@@ -86,7 +86,7 @@ async fn flood(most_mib: usize, refusal: &str, request: impl Fn(usize) -> Outgoi
             let outcome = eventually(WITHIN, "a write is stored or refused", async || {
                 let answer = request(number).send().await;
                 refusals += usize::from(answer.status == 503 && answer.text().contains(refusal));
-                (answer.status == 204 || refusals == REFUSALS).then_some(answer.status)
+                (answer.status == 204 || refusals == most_refusals).then_some(answer.status)
             });
             if outcome.await != 204 {
                 return stored;
@@ -128,14 +128,14 @@ async fn fill_and_purge_topic(cluster: &mut Cluster, disk_mib: usize, keys: usiz
     stored / PER_MIB
 }
 
-/// Reads and deletes these keys, and then stores half as many again.
+/// Reads and deletes these keys, and then stores an eighth of them again.
 async fn delete_and_write_again(node: &Node, keys: &[usize], value: &str) {
     for key in keys {
         let read = until_status(200, "a read", || of_key(node, "GET", *key)).await;
         assert!(read.text().trim_matches('"') == value, "key {key} has another value");
         until_status(204, "a deletion", || of_key(node, "DELETE", *key)).await;
     }
-    for key in keys.iter().step_by(2) {
+    for key in keys.iter().step_by(8) {
         until_status(204, "writes return", || save(node, *key, value)).await;
     }
 }
@@ -171,16 +171,20 @@ async fn a_node_starts_on_a_disk_without_a_free_byte_and_deletions_bring_its_wri
     let value = noise();
     let node = cluster.node_mut(0);
     publish(node, "unread", 0, "small").send().await.expect(204);
-    let keys = flood(384, NEARLY_FULL, |key| save(node, key, &value)).await;
-    let ballast = disk.ballast();
+    let keys = (0..160 * PER_MIB).collect::<Vec<_>>();
+    let writers = keys.chunks(keys.len() / WRITERS).map(async |keys| {
+        for key in keys {
+            until_status(204, "there is room", || save(node, *key, &value)).await;
+        }
+    });
+    join_all(writers).await;
+    let ballast = 32 << 20;
+    eventually(WITHIN, "the ballast has grown", async || (disk.ballast() >= ballast).then_some(())).await;
     node.kill();
     disk.fill();
     node.restart_ready().await;
     until_status(200, "a purge", || node.delete("/cluster/v1/topics/events?pubsub=pubsub&topic=unread")).await;
-    for key in &keys[keys.len() / 2..] {
-        until_status(204, "a deletion", || of_key(node, "DELETE", *key)).await;
-    }
-    delete_and_write_again(node, &keys[..keys.len() / 2], &value).await;
+    delete_and_write_again(node, &keys, &value).await;
     eventually(WITHIN, "the ballast is back", async || (disk.ballast() >= ballast).then_some(())).await;
 }
 

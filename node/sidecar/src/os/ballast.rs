@@ -32,6 +32,8 @@ pub struct BallastFacts {
     pub held: u64,
     /// What the files of the store have.
     pub store: u64,
+    /// What the next compactions need beyond the reserve.
+    pub debt: u64,
     /// What is free on the disk.
     pub free: u64,
     /// What was free at the look before.
@@ -41,13 +43,14 @@ pub struct BallastFacts {
 impl BallastFacts {
     /// The size that the ballast should have. On a full disk it keeps a quarter, for the next start.
     pub fn wanted(self) -> u64 {
-        let Self { plan, held, store, free, free_before } = self;
+        let Self { plan, held, store, debt, free, free_before } = self;
         if free < held && free_before.saturating_sub(free) < FILLING {
             return held / 4;
         }
         let needed = (2 * store.min(plan.ballast())).next_power_of_two().clamp(SMALLEST, plan.ballast());
-        let has_room = free.saturating_sub(needed.saturating_sub(held)) >= plan.reserve();
-        if has_room { needed.max(held) } else { held }
+        // It takes all above the reserve, so it is whole again before writes return.
+        let spare = free.saturating_sub(plan.reserve() + debt) / SMALLEST * SMALLEST;
+        needed.clamp(held, held + spare)
     }
 }
 
@@ -99,11 +102,11 @@ mod tests {
             ([64, 500, 70, 20], 64),
             ([64, 500, 0, 0], 16),
             ([16, 500, 48, 48], 16),
-            ([16, 500, 175, 175], 16),
+            ([16, 500, 139, 139], 26),
             ([16, 500, 176, 176], 64),
         ] {
             let [held, store, free_before, free] = facts.map(|mib: u64| mib << 20);
-            let found = BallastFacts { plan: DiskPlan::of(1 << 30), held, store, free, free_before }.wanted();
+            let found = BallastFacts { plan: DiskPlan::of(1 << 30), held, store, debt: 0, free, free_before }.wanted();
             assert_eq!(found >> 20, wanted, "{facts:?}");
         }
     }

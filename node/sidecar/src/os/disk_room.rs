@@ -8,6 +8,8 @@
 //! | less than half of it | full | the copies here take no more entries with data from other nodes |
 //! | less than a quarter of it | exhausted | they take no snapshots either |
 //!
+//! Room that overdue compactions will need does not count as free.
+//!
 //! Topics stop earlier ([`TopicPressure`]), so that state and actors go on.
 
 use callboard_base::clock;
@@ -102,10 +104,15 @@ impl Drop for PendingBytes {
 }
 
 impl DiskRoom {
-    /// Looks at the disk of `dir` at once, and then until the tasks stop.
-    pub fn watch(dir: PathBuf, tasks: &Tasks) -> Self {
+    /// Looks at the disk of `dir` at once, and then until the tasks stop. `debt` returns the bytes that the next
+    /// compactions need beyond the reserve.
+    pub fn watch(dir: PathBuf, debt: impl Fn(DiskPlan) -> u64 + Send + Sync + 'static, tasks: &Tasks) -> Self {
+        let usable = move |dir: &Path| {
+            let (free, size) = free_bytes(dir)?;
+            Some((free.saturating_sub(debt(DiskPlan::of(size))), size))
+        };
         let room = Self::default();
-        room.note(&dir, free_bytes(&dir));
+        room.note(&dir, usable(&dir));
         let watched = room.clone();
         let stopping = tasks.clone();
         tasks.spawn(TaskKind::Service, "disk-room", async move {
@@ -113,7 +120,7 @@ impl DiskRoom {
                 tokio::select! {
                     biased;
                     () = stopping.stopping() => return,
-                    () = clock::next_beat(watched.check_interval()) => watched.note(&dir, free_bytes(&dir)),
+                    () = clock::next_beat(watched.check_interval()) => watched.note(&dir, usable(&dir)),
                 }
             }
         });
