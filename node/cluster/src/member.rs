@@ -566,6 +566,7 @@ fn recovery_coordinator(
 
 fn data_check(joined: &JoinedNode, gossip: &GossipHandle, reports: ReportClient) -> DataCheck {
     DataCheck {
+        state: joined.local.store.state.clone(),
         node: joined.node(),
         config: joined.local.config.clone(),
         dir: joined.local.dir.clone(),

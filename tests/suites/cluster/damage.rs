@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use callboard_tests::cluster::{Cluster, ids};
-use callboard_tests::node::Node;
+use callboard_tests::node::{Node, Setup};
 use callboard_tests::wait::{TIMEOUT, eventually};
 use serde_json::{Value, json};
 
@@ -237,6 +237,28 @@ async fn the_only_copy_serves_what_it_can_and_remembers_its_damage() {
         expect_saved(node, &written).await;
         save(node, &with_etags(node, &written).await).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_only_copy_serves_after_a_compaction_has_met_damage() {
+    let mut node = Setup::default().resource("orders.yaml", ORDERS).ready().await;
+    let items = random_items(|_| "all");
+    save(&node, &items).await;
+    // These writes read no rows. Each stop writes a table, and RocksDB compacts them when it has four, or earlier.
+    for round in 0..5 {
+        node.terminate();
+        node.wait_end(TIMEOUT).await;
+        if round == 0 {
+            damage(&node);
+        }
+        node.start_again();
+        eventually(2 * TIMEOUT, "the node takes writes", async || {
+            let answer = node.post("/v1.0/state/orders").json(&items).try_send().await.ok()?;
+            (answer.status == 204).then_some(())
+        })
+        .await;
+    }
+    expect_saved(&node, &items).await;
 }
 
 /// `harm` gets a stopped node of a cluster and the `items` that were saved there. It damages a file of the node and starts

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use callboard_actors::protocol::report::StatusReport;
@@ -15,11 +15,14 @@ use callboard_machine::meta::StoredRole;
 use callboard_network::meta::MetaClient;
 use callboard_raft::Groups;
 use callboard_sidecar::config::{Config, DataDir};
+use callboard_storage::StateDb;
 use callboard_types::NodeId;
 use futures_util::future::join_all;
 use tokio::sync::watch;
 
-use super::place::{DAMAGED, FOUND, FormerPlace, KEPT, PLACE, ignore_missing, kept_stores, may_reset, write_place};
+use super::place::{
+    DAMAGED, FOUND, FormerPlace, KEPT, PLACE, REOPENED, ignore_missing, kept_stores, may_reset, write_place,
+};
 use super::redundancy::{DamageRemedy, GroupsAre, can_spare};
 use crate::disk::write_line;
 use crate::reports::{ReportClient, damage_problem};
@@ -45,6 +48,7 @@ pub struct DataCheck {
     /// The node's data directory.
     pub dir: PathBuf,
     pub groups: Groups,
+    pub state: Weak<dyn StateDb>,
     pub meta: MetaClient,
     pub reports: ReportClient,
     pub view: watch::Receiver<Arc<ClusterView>>,
@@ -146,12 +150,31 @@ impl DataCheck {
         problems.raise(damage_problem(remedy.advice()));
         if repair.remedy.replace(remedy) != Some(remedy) {
             tracing::error!("the data of this node is damaged: {}", remedy.advice());
+            if remedy == DamageRemedy::Restore {
+                self.restart_if_read_only().await;
+            }
         }
         // A node that was told to stop asks the others at its next start.
         if remedy == DamageRemedy::Reset && now >= repair.restart_at && !self.shutdown.graceful.is_cancelled() {
             tracing::warn!(
                 "the data of this node is damaged, and the other nodes have all of it: it starts again without its data"
             );
+            self.shutdown.restart();
+        }
+    }
+
+    /// A compaction that meets damage makes the store refuse all writes until it is opened again. By then it is marked, and
+    /// compacts nothing. So after a restart, an only copy serves all that it can read.
+    async fn restart_if_read_only(&self) {
+        let reopened = self.dir.join(REOPENED);
+        if reopened.exists() || self.config.data == DataDir::Ephemeral {
+            return;
+        }
+        let Some(state) = self.state.upgrade() else { return };
+        let flushed = tokio::task::spawn_blocking(move || state.flush()).await;
+        let is_read_only = matches!(flushed, Ok(Err(error)) if error.is_damage());
+        if is_read_only && !self.shutdown.graceful.is_cancelled() && write_line(&reopened, "").is_ok() {
+            tracing::warn!("the damaged store refuses all writes: this node starts again, and keeps its data");
             self.shutdown.restart();
         }
     }
@@ -254,8 +277,10 @@ impl DataCheck {
     /// Removes a store that was damaged, once the cluster has all its replicas again.
     async fn forget_damaged(&self) {
         let dir = &self.dir;
-        if let Err(error) = ignore_missing(std::fs::remove_file(dir.join(KEPT))) {
-            tracing::debug!(%error, "the node still takes its data for damaged");
+        for file in [KEPT, REOPENED] {
+            if let Err(error) = ignore_missing(std::fs::remove_file(dir.join(file))) {
+                tracing::debug!(%error, "the node still takes its data for damaged");
+            }
         }
         let aside = dir.join(DAMAGED);
         let state = self.meta.state();

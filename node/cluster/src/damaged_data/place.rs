@@ -20,6 +20,8 @@ pub const FOUND: &str = "damage-found";
 pub const LEFT: &str = "place-left";
 /// This file exists if the others did not have everything at the last start.
 pub const KEPT: &str = "damage-kept";
+/// This file exists if the node has restarted because its damaged store refused all writes. It does that only once.
+pub const REOPENED: &str = "damage-reopened";
 /// Where the damaged store stays until the next check has found no damage.
 pub const DAMAGED: &str = "damaged";
 /// How the name of a folder begins whose store has writes that the cluster has lost. Only the operator removes it.
