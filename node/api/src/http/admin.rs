@@ -106,11 +106,12 @@ pub async fn handle(node: &Arc<NodeContext>, path: AdminPath, request: Request<B
     if let Err(error) = operate::check_addressee(path.segments().as_slice(), &query) {
         return error.into_response();
     }
+    let is_list = matches!(path.segments().as_slice(), ["actors" | "state" | "reminders" | "jobs"]);
+    if is_list && restore::holds_lists(node) {
+        return restore::held().into_response();
+    }
     let role = request.extensions().get().copied();
     let answer = match (request.method(), path.segments().as_slice()) {
-        (&Method::GET, ["actors" | "state" | "reminders" | "jobs"]) if restore::holds_lists(node) => {
-            Err(restore::held())
-        }
         (&Method::GET, ["actors"]) => actors(node, &query).await,
         (&Method::GET, ["state"]) => state(node, &query, role).await,
         (&Method::GET, ["reminders"]) => reminders(node, &query).await,
