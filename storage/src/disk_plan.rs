@@ -84,6 +84,15 @@ impl DiskPlan {
     }
 }
 
+/// The disk on which a compaction must fit.
+#[derive(Debug, Clone, Copy)]
+pub struct CompactionRoom {
+    /// The plan with which the stores were opened.
+    pub plan: DiskPlan,
+    /// The free bytes.
+    pub free: u64,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use callboard_types::{GroupId, Timestamp};
 
-use crate::Error;
+use crate::{CompactionRoom, Error};
 
 /// One encoded Raft log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -104,8 +104,11 @@ pub trait LogDb: Send + Sync + 'static {
     fn next_compaction_bytes(&self) -> u64 {
         0
     }
+    /// Stops or resumes the compactions that the store begins by itself. They would use up the last room of a full disk.
+    fn pause_compactions(&self, _is_paused: bool) {}
     /// Gives the disk of purged entries back. It blocks for long, and ends early if `go_on` returns `false`.
-    fn compact(&self, _go_on: &dyn Fn() -> bool) {}
+    /// It does nothing if the result is not expected to fit.
+    fn compact(&self, _room: CompactionRoom, _go_on: &dyn Fn() -> bool) {}
     /// Reads everything from the disk, and fails at the first damaged place. Calls `go_on` with the number of bytes
     /// after each part. `go_on` may wait, to leave time for other reads, and ends the check by returning `false`.
     ///
@@ -318,8 +321,10 @@ pub trait StateDb: StateView + 'static {
     fn next_compaction_bytes(&self) -> u64 {
         0
     }
+    /// As [`LogDb::pause_compactions`].
+    fn pause_compactions(&self, _is_paused: bool) {}
     /// Gives the disk of all deleted, replaced and expired rows back. Otherwise as [`LogDb::compact`].
-    fn compact(&self, _go_on: &dyn Fn() -> bool) {}
+    fn compact(&self, _room: CompactionRoom, _go_on: &dyn Fn() -> bool) {}
     /// Records whether the node's data has known damage. The mark survives a restart. A marked store compacts nothing,
     /// because RocksDB refuses all writes once a compaction has met damage. It may block.
     fn mark_damaged(&self, _is_damaged: bool) {}

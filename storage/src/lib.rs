@@ -23,7 +23,7 @@ mod sync_times;
 mod writer;
 
 pub use codec::{NoPrevious, VersionedRecord};
-pub use disk_plan::DiskPlan;
+pub use disk_plan::{CompactionRoom, DiskPlan};
 pub use engine::{
     CacheLookup, KeyValue, LogDb, LogEntry, LogSlot, LogWrite, MarkDb, MarkWords, StateBatch, StateDb, StateTable,
     StateView, StorePair,

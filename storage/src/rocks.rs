@@ -50,6 +50,8 @@ pub struct OpenOptions {
     pub memory_bytes: usize,
     /// Limits the size of flushes and compactions.
     pub disk: DiskPlan,
+    /// The stores open as after [`StateDb::pause_compactions`].
+    pub pauses_compactions: bool,
     /// About how many files both instances keep open together. `None`: all, so that no read has to open one.
     pub open_files: Option<usize>,
     /// **Unsafe**: if false, a commit returns before it is on disk, and a power failure loses acknowledged writes.
@@ -64,6 +66,7 @@ impl Default for OpenOptions {
             wall_clock: Arc::new(AtomicI64::new(i64::MIN)),
             memory_bytes: 64 << 20,
             disk: DiskPlan::default(),
+            pauses_compactions: false,
             open_files: None,
             sync: true,
         }
@@ -72,11 +75,12 @@ impl Default for OpenOptions {
 
 impl fmt::Debug for OpenOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { wall_clock, memory_bytes, disk, open_files, sync } = self;
+        let Self { wall_clock, memory_bytes, disk, pauses_compactions, open_files, sync } = self;
         f.debug_struct("OpenOptions")
             .field("wall_clock", wall_clock)
             .field("memory_bytes", memory_bytes)
             .field("disk", disk)
+            .field("pauses_compactions", pauses_compactions)
             .field("open_files", open_files)
             .field("sync", sync)
             .finish()

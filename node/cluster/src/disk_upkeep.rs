@@ -4,6 +4,7 @@
 //! - It keeps its [`ballast`] at the right size.
 //! - While the disk is short, it compacts its store. A deletion frees nothing before that, and RocksDB by itself compacts
 //!   only while it gets writes.
+//! - While the disk is full, RocksDB begins no compaction by itself, because it does not ask whether one fits.
 //!
 //! Each of these has its own task, because a compaction may take minutes.
 
@@ -17,7 +18,7 @@ use callboard_raft::PartitionReplica;
 use callboard_sidecar::config::DataDir;
 use callboard_sidecar::os::ballast::{self, BallastFacts};
 use callboard_sidecar::os::disk_room::{DiskRoom, TopicPressure, bytes_in, free_bytes};
-use callboard_storage::DiskPlan;
+use callboard_storage::{CompactionRoom, DiskPlan};
 
 use crate::disk::STORE;
 use crate::joined_node::JoinedNode;
@@ -48,6 +49,7 @@ impl DiskUpkeep {
             return;
         }
         self.spawn("topic-budget", self.clone().measure_topics());
+        self.spawn("pause-compactions", self.clone().pause_compactions_while_full());
         self.spawn("compact-short-disk", self.clone().compact_while_short());
         if self.joined.local.config.data != DataDir::Ephemeral {
             self.spawn("ballast", self.clone().keep_ballast());
@@ -119,6 +121,25 @@ impl DiskUpkeep {
         problems.set(ProblemKind::DiskFull, full);
     }
 
+    async fn pause_compactions_while_full(self) {
+        let mut was_paused = self.joined.local.store.pauses_compactions;
+        loop {
+            let lacks_room = |(free, size)| {
+                let plan = DiskPlan::of(size);
+                free < plan.reserve() / 4 * 3 + self.joined.groups().compaction_debt(plan)
+            };
+            let is_paused = self.disk.is_full() && free_bytes(&self.joined.local.dir).is_some_and(lacks_room);
+            if is_paused != was_paused {
+                was_paused = is_paused;
+                let groups = self.joined.groups().clone();
+                let Ok(()) = tokio::task::spawn_blocking(move || groups.pause_compactions(is_paused)).await else {
+                    return;
+                };
+            }
+            clock::next_beat(self.disk.check_interval()).await;
+        }
+    }
+
     async fn compact_while_short(self) {
         let groups = self.joined.groups();
         loop {
@@ -129,7 +150,12 @@ impl DiskUpkeep {
                 continue;
             }
             let began = clock::monotonic();
-            if let Err(error) = groups.compact().await {
+            let dir = self.joined.local.dir.clone();
+            let room = move || {
+                let (free, size) = free_bytes(&dir).unwrap_or_default();
+                CompactionRoom { plan: DiskPlan::of(size), free }
+            };
+            if let Err(error) = groups.compact(room).await {
                 tracing::warn!(%error, "cannot compact the store");
             }
             tokio::time::sleep(clock::monotonic().saturating_since(began) * REST_AFTER_COMPACTING).await;

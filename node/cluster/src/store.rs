@@ -37,6 +37,8 @@ pub struct OpenedStore {
     pub groups: Groups,
     pub owners: PartitionOwners,
     pub node: NodeId,
+    /// The disk had little room, so the store was opened without compactions. `DiskUpkeep` resumes them.
+    pub pauses_compactions: bool,
     /// Dead as soon as no part of the process uses the store any more.
     pub state: Weak<dyn StateDb>,
 }
@@ -51,10 +53,13 @@ pub async fn open_store(
 ) -> anyhow::Result<OpenedStore> {
     let node = peers.identity().node;
     let wall_clock = Arc::new(AtomicI64::new(clock::wall().as_micros()));
-    let disk = disk_room::free_bytes(dir).map(|(_, size)| DiskPlan::of(size)).unwrap_or_default();
+    let space = disk_room::free_bytes(dir);
+    let disk = space.map(|(_, size)| DiskPlan::of(size)).unwrap_or_default();
+    let pauses_compactions = space.is_some_and(|(free, _)| free < 2 * disk.reserve());
     let mut options = callboard_storage::OpenOptions {
         wall_clock: wall_clock.clone(),
         disk,
+        pauses_compactions,
         open_files: descriptors::budget().store,
         sync: config.sync_log,
         ..callboard_storage::OpenOptions::default()
@@ -75,7 +80,7 @@ pub async fn open_store(
     let sized = GroupsConfig { kept_log_bytes: disk.kept_log(), flush_bytes, ..groups_config(node) };
     let groups = Groups::recover(sized, stores, alone, Arc::new(owners.clone()), transport).await;
     let groups = groups.map_err(|error| with_way_out(error, dir)).with_context(unusable)?;
-    Ok(OpenedStore { groups, owners, node, state })
+    Ok(OpenedStore { groups, owners, node, pauses_compactions, state })
 }
 
 /// Adds what an operator can do about a log that has lost its end.

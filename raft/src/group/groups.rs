@@ -12,7 +12,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_machine::meta::{ClusterSettings, MetaState, NodeRecord};
-use callboard_storage::{DiskPlan, Error, LogDb, LogWrite, LogWriter, StorePair, WriterConfig, WriterStats};
+use callboard_storage::{
+    CompactionRoom, DiskPlan, Error, LogDb, LogWrite, LogWriter, StorePair, WriterConfig, WriterStats,
+};
 use callboard_types::{ClusterId, GroupId, NodeId, PartitionId, ReplicaId, Timestamp};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Semaphore, watch};
@@ -346,13 +348,19 @@ impl Groups {
         self.inner.stores.state.unflushed_bytes()
     }
 
+    /// Stops or resumes the compactions that the stores begin by themselves. It blocks for a few syncs.
+    pub fn pause_compactions(&self, is_paused: bool) {
+        self.inner.stores.log.db.pause_compactions(is_paused);
+        self.inner.stores.state.pause_compactions(is_paused);
+    }
+
     /// Gives the disk of purged entries and deleted rows back. It may write the whole store again, in steps. It ends
-    /// after the running step when the returned future is dropped.
+    /// after the running step when the returned future is dropped. `room` measures the disk.
     ///
     /// # Errors
     ///
     /// As [`Groups::flush`].
-    pub async fn compact(&self) -> Result<(), Error> {
+    pub async fn compact(&self, room: impl Fn() -> CompactionRoom + Send + 'static) -> Result<(), Error> {
         self.flush().await?;
         let log = self.inner.stores.log.db.clone();
         let state = self.inner.stores.state.clone();
@@ -360,8 +368,8 @@ impl Groups {
         let waits = Arc::downgrade(&waiting);
         let compacting = tokio::task::spawn_blocking(move || {
             let go_on = || waits.strong_count() > 0;
-            log.compact(&go_on);
-            state.compact(&go_on);
+            log.compact(room(), &go_on);
+            state.compact(room(), &go_on);
         });
         compacting.await.map_err(|_| Error::Stopped)
     }

@@ -10,7 +10,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use callboard_storage::{Error, LogDb, LogEntry, LogSlot, LogWrite, MarkDb, StorePair};
+use callboard_storage::{CompactionRoom, Error, LogDb, LogEntry, LogSlot, LogWrite, MarkDb, StorePair};
 use callboard_types::GroupId;
 use parking_lot::Mutex;
 
@@ -192,8 +192,12 @@ impl LogDb for MarkedLog {
         self.log.next_compaction_bytes()
     }
 
-    fn compact(&self, go_on: &dyn Fn() -> bool) {
-        self.log.compact(go_on);
+    fn pause_compactions(&self, is_paused: bool) {
+        self.log.pause_compactions(is_paused);
+    }
+
+    fn compact(&self, room: CompactionRoom, go_on: &dyn Fn() -> bool) {
+        self.log.compact(room, go_on);
     }
 
     fn verify(&self, go_on: &mut dyn FnMut(u64) -> bool) -> Result<(), Error> {

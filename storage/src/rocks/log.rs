@@ -20,7 +20,7 @@ use rocksdb::{BottommostLevelCompaction, ColumnFamily, DB, DBRawIterator, WriteB
 use super::directory::{LockedDirectory, unopened};
 use super::preallocation::WalPreallocation;
 use super::{OpenOptions, options, reclaim, verify, wal};
-use crate::{Error, LogDb, LogEntry, LogSlot, LogWrite, keyspace};
+use crate::{CompactionRoom, Error, LogDb, LogEntry, LogSlot, LogWrite, keyspace};
 
 /// A truncation of fewer entries deletes them one by one.
 const FEW_ENTRIES: u64 = 1_024;
@@ -75,7 +75,7 @@ impl RocksLog {
         open: &OpenOptions,
     ) -> Result<Self, Error> {
         wal::repair_end(&directory.log())?;
-        let families = options::log_families(memory);
+        let families = options::log_families(memory, open.pauses_compactions);
         let db = DB::open_cf_descriptors(&options::log_db(memory, open.open_files), directory.log(), families)
             .map_err(|error| unopened("open the log store", &directory.log(), error))?;
         let preallocation = open.sync.then(|| Mutex::new(WalPreallocation::new(directory.log())));
@@ -320,8 +320,12 @@ impl LogDb for RocksLog {
         reclaim::next_compaction_bytes(&self.db, self.log())
     }
 
-    fn compact(&self, go_on: &dyn Fn() -> bool) {
-        reclaim::compact_family(&self.db, options::LOG, BottommostLevelCompaction::Skip, go_on);
+    fn pause_compactions(&self, is_paused: bool) {
+        reclaim::set_paused(&self.db, &[options::LOG, options::META], is_paused);
+    }
+
+    fn compact(&self, room: CompactionRoom, go_on: &dyn Fn() -> bool) {
+        reclaim::compact_family(&self.db, options::LOG, BottommostLevelCompaction::Skip, room, go_on);
     }
 
     fn verify(&self, go_on: &mut dyn FnMut(u64) -> bool) -> Result<(), Error> {

@@ -108,10 +108,11 @@ pub fn log_db(memory: &StoreMemory, open_files: Option<usize>) -> Options {
     options
 }
 
-pub fn log_families(memory: &StoreMemory) -> Vec<ColumnFamilyDescriptor> {
+pub fn log_families(memory: &StoreMemory, is_paused: bool) -> Vec<ColumnFamilyDescriptor> {
     let family = |name, buffer, buffers| {
         let mut options = sized_family(memory.disk);
         options.set_compression_type(DBCompressionType::None);
+        options.set_disable_auto_compactions(is_paused);
         options.set_write_buffer_size(buffer);
         options.set_max_write_buffer_number(buffers);
         options.set_block_based_table_factory(&blocks(memory));
@@ -144,11 +145,11 @@ pub fn state_family(memory: &StoreMemory) -> Options {
 pub fn state_families(
     memory: &StoreMemory,
     expiry: &Arc<ExpiryFilter>,
-    is_damaged: bool,
+    is_paused: bool,
 ) -> Vec<ColumnFamilyDescriptor> {
     let family = || {
         let mut options = state_family(memory);
-        options.set_disable_auto_compactions(is_damaged);
+        options.set_disable_auto_compactions(is_paused);
         options
     };
     let mut state = family();

@@ -14,9 +14,9 @@ use std::ops::Range;
 use bytes::Bytes;
 use callboard_types::is_of_topics;
 use parking_lot::Mutex;
-use rocksdb::{BottommostLevelCompaction, ColumnFamily, CompactOptions, DB};
+use rocksdb::{BottommostLevelCompaction, ColumnFamily, CompactOptions, DB, ReadOptions};
 
-use crate::keyspace;
+use crate::{CompactionRoom, keyspace};
 
 /// The ranges are compacted when they have this many bytes on disk together.
 const WORTH_A_ROUND: u64 = 32 << 20;
@@ -75,8 +75,14 @@ impl DeletedRanges {
 /// and ends early if `go_on` returns `false`. `last_level` says whether files without such rows are written again, too.
 ///
 /// RocksDB reports no error here. A step that fails leaves the old files.
-pub fn compact_family(db: &DB, name: &str, last_level: BottommostLevelCompaction, go_on: &dyn Fn() -> bool) {
-    let Some(family) = db.cf_handle(name) else { return };
+pub fn compact_family(
+    db: &DB,
+    name: &str,
+    last_level: BottommostLevelCompaction,
+    room: CompactionRoom,
+    go_on: &dyn Fn() -> bool,
+) {
+    let Some(family) = db.cf_handle(name).filter(|family| fits(db, family, room, go_on)) else { return };
     let files = db.live_files().unwrap_or_default().into_iter().filter(|file| file.column_family_name == name);
     let mut ends: Vec<Vec<u8>> = files.filter_map(|file| file.end_key).collect();
     ends.sort();
@@ -105,4 +111,38 @@ pub fn next_compaction_bytes(db: &DB, family: &ColumnFamily) -> u64 {
         cells.nth(1)
     };
     (table.lines().filter_map(merged_mib).sum::<u64>() << 20) + number("rocksdb.cur-size-all-mem-tables")
+}
+
+/// Whether the largest step of a compaction is expected to fit. It writes only live rows. If that decides, this counts
+/// them, and assumes that all files have the same share of them.
+fn fits(db: &DB, family: &ColumnFamily, room: CompactionRoom, go_on: &dyn Fn() -> bool) -> bool {
+    let on_disk = db.property_int_value_cf(family, "rocksdb.live-sst-files-size").ok().flatten().unwrap_or(0);
+    let step = next_compaction_bytes(db, family).max(room.plan.compaction().min(on_disk));
+    let usable = room.free / 4 * 3;
+    if step <= usable {
+        return true;
+    }
+    let mut allowed = u128::from(on_disk.max(step)) * u128::from(usable) / u128::from(step);
+    let mut options = ReadOptions::default();
+    options.fill_cache(false);
+    let mut rows = db.raw_iterator_cf_opt(family, options);
+    rows.seek_to_first();
+    while let Some((key, value)) = rows.item() {
+        let Some(left) = allowed.checked_sub((key.len() + value.len()) as u128).filter(|_| go_on()) else {
+            return false;
+        };
+        allowed = left;
+        rows.next();
+    }
+    rows.status().is_ok()
+}
+
+/// Stops or resumes RocksDB's own compactions of these column families.
+pub fn set_paused(db: &DB, names: &[&str], is_paused: bool) {
+    let option = [("disable_auto_compactions", if is_paused { "true" } else { "false" })];
+    for family in names.iter().filter_map(|name| db.cf_handle(name)) {
+        if let Err(error) = db.set_options_cf(family, &option) {
+            tracing::warn!(%error, "the compactions of a store cannot be switched on or off");
+        }
+    }
 }

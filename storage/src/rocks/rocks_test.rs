@@ -427,7 +427,7 @@ fn a_store_with_known_damage_takes_no_step_of_a_compaction() {
     for is_damaged in [true, false] {
         state.mark_damaged(is_damaged);
         let has_begun = std::cell::Cell::new(false);
-        state.compact(&|| {
+        state.compact(crate::CompactionRoom { plan: crate::DiskPlan::default(), free: u64::MAX }, &|| {
             has_begun.set(true);
             true
         });

@@ -20,10 +20,10 @@ use rocksdb::{BottommostLevelCompaction, ColumnFamily, DB, ReadOptions, SstFileW
 
 use super::directory::{LockedDirectory, unopened};
 use super::expiry::ExpiryFilter;
-use super::reclaim::{DeletedRanges, compact_family, next_compaction_bytes};
+use super::reclaim::{DeletedRanges, compact_family, next_compaction_bytes, set_paused};
 use super::view::StateSnapshot;
 use super::{OpenOptions, options, verify};
-use crate::{CacheLookup, Error, KeyValue, StateBatch, StateDb, StateTable, StateView, keyspace};
+use crate::{CacheLookup, CompactionRoom, Error, KeyValue, StateBatch, StateDb, StateTable, StateView, keyspace};
 
 /// Up to this number of keys, a range is deleted key by key.
 const POINT_DELETES: usize = 256;
@@ -43,6 +43,8 @@ pub struct RocksState {
     ingests: AtomicU64,
     deleted: DeletedRanges,
     has_damage_mark: AtomicBool,
+    /// See [`StateDb::pause_compactions`]. The lock also orders the changes of that option.
+    is_paused: Mutex<bool>,
     write: WriteOptions,
 }
 
@@ -73,7 +75,7 @@ impl RocksState {
     ) -> Result<Self, Error> {
         let expiry = Arc::new(ExpiryFilter::new(open.wall_clock.clone()));
         let is_damaged = directory.state().join(DAMAGE_MARK).exists();
-        let families = options::state_families(memory, &expiry, is_damaged);
+        let families = options::state_families(memory, &expiry, is_damaged || open.pauses_compactions);
         let db = DB::open_cf_descriptors(&options::state_db(memory, open.open_files), directory.state(), families)
             .map_err(|error| unopened("open the state store", &directory.state(), error))?;
         let (read, cached_read) = (ReadOptions::default(), options::cached_read());
@@ -87,6 +89,7 @@ impl RocksState {
             ingests: AtomicU64::new(0),
             deleted: DeletedRanges::default(),
             has_damage_mark: AtomicBool::new(is_damaged),
+            is_paused: Mutex::new(open.pauses_compactions),
             write: options::state_write(),
         })
     }
@@ -95,6 +98,12 @@ impl RocksState {
     pub fn is_empty(&self) -> Result<bool, Error> {
         let pointers = self.scan(StateTable::System, keyspace::pointers_range(), 1)?;
         Ok(pointers.is_empty() && keyspace::row_prefixes(self)?.is_empty())
+    }
+
+    fn switch_compactions(&self) {
+        let is_paused = self.is_paused.lock();
+        let families = [options::STATE, options::REMINDERS, options::SYSTEM];
+        set_paused(&self.inner.db, &families, *is_paused || self.has_damage_mark.load(Ordering::Acquire));
     }
 
     fn empty_range(&self, batch: &mut WriteBatch, table: StateTable, range: Range<Bytes>) -> Result<(), Error> {
@@ -216,12 +225,7 @@ impl StateDb for RocksState {
         if let Err(error) = written {
             tracing::warn!(%error, "the next start will not know whether the data is damaged");
         }
-        let option = [("disable_auto_compactions", if is_damaged { "true" } else { "false" })];
-        for table in StateTable::ALL {
-            if let Err(error) = self.inner.db.set_options_cf(self.inner.family(table), &option) {
-                tracing::warn!(%error, "the compactions of the state store cannot be switched on or off");
-            }
-        }
+        self.switch_compactions();
     }
 
     fn is_damaged(&self) -> bool {
@@ -229,7 +233,7 @@ impl StateDb for RocksState {
     }
 
     fn reclaim(&self) {
-        if self.has_damage_mark.load(Ordering::Acquire) {
+        if *self.is_paused.lock() || self.has_damage_mark.load(Ordering::Acquire) {
             return;
         }
         self.deleted.compact(&self.inner.db, self.inner.family(StateTable::State));
@@ -241,7 +245,12 @@ impl StateDb for RocksState {
         sizes.into_iter().max().unwrap_or(0)
     }
 
-    fn compact(&self, go_on: &dyn Fn() -> bool) {
+    fn pause_compactions(&self, is_paused: bool) {
+        *self.is_paused.lock() = is_paused;
+        self.switch_compactions();
+    }
+
+    fn compact(&self, room: CompactionRoom, go_on: &dyn Fn() -> bool) {
         let go_on = || !self.has_damage_mark.load(Ordering::Acquire) && go_on();
         // An expired row has no tombstone. Only a pass over the last level finds it.
         let last_level = if self.expiry.begin_sweep() {
@@ -250,7 +259,7 @@ impl StateDb for RocksState {
             BottommostLevelCompaction::Skip
         };
         for name in [options::STATE, options::REMINDERS, options::SYSTEM] {
-            compact_family(&self.inner.db, name, last_level, &go_on);
+            compact_family(&self.inner.db, name, last_level, room, &go_on);
         }
     }
 
