@@ -18,12 +18,15 @@ use callboard_types::GroupId;
 use crate::convert::peer::ReplicaRequest;
 use crate::type_config::{EntryPayload, LogProposal};
 
+/// About so many bytes of a snapshot are always taken. The snapshot of an emptied partition frees its old rows.
+const SMALL_SNAPSHOT: u64 = 1 << 20;
+
 /// What the replicas of a node do not take. By default they take everything.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RefusedData {
     /// The groups whose replicas take no entries with new data.
     pub entries: BTreeSet<GroupId>,
-    /// No partition takes a snapshot.
+    /// No partition takes a snapshot of more than about 1 MiB.
     pub snapshots: bool,
 }
 
@@ -33,12 +36,14 @@ impl RefusedData {
             ReplicaRequest::Append { request, .. } => {
                 self.entries.contains(&group) && request.entries.iter().any(|entry| adds(&entry.payload))
             }
-            ReplicaRequest::SnapshotBegin { .. } | ReplicaRequest::SnapshotChunk { .. } => {
-                self.snapshots && group != GroupId::Meta
+            ReplicaRequest::SnapshotChunk { sequence, chunk, .. } => {
+                let so_far = sequence.saturating_add(1).saturating_mul(chunk.len() as u64);
+                self.snapshots && group != GroupId::Meta && so_far > SMALL_SNAPSHOT
             }
             ReplicaRequest::Vote(_)
             | ReplicaRequest::PreVote(_)
             | ReplicaRequest::TransferLeader(_)
+            | ReplicaRequest::SnapshotBegin { .. }
             | ReplicaRequest::SnapshotEnd { .. } => false,
         }
     }

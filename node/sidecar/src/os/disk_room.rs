@@ -6,7 +6,7 @@
 //! |---|---|---|
 //! | less than the reserve | short | owners on this node refuse to store more |
 //! | less than half of it | full | the copies here take no more entries with data from other nodes |
-//! | less than a quarter of it | exhausted | they take no snapshots either |
+//! | less than a quarter of it | exhausted | they take only small snapshots |
 //!
 //! Room that overdue compactions will need does not count as free.
 //!
