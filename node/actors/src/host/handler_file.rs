@@ -21,7 +21,8 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut};
 use callboard_base::clock;
-use callboard_engine::actor::handlers::{ActorDigest, AppHandler, HandlerState, TurnContext, TurnMark};
+use callboard_engine::actor::deadlock::TurnMark;
+use callboard_engine::actor::handlers::{ActorDigest, AppHandler, HandlerState, TurnContext};
 use callboard_sidecar::os::checked;
 
 const VERSION: u8 = 1;

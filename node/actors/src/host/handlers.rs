@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use callboard_base::clock;
 use callboard_base::http::trace_context::SpanContext;
+use callboard_engine::actor::deadlock::TurnMark;
 use callboard_engine::actor::handlers::{
-    ActorDigest, AppHandler, AppMoment, HandlerState, HandlerTable, OrphanWrite, TurnContext, TurnMark, WriteOrigin,
-    WriteTarget,
+    ActorDigest, AppHandler, AppMoment, HandlerState, HandlerTable, OrphanWrite, TurnContext, WriteOrigin, WriteTarget,
 };
 use callboard_sidecar::app::call::REENTRANCY_ID;
 use callboard_sidecar::app::{AppChannel, AppView, Error as AppError};

@@ -26,6 +26,7 @@ use callboard_types::ActorKey;
 use slab::Slab;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::deadlock::TurnMark;
 use crate::Instant;
 use crate::placement::partition::key_hash;
 
@@ -48,19 +49,10 @@ impl ActorDigest {
     }
 }
 
-/// The part of a `traceparent` that names a turn.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct TurnMark {
-    /// The id of the trace. Never 0.
-    pub trace: u128,
-    /// The upper half of the span's id. A tracing library replaces it, and keeps the trace.
-    pub mark: u32,
-}
-
 /// What the headers of a request say about its turn. Most SDKs send nothing.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct TurnContext {
-    /// From `traceparent`.
+    /// From `traceparent`. A tracing library replaces the mark, and keeps the trace.
     pub turn: Option<TurnMark>,
     /// A hash of `Dapr-Reentrancy-Id`. Never 0.
     pub chain: Option<u64>,
