@@ -27,6 +27,9 @@ use crate::recovery::RecoveryMarks;
 use crate::store::{OpenedStore, open_store};
 use crate::transport::SameProcess;
 
+/// A file in the data directory: the path of [`ProcessContext::app_dir`] at the last start.
+const LAST_APP_DIR: &str = "app-dir";
+
 /// What the process gives to one of its nodes.
 #[derive(Clone)]
 pub struct ProcessContext {
@@ -82,7 +85,7 @@ impl LocalNode {
         process: ProcessContext,
     ) -> anyhow::Result<Self> {
         let app_dir = process.app_dir.clone().unwrap_or_else(|| dir.to_owned());
-        let age = if app_dir.join(crate::STORE).exists() { FolderAge::Used } else { FolderAge::New };
+        let age = age_of(&app_dir, dir);
         let former_place = damaged_data::set_aside(dir)?;
         let node = node_id(dir)?;
         let entry = LocalEntry {
@@ -119,6 +122,11 @@ impl LocalNode {
         let app = config.app.clone();
         let reading = tokio::task::spawn_blocking(move || LeftActors::read(&app_dir, age, app.as_ref(), limits));
         let (store, left) = tokio::join!(open_store(&config, dir, marks.alone(node), &peers, &process.tasks), reading);
+        if let (Some(app_dir), FolderAge::New) = (&process.app_dir, age)
+            && let Err(error) = std::fs::write(dir.join(LAST_APP_DIR), app_dir.as_os_str().as_encoded_bytes())
+        {
+            tracing::warn!(%error, "cannot write down where the notes about the app are");
+        }
         let store = match store {
             Err(error) if damaged_data::is_damage(&error) => {
                 let decided = damaged_data::decide_reset_without_store(dir, &peers, &keyring, &process.shutdown).await;
@@ -199,4 +207,11 @@ fn register(config: &Config, entry: &LocalEntry) -> anyhow::Result<Option<LocalR
             Ok(None)
         }
     }
+}
+
+/// Whether the data directory `dir` shows that a node has used `app_dir`. Both may be the same folder.
+fn age_of(app_dir: &Path, dir: &Path) -> FolderAge {
+    let is_last =
+        std::fs::read(dir.join(LAST_APP_DIR)).is_ok_and(|last| last == app_dir.as_os_str().as_encoded_bytes());
+    if is_last || app_dir.join(crate::STORE).exists() { FolderAge::Used } else { FolderAge::New }
 }

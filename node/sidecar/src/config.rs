@@ -323,6 +323,12 @@ pub struct AppConfig {
 }
 
 impl AppConfig {
+    /// The app's address, if it is on the loopback interface. `localhost` counts as 127.0.0.1.
+    pub fn loopback_address(&self) -> Option<std::net::SocketAddr> {
+        let ip: IpAddr = if self.address == "localhost" { loopback()[0] } else { self.address.parse().ok()? };
+        ip.is_loopback().then_some((ip, self.port).into())
+    }
+
     /// An HTTP app on the loopback address with default settings.
     pub fn new(port: u16) -> Self {
         Self {

@@ -143,6 +143,22 @@ async fn all_actors_are_quarantined_if_the_list_of_handlers_is_lost() {
     }
 }
 
+#[tokio::test]
+async fn without_a_data_dir_the_list_follows_the_app_and_its_loss_is_noticed() {
+    let home = tempfile::tempdir().expect("a folder");
+    let app = App::hosting(&[CAT]).await;
+    let mut node = Setup::default().app(&app).of_user(home.path()).arg(LONG_TIMEOUT).ready().await;
+    stall(&node, &app).await;
+    node.change(|setup| setup.arg("--app-channel-address=localhost"));
+    node.restart_ready().await;
+    expect_refused(&node, None, QUARANTINED).await;
+    node.call(CAT, "tom", "stroke").await.expect(200);
+    node.kill();
+    std::fs::remove_dir_all(home.path().join("share/callboard/default/@hosts")).expect("the node has made it");
+    node.restart_ready().await;
+    expect_refused(&node, None, QUARANTINED).await;
+}
+
 /// The host is ephemeral, so it has another data directory and another id after its restart.
 #[tokio::test]
 async fn a_quarantined_actor_runs_at_another_host_and_waits_when_that_has_left() {

@@ -1,7 +1,6 @@
 //! What an earlier process of this node may have left in the app: instances of actors, and handlers that still run.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 use callboard_engine::actor::fence::{ActivationFence, FenceLimits};
@@ -20,7 +19,7 @@ const HANDLERS: &str = "handlers";
 pub enum FolderAge {
     /// Nothing shows that.
     New,
-    /// It has a store. So a file that it lacks is lost.
+    /// A node has. So a file that it lacks is lost.
     Used,
 }
 
@@ -74,7 +73,7 @@ impl LeftActors {
 
 /// Whether the process that got the recorded requests has ended while the node was down.
 fn has_app_ended(recorded: &RecordedHandlers, app: Option<&AppConfig>) -> bool {
-    let Some(address) = app.and_then(loopback_address) else { return false };
+    let Some(address) = app.and_then(AppConfig::loopback_address) else { return false };
     match recorded {
         RecordedHandlers::Listed { written, .. } => {
             port_holder::listener_started(address).is_some_and(|started| *written < started)
@@ -86,10 +85,5 @@ fn has_app_ended(recorded: &RecordedHandlers, app: Option<&AppConfig>) -> bool {
 
 /// An app without a port is assumed to be.
 fn is_on_this_machine(app: Option<&AppConfig>) -> bool {
-    app.is_none_or(|app| loopback_address(app).is_some())
-}
-
-fn loopback_address(app: &AppConfig) -> Option<SocketAddr> {
-    let ip: IpAddr = if app.address == "localhost" { Ipv4Addr::LOCALHOST.into() } else { app.address.parse().ok()? };
-    ip.is_loopback().then_some(SocketAddr::new(ip, app.port))
+    app.is_none_or(|app| app.loopback_address().is_some())
 }

@@ -42,7 +42,8 @@ pub fn hold(choice: &DataDirChoice, config: &Config) -> io::Result<Option<HeldAp
         | DataDirChoice::Advertised { folder, .. }
         | DataDirChoice::Shared { folder, .. } => folder.clone(),
     };
-    let name = format!("{:.100}-{:.100}-{}", config.app_id, app.address, app.port);
+    let address = app.loopback_address().map_or_else(|| app.address.clone(), |address| address.ip().to_string());
+    let name = format!("{:.100}-{:.100}-{}", config.app_id, address, app.port);
     let path = parent.join(HOSTS).join(name.replace(|c: char| c == '/' || !c.is_ascii_graphic(), "_"));
     private_dir::create(&path)?;
     Ok(lock_if_free(&path)?.map(|lock| HeldAppDir { path, _lock: lock }))
