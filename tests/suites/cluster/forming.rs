@@ -293,7 +293,7 @@ async fn after_the_loss_of_all_any_two_of_three_serve_and_one_without_its_disk_i
     let before = registered(&cluster, 1).await;
     cluster.kill_all();
     let mut first = cluster.node(2).setup().clone().spawn();
-    first.wait_log("Start these nodes", TIMEOUT).await;
+    first.wait_log("start these nodes", TIMEOUT).await;
     let missing = [0, 1].map(|at| format!("app-{at} ({})", cluster.node(at).peer()));
     assert!(missing.iter().all(|node| first.log().contains(node)), "{}", first.log());
     cluster.node_mut(1).restart_ready().await;
