@@ -163,6 +163,7 @@ async function firesRemindersAndJobs() {
   await misses("#schedule tbody tr", "renew-sitemap");
 }
 
+// The page has the latest 100 calls. On a busy machine many are slow, so this comes early, and the slow call first.
 async function readsSlowAndFailedCalls() {
   await open("/traces", "traces");
   await Promise.all([
@@ -170,14 +171,15 @@ async function readsSlowAndFailedCalls() {
     sees("#traces tr", /Cart\/ken.checkout.*failed/s),
   ]);
   await picture("traces");
-  await follow("#traces a", "Cart/ken.checkout", "trace");
-  await sees("#waterfall tr", /Account\/ken.charge.*node-3/s);
-  await sees("#waterfall", "card declined");
-  await picture("trace-failed", "dark", "narrow");
   await open("/traces?only=slow", "traces");
   await follow("#traces a", "Cart/mary.checkout", "trace");
   await sees("#waterfall tr", /Order\/of-mary.place.*node-2/s);
   await picture("trace-slow");
+  await open("/traces?only=failed", "traces");
+  await follow("#traces a", "Cart/ken.checkout", "trace");
+  await sees("#waterfall tr", /Account\/ken.charge.*node-3/s);
+  await sees("#waterfall", "card declined");
+  await picture("trace-failed", "dark", "narrow");
 }
 
 async function readsServicesAndSetsConfiguration() {
@@ -364,8 +366,8 @@ async function aReaderHasNoButtons() {
 
 const TOUR = [
   logsInByTheLink,
-  findsAndChangesAnActor,
   readsSlowAndFailedCalls,
+  findsAndChangesAnActor,
   readsServicesAndSetsConfiguration,
   tracesAProxy,
   seesTheLoad,
