@@ -17,6 +17,8 @@
 //! | | row prefix, 9, table u8, key | a row of the meta group |
 //! | | row prefix, 10, id u128 | the outcome of a command of the registry |
 //! | | row prefix, 11, index u64 | the id of that command, the oldest first |
+//! | | row prefix, 13 | what a restore holds |
+//! | | row prefix, 14, epoch u64, number u64 | an intent: a write that an owner holds in memory |
 //! | | 0, 1, group u32 | the row prefix of a group |
 //! | | 0, 2 and 0, 3 | next row prefix, pairing id |
 //! | | 0, 4 and 0, 5 | the row prefixes of the copies of the meta state and of the registry |
@@ -61,6 +63,7 @@ const OUTCOME: u8 = 10;
 const OUTCOME_ORDER: u8 = 11;
 const LATER_WRITE: u8 = 12;
 const RESTORE_HOLD: u8 = 13;
+const INTENT: u8 = 14;
 
 const NODE_POINTER: u8 = 1;
 const NODE_NEXT_PREFIX: u8 = 2;
@@ -368,6 +371,24 @@ pub fn dropped(row_prefix: u64, index: u64, position: u32) -> Bytes {
 /// All firings that were given up, the oldest first.
 pub fn dropped_range(row_prefix: u64) -> Range<Bytes> {
     under_prefix(row_prefix).u8(DROPPED).range()
+}
+
+/// The record of a write that the owner of this epoch holds in memory.
+pub fn intent(row_prefix: u64, epoch: u64, number: u64) -> Bytes {
+    under_prefix(row_prefix).u8(INTENT).u64(epoch).u64(number).finish()
+}
+
+/// The inverse of [`intent`].
+///
+/// # Errors
+///
+/// [`Error::Corrupt`]: that function cannot have built the key.
+pub fn parse_intent(key: &[u8]) -> Result<(u64, u64, u64), Error> {
+    let mut key = KeyParser::new("intent key", key);
+    let row_prefix = key.u64()?;
+    key.tag(INTENT)?;
+    let parsed = (row_prefix, key.u64()?, key.u64()?);
+    key.end().map(|()| parsed)
 }
 
 /// A row of the meta group. Its state machine defines `table` and `row`.

@@ -29,7 +29,7 @@ use http::Response;
 use tokio::sync::watch;
 
 use crate::app_watcher::AppWatcher;
-use crate::app_writes::{AppWrites, WriteSource, list_discarded};
+use crate::app_writes::{AppWrites, WriteSource};
 use crate::call_watch::DeadlockWatch;
 use crate::counters::ActorCounters;
 use crate::drain::ActorDrain;
@@ -133,7 +133,6 @@ impl Actors {
             tasks: tasks.clone(),
         };
         tasks.spawn(TaskKind::Service, "host-problems", problems.run());
-        tasks.spawn(TaskKind::Service, "discarded-reminders", list_discarded(context.discards, router.clone()));
 
         let writes = AppWrites::new(router.clone(), host.clone(), stop, tasks);
         let (gatherer, prover) = (RowGatherer { router: router.clone() }, OwnershipProver { router: router.clone() });

@@ -12,7 +12,7 @@ use callboard_actors::host::service::HostService;
 use callboard_actors::host::sessions::HostSessions;
 use callboard_actors::host::{ActorHost, HostLimits, LeftActors};
 use callboard_actors::owner::host_client::HostClient;
-use callboard_actors::owner::{DiscardedWrites, OwnerContext, OwnerServices, StoreHandover};
+use callboard_actors::owner::{OwnerContext, OwnerServices, StoreHandover};
 use callboard_base::clock::{self, OwnClock};
 use callboard_base::metrics::calls::AppCalls;
 use callboard_base::shares::PermitShares;
@@ -536,7 +536,6 @@ fn owner_context(
         deactivations: Arc::new(PermitShares::new(limits.deactivations)),
         reminder_turns: Arc::new(PermitShares::new(limits.reminder_turns)),
         reminder_shares: Arc::default(),
-        discards: DiscardedWrites::new(joined.tasks().problems().clone()),
         services: OwnerServices::default(),
         late_reminder_turns: Arc::new(Semaphore::new(limits.late_reminder_turns)),
         limits,

@@ -3,7 +3,7 @@
 use callboard_machine::partition::idempotency::{IdempotencyKey, KeyOp, KeyRefusal};
 use callboard_machine::partition::topic::TopicRejection;
 use callboard_machine::partition::{
-    ActorCommand, ActorOp, BatchCommand, ClaimCommand, CommandRejection, HoldScope, PartitionCommand,
+    ActorCommand, ActorOp, BatchCommand, ClaimCommand, CommandRejection, HoldScope, IntentId, PartitionCommand,
     PartitionResponse, ReminderSpec, RestoreHold,
 };
 use callboard_proto::disk;
@@ -175,6 +175,9 @@ impl ToDisk<disk::ActorOp> for ActorOp {
                 due: due.as_micros(),
                 data: data.clone(),
             }),
+            ActorOp::Intent { id, record } => {
+                Op::Intent(disk::Intent { epoch: id.epoch.0, number: id.number, record: record.clone() })
+            }
             ActorOp::DeleteActor => Op::DeleteActor(disk::DeleteActor {}),
             ActorOp::Expect { key, revision } => Op::Expect(disk::Expect { key: key.clone(), revision: *revision }),
             ActorOp::Key(KeyOp::Use { key, answer, max_keys }) => Op::UseKey(disk::UseKey {
@@ -223,6 +226,9 @@ impl FromDisk<disk::ActorOp> for ActorOp {
             },
             Op::ReminderDiscarded(disk::ReminderDiscarded { name, due, data }) => {
                 ActorOp::ReminderDiscarded { name, due: Timestamp::from_micros(due), data }
+            }
+            Op::Intent(disk::Intent { epoch, number, record }) => {
+                ActorOp::Intent { id: IntentId { epoch: Epoch(epoch), number }, record }
             }
             Op::DeleteActor(disk::DeleteActor {}) => ActorOp::DeleteActor,
             Op::Expect(expect) => ActorOp::Expect { key: expect.key, revision: expect.revision },

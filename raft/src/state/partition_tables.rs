@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use callboard_machine::partition::{
-    DroppedFiring, LastWrite, PartitionOwnership, PartitionRows, RestoreHold, StateValue, StoredReminder,
+    DroppedFiring, IntentId, LastWrite, PartitionOwnership, PartitionRows, RestoreHold, StateValue, StoredReminder,
 };
 use callboard_storage::codec::StoredValue;
 use callboard_storage::keyspace::{self, RowCounter};
@@ -238,6 +238,15 @@ impl PartitionRows for PartitionTables<'_> {
         if let Some((key, _)) = oldest.into_iter().next() {
             self.rows.delete(StateTable::System, key);
             self.set_dropped(self.header.dropped.saturating_sub(1));
+        }
+        Ok(())
+    }
+
+    fn set_intent(&mut self, id: IntentId, record: Option<Bytes>) -> Result<(), Error> {
+        let key = keyspace::intent(self.row_prefix, id.epoch.0, id.number);
+        match record {
+            Some(record) => self.rows.put(StateTable::System, key, record),
+            None => self.rows.delete(StateTable::System, key),
         }
         Ok(())
     }

@@ -14,9 +14,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use callboard_machine::partition::{DroppedFiring, StateValue, StoredReminder, visible};
+use callboard_machine::partition::{DroppedFiring, IntentId, StateValue, StoredReminder, visible};
 use callboard_storage::{CacheLookup, Error, KeyValue, StateDb, StateTable, keyspace};
-use callboard_types::{ActorKey, Timestamp};
+use callboard_types::{ActorKey, Epoch, Timestamp};
 
 use super::group_state::GroupState;
 use super::partition_tables::{PartitionHeader, state_value};
@@ -315,6 +315,21 @@ impl PartitionReader {
         let range = keyspace::dropped_range(self.state.row_prefix());
         let rows = self.db.scan_back(StateTable::System, range, limit.min(MAX_SCAN))?;
         rows.iter().map(|(_, row)| DroppedFiring::decode(row)).collect()
+    }
+
+    /// The first intents of a range, each with its record.
+    ///
+    /// # Errors
+    ///
+    /// The store cannot be read, or a key is damaged.
+    pub fn intents(&self, ids: Range<IntentId>) -> Result<Vec<(IntentId, Bytes)>, Error> {
+        let key = |id: IntentId| keyspace::intent(self.state.row_prefix(), id.epoch.0, id.number);
+        let mut intents = Vec::new();
+        for (key, record) in self.db.scan(StateTable::System, key(ids.start)..key(ids.end), SCAN_STEP)? {
+            let (_, epoch, number) = keyspace::parse_intent(&key)?;
+            intents.push((IntentId { epoch: Epoch(epoch), number }, record));
+        }
+        Ok(intents)
     }
 
     /// Actors that have visible state or reminders, in key order.

@@ -47,6 +47,7 @@ fn the_encoding_of_state_keys_does_not_change() {
         (last_write(number, 0, actor), format!("000000000000010207{HOBBIT}")),
         (last_write(number, 3, actor), format!("00000000000001020c0000000000000003{HOBBIT}")),
         (dropped(number, 3, 4), "000000000000010208000000000000000300000004".into()),
+        (intent(number, 3, 4), "00000000000001020e00000000000000030000000000000004".into()),
         (meta_row(number, 7, b"row"), "00000000000001020907726f77".into()),
         (pointer(GroupId::Meta), "00000000000000000100000000".into()),
         (next_row_prefix(), "000000000000000002".into()),
@@ -151,6 +152,7 @@ proptest! {
         prop_assert_eq!(parse_reminder(&reminder(number, &actor, &name)).unwrap(), (number, actor.clone(), name.clone()));
         prop_assert_eq!(parse_due(&due(number, at, &actor, &name)).unwrap(), (number, at, actor.clone(), name.clone()));
         prop_assert_eq!(parse_last_write(&last_write(number, 0, &actor)).unwrap(), (number, actor));
+        prop_assert_eq!(parse_intent(&intent(number, index, 7)).unwrap(), (number, index, 7));
         prop_assert_eq!(parse_dropped(&dropped(number, index, n)).unwrap(), (number, index, n));
         let row = meta_row(number, table, name.as_bytes());
         prop_assert_eq!(parse_meta_row(&row).unwrap(), (number, table, name.as_bytes()));

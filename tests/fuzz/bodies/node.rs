@@ -100,6 +100,7 @@ pub fn api_transaction(data: &[u8]) {
                 | ActorOp::ReminderFired { .. }
                 | ActorOp::ReminderDropped { .. }
                 | ActorOp::ReminderDiscarded { .. }
+                | ActorOp::Intent { .. }
                 | ActorOp::Topic { .. }
                 | ActorOp::Key(_)
                 | ActorOp::DeleteActor => panic!("a transaction has no {op:?}"),

@@ -14,7 +14,6 @@ use callboard_types::{ClusterId, NodeId, PartitionId};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use super::discards::DiscardedWrites;
 use super::host_client::HostClient;
 use super::reminder_shares::ReminderShares;
 use super::services::OwnerServices;
@@ -55,8 +54,6 @@ pub struct OwnerContext {
     pub reminder_shares: Arc<ReminderShares>,
     /// Limits the reminder turns that have waited or run for longer.
     pub late_reminder_turns: Arc<Semaphore>,
-    /// Takes the held writes of turns that fail.
-    pub discards: DiscardedWrites,
     /// What other crates do in each epoch.
     pub services: OwnerServices,
     /// Runs the work that goes on without a caller, and says when the node stops.

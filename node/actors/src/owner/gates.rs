@@ -9,18 +9,22 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use callboard_base::http::held::HeldMemory;
+use callboard_base::problems::NodeProblems;
+use callboard_base::telemetry::repeated::RepeatedLine;
 use callboard_engine::actor::handlers::WriteOrigin;
 use callboard_engine::actor::output_gate::{CommitNumber, GateLimits, OutputGate};
 use callboard_machine::limits::{MAX_COMMAND_BYTES, MAX_OPS};
-use callboard_machine::partition::ActorOp;
+use callboard_machine::partition::{ActorOp, IntentId};
 use callboard_types::{ActorKey, FencingToken, NodeId, ShardKey, Timestamp, WriteNumber};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
-use super::discards::DiscardedWrites;
+use super::intents::{HeldIntent, writes_discarded};
 
 /// So many types with gates are known by name. If there are more, actors of all types look for a gate.
 const NAMED_TYPES: usize = 16;
+
+static DISCARDED: RepeatedLine = RepeatedLine::new();
 
 /// What a held operation changes.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,6 +37,7 @@ pub(super) enum HeldRow {
     Seen(Box<(ShardKey, String)>),
     /// An idempotency key, by its id.
     Key(String),
+    Intent(IntentId),
 }
 
 /// The turns whose writes a gate holds.
@@ -53,6 +58,8 @@ pub(super) struct HeldOp {
     pub origin: WriteOrigin,
     /// Limits the held writes of all actors of the node.
     pub _memory: HeldMemory,
+    /// The intent that the operation deletes.
+    pub _intent: Option<Arc<HeldIntent>>,
 }
 
 pub(super) type HeldOps = OutputGate<HeldRow, HeldOp>;
@@ -68,7 +75,7 @@ pub(super) struct ActivationGate {
     held: Mutex<HeldOps>,
     /// Notified when a commit has ended.
     resolved: Notify,
-    discards: DiscardedWrites,
+    problems: NodeProblems,
 }
 
 impl ActivationGate {
@@ -102,16 +109,29 @@ impl ActivationGate {
     /// See [`OutputGate::discard_turn`].
     pub fn discard_turn(&self) -> CommitNumber {
         let mut held = self.held();
-        held.turn_values().for_each(|one| self.discards.report(&self.actor, &one.op, one.origin));
+        self.report_discarded(held.turn_values());
         held.discard_turn()
     }
 
     pub fn fail(&self) {
         let mut held = self.held();
-        held.values().for_each(|one| self.discards.report(&self.actor, &one.op, one.origin));
+        self.report_discarded(held.values());
         held.fail();
         drop(held);
         self.resolved.notify_waiters();
+    }
+
+    /// A write of another trace may come from another client. It has no intent, because it must not be delayed: tracing
+    /// libraries in the turn make such traces, too.
+    fn report_discarded<'a>(&self, ops: impl Iterator<Item = &'a HeldOp>) {
+        let count = ops.filter(|one| one.origin == WriteOrigin::OtherTrace).count();
+        if count == 0 {
+            return;
+        }
+        if let Some(left_out) = DISCARDED.note() {
+            tracing::warn!(actor = %self.actor, left_out, "a write of another trace is discarded with a turn that has failed");
+        }
+        self.problems.record(writes_discarded(&self.actor), count as u64);
     }
 }
 
@@ -120,12 +140,12 @@ pub(super) struct ActivationGates {
     /// The types that have had a gate. Actors of other types need no lock to know that they have none.
     types: [OnceLock<Arc<str>>; NAMED_TYPES],
     gates: Mutex<HashMap<ActorKey, Arc<ActivationGate>>>,
-    discards: DiscardedWrites,
+    problems: NodeProblems,
 }
 
 impl ActivationGates {
-    pub fn new(discards: DiscardedWrites) -> Self {
-        Self { types: Default::default(), gates: Mutex::default(), discards }
+    pub fn new(problems: NodeProblems) -> Self {
+        Self { types: Default::default(), gates: Mutex::default(), problems }
     }
 
     /// The gate of the actor's activation, if it has one.
@@ -154,7 +174,7 @@ impl ActivationGates {
             published: AtomicU64::new(0),
             held,
             resolved: Notify::new(),
-            discards: self.discards.clone(),
+            problems: self.problems.clone(),
         });
         self.gates.lock().insert(actor.clone(), gate.clone());
         gate

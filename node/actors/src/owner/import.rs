@@ -222,6 +222,7 @@ fn compare(
             | ActorOp::ReminderFired { .. }
             | ActorOp::ReminderDropped { .. }
             | ActorOp::ReminderDiscarded { .. }
+            | ActorOp::Intent { .. }
             | ActorOp::DeleteActor
             | ActorOp::Key(_)
             | ActorOp::Topic { .. } => {}

@@ -16,6 +16,7 @@
 //!   turn_commits      TurnCommits        holds the writes of a turn, commits them at its end, releases its answer
 //!   turn_events                          checks the event that a turn handles, and those that it publishes
 //!   turn_keys                            checks the idempotency key of a call, and gives a repetition its answer
+//!   intents           ReminderIntents    reports the reminders of other clients that a failed turn takes with it
 //!   held_reads        HeldReads          lets a turn read what is held
 //!   drain             OwnerDrain         waits for running turns before a hand-over, or cuts them off
 //!   host_moves        HostMoves          moves activations when the hosts of their type change
@@ -23,7 +24,6 @@
 //!   reads             OwnerReads         reads rows between two checks of the lease
 //!   scheduler         TurnScheduler      says whose turn it is, and ends activations; has the epoch's table
 //!   gates             ActivationGates    has the held writes of each activation, under a lock of their own
-//!   discards          DiscardedWrites    reports the writes of other clients that a failed turn takes with it
 //!   call_tracker      CallTracker        knows which calls run and wait, and since when
 //!   host_client       HostClient         sends requests to hosts
 //!   host_catalog      HostCatalog        knows which app hosts which type, and chooses hosts
@@ -47,7 +47,6 @@
 
 mod call_tracker;
 mod context;
-mod discards;
 mod drain;
 mod gates;
 mod held_reads;
@@ -55,6 +54,7 @@ pub(crate) mod host_catalog;
 pub mod host_client;
 mod host_moves;
 mod import;
+mod intents;
 mod maintenance;
 mod partition_owner;
 pub mod reads;
@@ -74,7 +74,6 @@ mod writes;
 
 pub(crate) use call_tracker::SlowCalls;
 pub use context::OwnerContext;
-pub use discards::DiscardedWrites;
 pub use drain::RunningJob;
 pub use partition_owner::PartitionOwner;
 pub use reminder_shares::ReminderShares;

@@ -151,6 +151,7 @@ impl PartitionOwner {
                 tracing::info!(partition = %self.id(), %epoch, "gives up the partition: this node's clock is off");
             }
             () = state.maintenance.run() => {}
+            () = state.intents.run() => {}
             () = state.moves.follow_hosts() => {}
             () = state.moves.leave_withdrawn_hosts() => {}
             () = state.services.run(&self.context.services) => {}

@@ -34,8 +34,8 @@ use http::{HeaderMap, HeaderName, Response};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::context::OwnerContext;
-use super::discards::reminders_dropped;
 use super::drain::{OwnerDrain, RunningJob};
+use super::intents::reminders_dropped;
 use super::scheduler::TurnScheduler;
 use super::turn::TurnRunner;
 use super::writes::{OwnerWrites, StateWrite};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use callboard_base::clock;
 use callboard_engine::actor::drain::DrainCause;
 use callboard_engine::reminder::due::{DueEntry, DueKey, ReminderFiring, ReminderId};
-use callboard_machine::partition::{ActorOp, PartitionEffect, ReminderSpec, StoredReminder};
+use callboard_machine::partition::{ActorOp, HoldScope, PartitionEffect, ReminderSpec, RestoreHold, StoredReminder};
 use callboard_types::{FailurePolicy, Timestamp};
 use futures_util::future::{Either, select};
 
@@ -14,6 +14,7 @@ use super::reminder_firing::BEGINS_WITHIN;
 use super::stage_test::{Stage, TIMEOUT, answered, cat};
 use super::writes::StateWrite;
 use super::{DrainOutcome, Error};
+use crate::protocol::load::PartitionLoad;
 
 const FIRES: &str = "PUT /actors/Cat/felix/method/remind/nap";
 
@@ -69,6 +70,22 @@ async fn the_log_has_the_outcome_before_the_occurrence_is_forgotten() {
     asked.answer();
     answered(fired).await;
     assert_eq!(stored(&stage).expect("it repeats").occurrence, 2);
+    stage.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reminder_neither_fires_nor_uses_its_attempt_while_a_restore_holds_its_actor() {
+    let (mut stage, nap) = with_reminder().await;
+    let spec = ReminderSpec { policy: FailurePolicy::Drop, ..nap.spec };
+    commit(&stage, ActorOp::PutReminder { name: "nap".to_owned(), spec, due: nap.due, overwrite: true }).await;
+    let reminder = stored(&stage).expect("it stands in the store");
+    let types = ["Cat".to_owned()].into();
+    let scope = HoldScope::Actors { namespace: cat("felix").namespace.to_string(), types, ids: [].into() };
+    let load = PartitionLoad { hold: Some(RestoreHold { run: 1, scope }), ..PartitionLoad::default() };
+    answered(stage.owner.requests.load(&load)).await.expect("a hold");
+    let fired = stage.fire(take_firing(&stage, &reminder));
+    stage.answered_unasked(fired).await;
+    assert_eq!(stored(&stage), Some(reminder));
     stage.end().await;
 }
 

@@ -223,6 +223,7 @@ fn stamped(actor: &ActorKey, write: StateWrite, wall: Timestamp, most: Duration)
         | ActorOp::ReminderFired { .. }
         | ActorOp::ReminderDropped { .. }
         | ActorOp::ReminderDiscarded { .. }
+        | ActorOp::Intent { .. }
         | ActorOp::DeleteActor
         | ActorOp::Key(_)
         | ActorOp::Topic { .. }) => op,

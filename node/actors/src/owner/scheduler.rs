@@ -78,7 +78,7 @@ impl TurnScheduler {
             maintenance_wake: Notify::new(),
             drained: Notify::new(),
             cut_activations: CancelSet::default(),
-            gates: ActivationGates::new(context.discards.clone()),
+            gates: ActivationGates::new(context.tasks.problems().clone()),
             max_turns: context.limits.turns,
             deactivations: context.deactivations.clone(),
             hosts: context.hosts.clone(),

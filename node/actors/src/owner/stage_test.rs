@@ -36,7 +36,7 @@ use http::{HeaderMap, Response};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::host_client::{HeardNodes, HostClient, HostDirectory, TypeHosts};
-use super::{DiscardedWrites, Error, OwnerContext, OwnerServices, OwnerState, PartitionOwner};
+use super::{Error, OwnerContext, OwnerServices, OwnerState, PartitionOwner};
 use crate::host::{ActorHost, FolderAge, HostLimits, LeftActors};
 use crate::protocol::{ActorTurn, EventMark};
 
@@ -343,7 +343,6 @@ async fn context(app: AppConfig, held: Vec<String>, folder: &Path, groups: &Grou
         reminder_turns: Arc::new(PermitShares::new(16)),
         reminder_shares: Arc::default(),
         late_reminder_turns: Arc::new(Semaphore::new(16)),
-        discards: DiscardedWrites::new(tasks.problems().clone()),
         services: OwnerServices::default(),
         tasks: tasks.clone(),
     }

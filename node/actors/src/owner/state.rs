@@ -11,6 +11,7 @@ use callboard_types::{ActorKey, Epoch, PartitionId};
 use super::context::OwnerContext;
 use super::drain::OwnerDrain;
 use super::host_moves::HostMoves;
+use super::intents::ReminderIntents;
 use super::maintenance::OwnerMaintenance;
 use super::reads::OwnerReads;
 use super::reminder_firing::ReminderRunner;
@@ -30,6 +31,7 @@ pub struct OwnerState {
     pub(super) writes: Arc<OwnerWrites>,
     pub(crate) drain: Arc<OwnerDrain>,
     pub(super) moves: HostMoves,
+    pub(super) intents: Arc<ReminderIntents>,
     pub(super) maintenance: OwnerMaintenance,
     pub(super) services: Arc<EpochServices>,
     pub(crate) requests: OwnerRequests,
@@ -50,6 +52,7 @@ impl OwnerState {
         let moves = HostMoves::new(context, scheduler.clone());
         let commits =
             TurnCommits::new(context, lease.clone(), scheduler.clone(), drain.clone(), writes.clone(), reads.clone());
+        let intents = commits.intents.clone();
         let turns = TurnRunner::new(context, lease.clone(), scheduler.clone(), drain.clone(), writes.clone(), commits);
         let turns = Arc::new(turns);
         let reminders = Arc::new(ReminderRunner {
@@ -72,7 +75,7 @@ impl OwnerState {
         }));
         let requests =
             OwnerRequests::new(context, scheduler.clone(), turns, writes.clone(), reads.clone(), services.clone());
-        Self { lease, scheduler, reads, writes, drain, moves, maintenance, services, requests }
+        Self { lease, scheduler, reads, writes, drain, moves, intents, maintenance, services, requests }
     }
 
     /// The partition that this node owns in the epoch.

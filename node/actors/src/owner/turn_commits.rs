@@ -28,6 +28,7 @@ use callboard_raft::OwnerLease;
 use callboard_sidecar::app::Error as AppError;
 use callboard_sidecar::policy::executor::CallTimeout;
 use callboard_types::{ActorKey, NodeId, WriteNumber};
+use futures_util::FutureExt;
 use http::{HeaderName, Response};
 
 use super::context::OwnerContext;
@@ -35,6 +36,7 @@ use super::drain::{OwnerDrain, RunningJob};
 use super::gates::{ActivationGate, GateScope, HeldOp, HeldOps, HeldRow};
 use super::held_reads::{HeldReads, held_reminders, value_after};
 use super::host_catalog::HostCatalog;
+use super::intents::{HeldIntent, ReminderIntents};
 use super::reads::OwnerReads;
 use super::scheduler::{StartedTurn, TurnScheduler};
 use super::turn_events;
@@ -55,6 +57,7 @@ pub(super) struct TurnCommits {
     drain: Arc<OwnerDrain>,
     writes: Arc<OwnerWrites>,
     reads: OwnerReads,
+    pub intents: Arc<ReminderIntents>,
     catalog: Arc<HostCatalog>,
     /// How many reminders an actor may have.
     max_reminders: usize,
@@ -70,8 +73,11 @@ impl TurnCommits {
         writes: Arc<OwnerWrites>,
         reads: OwnerReads,
     ) -> Self {
-        let (catalog, max_reminders) = (context.hosts.catalog().clone(), context.limits.reminders_per_actor);
-        Self { lease, scheduler, drain, writes, reads, catalog, max_reminders, tasks: context.tasks.clone() }
+        let catalog = context.hosts.catalog().clone();
+        let max_reminders = context.limits.reminders_per_actor;
+        let problems = context.tasks.problems().clone();
+        let intents = Arc::new(ReminderIntents::new(lease.epoch(), reads.clone(), writes.clone(), problems));
+        Self { lease, scheduler, drain, writes, reads, intents, catalog, max_reminders, tasks: context.tasks.clone() }
     }
 
     /// Begins the turn in the gate of its activation, when that has room. `None`: the turn has no host, or it is an
@@ -140,13 +146,26 @@ impl TurnCommits {
     }
 
     /// Takes a write of an actor that has a gate. In a turn, `Ok` means that it is held. Otherwise it is on disk.
-    pub async fn write(self: &Arc<Self>, gate: Arc<ActivationGate>, write: StateWrite) -> Result<(), Error> {
+    pub async fn write(self: &Arc<Self>, gate: Arc<ActivationGate>, mut write: StateWrite) -> Result<(), Error> {
         let Some(author) = write.author.filter(|author| author.token == gate.token) else {
+            if write.author.is_none() {
+                supersede_held(&gate, &mut write.ops).await?;
+            }
             return in_time(self.writes.commit(&gate.actor, write)).await;
         };
         self.lease.check()?;
         let _pending = RunningJob::continued(&self.scheduler);
-        let batch = self.batch_of(&gate, &write).await;
+        let mut batch = self.batch_of(&gate, &write).await;
+        let mut intents = Vec::new();
+        if let Ok(batch) = &mut batch
+            && author.origin != WriteOrigin::Turn
+            && gate.held().known_answer(author.number).is_none()
+        {
+            intents = in_time(self.intents.begin(&gate.actor, &write.ops)).await?;
+            for intent in &intents {
+                batch.put(HeldRow::Intent(intent.id), of_owner(intent.resolution(), 0, Some(intent.clone())), 0);
+            }
+        }
         let taken = {
             let mut held = gate.held();
             // A repeated write gets its first answer, although its own reminder exists by now.
@@ -155,6 +174,9 @@ impl TurnCommits {
                 None => held.hold(author.number, batch?),
             }
         };
+        if taken.is_err() {
+            in_time(self.intents.cancel(&gate.actor, &intents)).await?;
+        }
         match taken {
             Ok(HeldWrite::InTurn) => Ok(()),
             Ok(HeldWrite::Until(commit)) => {
@@ -197,6 +219,7 @@ impl TurnCommits {
                 ActorOp::ReminderFired { .. }
                 | ActorOp::ReminderDropped { .. }
                 | ActorOp::ReminderDiscarded { .. }
+                | ActorOp::Intent { .. }
                 | ActorOp::DeleteActor
                 | ActorOp::Key(_)
                 | ActorOp::Topic { .. } => {
@@ -205,7 +228,7 @@ impl TurnCommits {
             };
             let memory = HeldMemory::of_body((bytes + OP_OVERHEAD) as u64)
                 .map_err(|full| Error::TooLarge(format!("cannot hold the write until its commit: {full}")))?;
-            batch.put(row, HeldOp { op, now, number, origin, _memory: memory }, bytes);
+            batch.put(row, HeldOp { op, now, number, origin, _memory: memory, _intent: None }, bytes);
         }
         Ok(batch)
     }
@@ -393,9 +416,7 @@ impl GatedTurn {
     fn hold(&self, row: HeldRow, op: ActorOp) -> Result<(), Error> {
         let mut batch = GateBatch::default();
         let bytes = partition::check_op(&op)?;
-        let memory = HeldMemory::without_limit((bytes + OP_OVERHEAD) as u64);
-        let held = HeldOp { op, now: clock::wall(), number: None, origin: WriteOrigin::Turn, _memory: memory };
-        batch.put(row, held, bytes);
+        batch.put(row, of_owner(op, bytes, None), bytes);
         let taken = self.gate.held().hold(None, batch);
         match taken {
             Ok(_in_turn) => Ok(()),
@@ -419,6 +440,36 @@ impl Drop for GatedTurn {
             self.discard();
         }
     }
+}
+
+/// An operation that the owner adds to a turn.
+fn of_owner(op: ActorOp, bytes: usize, intent: Option<Arc<HeldIntent>>) -> HeldOp {
+    let memory = HeldMemory::without_limit((bytes + OP_OVERHEAD) as u64);
+    HeldOp { op, now: clock::wall(), number: None, origin: WriteOrigin::Turn, _memory: memory, _intent: intent }
+}
+
+/// Prepares a change of reminders that commits by itself. A held change of the same reminder was acknowledged earlier,
+/// so it must not commit later: the running turn gives its change up, and those of ended turns commit first.
+async fn supersede_held(gate: &ActivationGate, ops: &mut [ActorOp]) -> Result<(), Error> {
+    for op in ops {
+        let Some(name) = op.changed_reminder() else { continue };
+        let row = HeldRow::Reminder(name.to_owned());
+        let earlier = {
+            let mut held = gate.held();
+            let Some(latest) = held.get(&row) else { continue };
+            if let ActorOp::PutReminder { name, overwrite, .. } = op {
+                if !*overwrite && matches!(latest.op, ActorOp::PutReminder { .. }) {
+                    return Err(CommandRejection::ReminderExists { name: name.clone() }.into());
+                }
+                // The log may never see a held deletion.
+                *overwrite = true;
+            }
+            held.withdraw(&row);
+            held.latest()
+        };
+        in_time(gate.until(move |held| held.fate(earlier)).map(Ok)).await?;
+    }
+    Ok(())
 }
 
 fn too_large() -> Error {
@@ -454,7 +505,7 @@ async fn durable(gate: &ActivationGate, commit: CommitNumber) -> Result<(), Erro
     in_time(outcome).await
 }
 
-async fn in_time(committed: impl Future<Output = Result<(), Error>>) -> Result<(), Error> {
+async fn in_time<T>(committed: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     let answer = tokio::time::timeout(COMMITTED_WITHIN, committed).await;
     answer.unwrap_or_else(|_| Err(Error::Unknown("the partition's log does not answer".into())))
 }

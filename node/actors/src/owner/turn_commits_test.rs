@@ -4,12 +4,13 @@ use bytes::Bytes;
 use callboard_base::clock;
 use callboard_engine::actor::drain::DrainCause;
 use callboard_engine::actor::handlers::WriteOrigin;
-use callboard_machine::partition::{ActorOp, CommandRejection, ReminderSpec, StateValue};
+use callboard_machine::partition::{ActorOp, CommandRejection, IntentId, ReminderSpec, StateValue};
 use callboard_sidecar::app::call::AppCall;
 use callboard_sidecar::app::{Error as AppError, path};
-use callboard_types::{Activation, FailurePolicy, NodeId, Timestamp};
+use callboard_types::{Activation, Epoch, FailurePolicy, NodeId, Timestamp};
 
 use super::stage_test::{Asked, Call, Stage, TIMEOUT, answered, cat, upsert};
+use super::writes::StateWrite;
 use super::{DrainOutcome, Error};
 use crate::host::TurnDispatch;
 use crate::protocol::host_error::Error as HostError;
@@ -120,8 +121,8 @@ async fn a_turn_that_was_cut_off_leaves_nothing() {
 async fn a_failed_commit_fails_its_turn_and_ends_the_activation() {
     let (mut stage, call, asked) = in_turn().await;
     write(&stage, reminder(false)).await.expect("it is held");
-    let outside = ActorRequest::Commit { author: None, ops: vec![reminder(true)], now: clock::wall() };
-    answered(stage.owner.requests.answer(&cat("felix"), &outside)).await.expect("it commits");
+    let past_the_gate = StateWrite { author: None, ops: vec![reminder(true)], now: clock::wall() };
+    answered(stage.owner.writes.propose(cat("felix"), past_the_gate)).await.expect("it commits");
     asked.answer();
     let answer = answered(call).await;
     assert!(matches!(answer, Err(Error::Unknown(_))), "{answer:?}");
@@ -215,13 +216,35 @@ async fn a_host_with_the_flag_refuses_a_turn_without_a_gate() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_held_reminder_without_a_context_is_reported_when_the_epoch_ends() {
+async fn a_held_reminder_without_a_context_has_an_intent_until_its_turn_commits() {
     let (stage, call, asked) = in_turn().await;
+    let all = IntentId { epoch: Epoch::NONE, number: 0 }..IntentId { epoch: Epoch(u64::MAX), number: 0 };
+    let intents = || stage.replica.reader().intents(all.clone()).expect("they are read").len();
     write(&stage, reminder(false)).await.expect("it is held");
-    stage.owner.end();
-    let (actor, op) = answered(stage.context.discards.next()).await;
-    assert!(actor == cat("felix") && matches!(&op, ActorOp::ReminderDiscarded { name, .. } if name == "nap"), "{op:?}");
+    write(&stage, ActorOp::DeleteReminder { name: "nap".into() }).await.expect("it is held");
+    assert_eq!(intents(), 2);
     asked.answer();
-    answered(call).await.expect_err("the turn has failed");
+    answered(call).await.expect("an answer");
+    assert_eq!(intents(), 0);
     stage.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_held_change_of_a_reminder_never_replaces_a_later_one_that_has_committed_by_itself() {
+    let delete = || ActorOp::DeleteReminder { name: "nap".into() };
+    for (held, later, is_refused, exists) in [
+        (delete(), reminder(false), false, true),
+        (reminder(true), delete(), false, false),
+        (reminder(true), reminder(false), true, true),
+    ] {
+        let (stage, call, asked) = in_turn().await;
+        write(&stage, held).await.expect("it is held");
+        let outside = ActorRequest::Commit { author: None, ops: vec![later], now: clock::wall() };
+        assert_eq!(answered(stage.owner.requests.answer(&cat("felix"), &outside)).await.is_err(), is_refused);
+        asked.answer();
+        answered(call).await.expect("an answer");
+        assert_eq!(stage.replica.reader().reminder(&cat("felix"), "nap").expect("it is read").is_some(), exists);
+        assert!(stage.stored("felix", "food").is_some());
+        stage.end().await;
+    }
 }

@@ -17,8 +17,8 @@ use crate::protocol::owner_error::Error;
 /// Whether an earlier turn of the actor has handled the event. The commit of that turn may still be on its way, so the
 /// gate is asked before the store.
 ///
-/// Another `consumerID` begins without marks. If the actor has had the event under another group, that is listed as a
-/// problem. The turn runs all the same, because the two groups may call different methods.
+/// Another `consumerID` or `actorId` begins without marks. If the actor may have had the event before that change, this
+/// is listed as a problem. The turn runs all the same, because the older mark does not prove it.
 pub(super) async fn has_seen(
     gate: &ActivationGate,
     reads: &OwnerReads,
@@ -38,7 +38,7 @@ pub(super) async fn has_seen(
     });
     let (highest, stored) = read.await?;
     others.extend(stored);
-    if others.iter().any(|(name, highest)| stamp <= *highest && expression_of(name) == expression_of(&mark.group)) {
+    if others.iter().any(|(name, highest)| stamp <= *highest && is_similar(name, &mark.group)) {
         problems.record(repeated_events(&gate.actor, &mark.shard), 1);
     }
     Ok(highest.is_some_and(|highest| stamp <= highest))
@@ -53,15 +53,17 @@ fn held_marks(gate: &ActivationGate, of: &ShardKey) -> Vec<(String, EventStamp)>
     gate.held().values().filter_map(|held| named(&held.op)).collect()
 }
 
-/// The name of a mark ends with a NUL and the hash of the subscription's `actorId`.
-fn expression_of(name: &str) -> &str {
-    name.rsplit_once('\0').map_or(name, |(_, hash)| hash)
+/// Whether two marks have the same group or the same expression. The name of a mark is its group, a NUL, and the hash
+/// of the subscription's `actorId`.
+fn is_similar(one: &str, other: &str) -> bool {
+    let parts = one.rsplit_once('\0').zip(other.rsplit_once('\0'));
+    parts.is_some_and(|(one, other)| one.0 == other.0 || one.1 == other.1)
 }
 
 fn repeated_events(actor: &ActorKey, ShardKey { topic, .. }: &ShardKey) -> Problem {
     let kind = &actor.actor_type;
-    let what = format!("actors of the type {kind} have got events of the topic {topic} under two consumer groups");
-    let advice = "if both groups call the same method, check the state of the actors, and keep one consumerID";
+    let what = format!("actors of the type {kind} have got events of the topic {topic} under two subscriptions");
+    let advice = "if both call the same method, check the state of the actors, and keep one consumerID and one actorId";
     Problem::new(ProblemKind::EventsRepeated, what, advice).about(format!("{}/{topic}/{kind}", topic.namespace))
 }
 

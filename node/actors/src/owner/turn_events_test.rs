@@ -1,6 +1,7 @@
 //! Turns that handle an event, and events that a turn publishes.
 
 use callboard_base::clock;
+use callboard_base::problems::ProblemKind;
 use callboard_engine::actor::handlers::WriteOrigin;
 use callboard_machine::partition::topic::{BacklogLimit, BacklogOverflow, EventRecord, TopicOp, TopicRejection};
 use callboard_machine::partition::{ActorOp, CommandRejection};
@@ -143,4 +144,20 @@ async fn a_full_backlog_refuses_a_publish_of_a_turn_but_never_fails_its_commit()
     answered(next).await.expect("an answer");
     assert_eq!((published(&stage).len(), seen(&stage)), (3, Some(4)));
     stage.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_event_that_comes_again_under_another_group_or_expression_is_a_problem() {
+    for (name, is_listed) in [("dogs\0a", true), ("cats\0b", true), ("dogs\0b", false)] {
+        let mut stage = Stage::open().await;
+        for name in ["cats\0a", name] {
+            let mark = EventMark { shard: shard("meals"), group: name.to_owned(), position: 3, revision: 1 };
+            let mut call = stage.turn("felix", Some(mark));
+            stage.asked_by(&mut call).await.answer();
+            answered(call).await.expect("an answer");
+        }
+        let problems = stage.context.tasks.problems().list();
+        assert_eq!(problems.iter().any(|one| one.kind == ProblemKind::EventsRepeated), is_listed, "{name:?}");
+        stage.end().await;
+    }
 }

@@ -204,6 +204,13 @@ impl<K: Ord, V> OutputGate<K, V> {
         Ok(held)
     }
 
+    /// Takes the value of the key out of the running turn, because a later write has replaced it outside the gate.
+    pub fn withdraw(&mut self, key: &K) {
+        if let Some(turn) = &mut self.turn {
+            turn.bytes -= turn.values.remove(key).map_or(0, |(_, bytes)| bytes);
+        }
+    }
+
     /// Ends the running turn and keeps its writes. Returns the commit that its answer waits for, also if it has written
     /// nothing: it may have read what earlier turns wrote.
     pub fn keep_turn(&mut self) -> CommitNumber {

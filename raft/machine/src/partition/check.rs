@@ -87,6 +87,7 @@ pub fn check_op(op: &ActorOp) -> Result<usize, LimitExceeded> {
             within("data of a dropped reminder", data, MAX_DROP_DATA_BYTES)?;
             Ok(name.len() + data)
         }
+        ActorOp::Intent { id: _, record } => Ok(record.as_ref().map_or(0, |record| record.len())),
         ActorOp::DeleteActor | ActorOp::Key(KeyOp::ForgetAll) => Ok(0),
         ActorOp::Key(KeyOp::Use { key, answer, max_keys: _ }) => {
             within("idempotency key", key.id.len(), MAX_STATE_KEY_BYTES)?;

@@ -8,7 +8,7 @@ use callboard_types::{Activation, ActorKey, Epoch, NodeId, ReplicaId, ShardKey, 
 
 use super::hold::RestoreHold;
 use super::idempotency::{KeyOp, KeyRefusal};
-use super::table::{ReminderSpec, StoredReminder};
+use super::table::{IntentId, ReminderSpec, StoredReminder};
 use super::topic::{ShardHead, TopicOp, TopicRejection};
 
 /// One entry of a partition's log.
@@ -154,6 +154,14 @@ pub enum ActorOp {
         /// Empty: it had none. `None`: it was too large to be kept.
         data: Option<Bytes>,
     },
+    /// Stores or deletes an intent: the record of a write that the owner holds in memory. A later owner finds the record
+    /// if the write was lost.
+    Intent {
+        /// It belongs to the partition, not to the actor.
+        id: IntentId,
+        /// The machine does not interpret it. `None` deletes it.
+        record: Option<Bytes>,
+    },
     /// Deletes everything of the actor: state, reminders, and the record of its last write.
     DeleteActor,
     /// Changes a shard of a topic. Nodes of protocol 2 cannot read it.
@@ -168,6 +176,11 @@ pub enum ActorOp {
 }
 
 impl ActorOp {
+    /// The name of the reminder that the operation registers or deletes.
+    pub fn changed_reminder(&self) -> Option<&str> {
+        if let Self::PutReminder { name, .. } | Self::DeleteReminder { name } = self { Some(name) } else { None }
+    }
+
     /// About how many bytes of an app's data the operation brings. 0: a full disk takes it.
     pub fn added_bytes(&self) -> u64 {
         const ROW: usize = 64;

@@ -19,11 +19,12 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
+use bytes::Bytes;
 use callboard_types::{ActorKey, Timestamp};
 
 use super::command::{ActorCommand, ActorOp, CommandRejection, PartitionEffect};
 use super::idempotency::KeyDraft;
-use super::table::{DroppedFiring, PartitionRows, ReminderSpec, StateValue, StoredReminder, visible};
+use super::table::{DroppedFiring, IntentId, PartitionRows, ReminderSpec, StateValue, StoredReminder, visible};
 use super::topic::{TopicDraft, restored_shard};
 use crate::limits;
 
@@ -45,6 +46,7 @@ pub(super) struct CommandWrites {
     reminders: BTreeMap<String, ReminderChange>,
     /// Each with the position of the operation that gave the occurrence up.
     dropped: Vec<(u32, DroppedFiring)>,
+    intents: Vec<(IntentId, Option<Bytes>)>,
     topics: TopicDraft,
     keys: KeyDraft,
 }
@@ -128,6 +130,7 @@ impl<'a, T: PartitionRows> CommandDraft<'a, T> {
                 };
                 self.changes.dropped.push((position, firing));
             }
+            ActorOp::Intent { id, record } => self.changes.intents.push((*id, record.clone())),
             ActorOp::Key(op) => {
                 let verdict = self.changes.keys.take(self.tables, &self.command.actor, self.command.now, op)?;
                 return Ok(verdict.map_err(CommandRejection::Key));
@@ -270,6 +273,9 @@ impl CommandWrites {
         self.keys.write(tables, index, actor)?;
         if !self.dropped.is_empty() {
             push_dropped(tables, index, self.dropped)?;
+        }
+        for (id, record) in self.intents {
+            tables.set_intent(id, record)?;
         }
         let mut effects = write_reminders(tables, actor, self.reminders)?;
         effects.extend(restored);

@@ -7,11 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::ops::Range;
 
+use bytes::Bytes;
 use callboard_types::{ActorKey, Timestamp};
 
 use super::hold::RestoreHold;
 use super::table::{
-    DroppedFiring, LastWrite, PartitionOwnership, PartitionRows, ReminderSpec, StateValue, StoredReminder,
+    DroppedFiring, IntentId, LastWrite, PartitionOwnership, PartitionRows, ReminderSpec, StateValue, StoredReminder,
 };
 
 /// The rows of one partition.
@@ -27,6 +28,7 @@ pub struct MemoryTables {
     due: BTreeSet<(Timestamp, ActorKey, String)>,
     last_writes: BTreeMap<ActorKey, LastWrite>,
     dropped: BTreeMap<(u64, u32), DroppedFiring>,
+    intents: BTreeMap<IntentId, Bytes>,
 }
 
 impl MemoryTables {
@@ -176,6 +178,14 @@ impl PartitionRows for MemoryTables {
 
     fn pop_oldest_dropped(&mut self) -> Result<(), Infallible> {
         self.dropped.pop_first();
+        Ok(())
+    }
+
+    fn set_intent(&mut self, id: IntentId, record: Option<Bytes>) -> Result<(), Infallible> {
+        match record {
+            Some(record) => self.intents.insert(id, record),
+            None => self.intents.remove(&id),
+        };
         Ok(())
     }
 }

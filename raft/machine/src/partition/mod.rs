@@ -35,5 +35,6 @@ pub use command::{
 pub use hold::{HoldScope, RestoreHold};
 pub use memory::MemoryTables;
 pub use table::{
-    DroppedFiring, LastWrite, PartitionOwnership, PartitionRows, ReminderSpec, StateValue, StoredReminder, visible,
+    DroppedFiring, IntentId, LastWrite, PartitionOwnership, PartitionRows, ReminderSpec, StateValue, StoredReminder,
+    visible,
 };

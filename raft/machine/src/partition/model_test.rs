@@ -205,7 +205,7 @@ impl Model {
                 self.dropped.push((name.clone(), *reminder_version, *occurrence, due, command.now.0));
             }
             ActorOp::Key(_) => unreachable!("keys have tests of their own"),
-            ActorOp::ReminderDiscarded { .. } => unreachable!("it changes no reminder"),
+            ActorOp::ReminderDiscarded { .. } | ActorOp::Intent { .. } => unreachable!("it changes no reminder"),
             ActorOp::Topic { .. } => unreachable!("topics have a model of their own"),
             ActorOp::DeleteActor => {
                 self.state.retain(|(actor, _), _| *actor != command.actor);

@@ -98,6 +98,15 @@ pub struct DroppedFiring {
     pub data: Option<Bytes>,
 }
 
+/// The key of an [intent](super::ActorOp::Intent).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct IntentId {
+    /// The epoch whose owner holds the write.
+    pub epoch: Epoch,
+    /// That owner counts its intents.
+    pub number: u64,
+}
+
 /// The owner of the partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PartitionOwnership {
@@ -268,6 +277,13 @@ pub trait PartitionRows {
     ///
     /// The store cannot be read or written.
     fn pop_oldest_dropped(&mut self) -> Result<(), Self::Error>;
+
+    /// Stores the record of an intent. `None` deletes it.
+    ///
+    /// # Errors
+    ///
+    /// The store cannot be written.
+    fn set_intent(&mut self, id: IntentId, record: Option<Bytes>) -> Result<(), Self::Error>;
 }
 
 #[cfg(test)]

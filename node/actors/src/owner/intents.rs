@@ -1,0 +1,208 @@
+//! Reports the changes of reminders that are lost with a turn, although they may come from another client.
+//!
+//! A request without a context stays in the running turn, because it may be the turn's own. Another client would never
+//! learn that the turn has failed. So the owner commits an *intent* before it answers, and the turn's commit deletes
+//! the intent. Each intent that remains stands for a lost change, also after a crash: the owner logs it, reports a
+//! problem, and lists a registration with the dropped reminders.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use callboard_base::clock;
+use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
+use callboard_engine::reminder::job;
+use callboard_machine::limits::MAX_DROP_DATA_BYTES;
+use callboard_machine::partition::topic::TopicRow;
+use callboard_machine::partition::{ActorOp, IntentId};
+use callboard_types::{ActorKey, Epoch, Timestamp};
+use tokio::sync::{Mutex, mpsc};
+
+use super::reads::OwnerReads;
+use super::writes::{OwnerWrites, StateWrite};
+use crate::protocol::owner_error::Error;
+
+/// So many intents wait for their check. Further ones are left to the next epoch.
+const MAX_ENDED: usize = 65_536;
+/// The pause after the store or the log has failed.
+const TRY_AGAIN: Duration = Duration::from_secs(1);
+
+/// The intents of one epoch.
+pub(super) struct ReminderIntents {
+    epoch: Epoch,
+    /// How many the epoch has begun.
+    begun: AtomicU64,
+    /// The intents whose changes are not held any more.
+    ended: mpsc::Sender<IntentId>,
+    unchecked: Mutex<mpsc::Receiver<IntentId>>,
+    reads: OwnerReads,
+    writes: Arc<OwnerWrites>,
+    problems: NodeProblems,
+}
+
+/// An intent in the log. It lives as long as its change is held. When it is dropped, the owner checks whether a commit
+/// has deleted it.
+pub(super) struct HeldIntent {
+    pub id: IntentId,
+    ended: mpsc::Sender<IntentId>,
+}
+
+impl HeldIntent {
+    /// The operation that deletes it.
+    pub fn resolution(&self) -> ActorOp {
+        ActorOp::Intent { id: self.id, record: None }
+    }
+}
+
+impl Drop for HeldIntent {
+    fn drop(&mut self) {
+        let _left_to_next_epoch = self.ended.try_send(self.id);
+    }
+}
+
+impl ReminderIntents {
+    pub fn new(epoch: Epoch, reads: OwnerReads, writes: Arc<OwnerWrites>, problems: NodeProblems) -> Self {
+        let (ended, unchecked) = mpsc::channel(MAX_ENDED);
+        Self { epoch, begun: AtomicU64::new(0), ended, unchecked: Mutex::new(unchecked), reads, writes, problems }
+    }
+
+    /// Commits an intent for each operation that changes a reminder.
+    pub async fn begin(&self, actor: &ActorKey, ops: &[ActorOp]) -> Result<Vec<Arc<HeldIntent>>, Error> {
+        let mut intents = Vec::new();
+        for change in ops.iter().filter_map(|op| ReminderChange::of(actor, op)) {
+            let id = IntentId { epoch: self.epoch, number: self.begun.fetch_add(1, Ordering::Relaxed) };
+            self.commit(actor, vec![ActorOp::Intent { id, record: Some(change.encode()) }]).await?;
+            intents.push(Arc::new(HeldIntent { id, ended: self.ended.clone() }));
+        }
+        Ok(intents)
+    }
+
+    /// Deletes intents without a report, because their request is not held after all.
+    pub async fn cancel(&self, actor: &ActorKey, intents: &[Arc<HeldIntent>]) -> Result<(), Error> {
+        if intents.is_empty() {
+            return Ok(());
+        }
+        self.commit(actor, intents.iter().map(|intent| intent.resolution()).collect()).await
+    }
+
+    /// Reports what earlier epochs have left, and then what this one loses. Runs until it is dropped.
+    pub async fn run(&self) {
+        self.report_all(IntentId { epoch: Epoch::NONE, number: 0 }..IntentId { epoch: self.epoch, number: 0 }).await;
+        let mut unchecked = self.unchecked.lock().await;
+        while let Some(id) = unchecked.recv().await {
+            self.report_all(id..IntentId { number: id.number + 1, ..id }).await;
+        }
+    }
+
+    async fn report_all(&self, ids: Range<IntentId>) {
+        while let Err(error) = self.try_to_report(&ids).await {
+            tracing::debug!(%error, "cannot check for reminders that were lost with their turns");
+            tokio::time::sleep(TRY_AGAIN).await;
+        }
+    }
+
+    async fn try_to_report(&self, ids: &Range<IntentId>) -> Result<(), Error> {
+        let mut from = ids.start;
+        loop {
+            let rest = from..ids.end;
+            let found = self.reads.scan(move |reader| reader.intents(rest)).await?;
+            if found.is_empty() {
+                return Ok(());
+            }
+            for (id, record) in found {
+                match ReminderChange::decode(&record) {
+                    Some(change) => self.report(id, change).await?,
+                    None => tracing::error!(?id, "the record of a reminder that was lost with its turn is damaged"),
+                }
+                from = IntentId { number: id.number + 1, ..id };
+            }
+        }
+    }
+
+    async fn report(&self, id: IntentId, change: ReminderChange) -> Result<(), Error> {
+        let ReminderChange { actor, name, registered } = change;
+        let resolution = ActorOp::Intent { id, record: None };
+        if let Some((due, data)) = registered {
+            self.commit(&actor, vec![resolution, ActorOp::ReminderDiscarded { name: name.clone(), due, data }]).await?;
+            tracing::warn!(%actor, name, "a reminder is dropped: it was registered during a turn that has failed");
+            self.problems.record(reminders_dropped(&actor), 1);
+        } else {
+            self.commit(&actor, vec![resolution]).await?;
+            tracing::warn!(%actor, name, "a reminder stays: it was deleted during a turn that has failed");
+            self.problems.record(writes_discarded(&actor), 1);
+        }
+        Ok(())
+    }
+
+    async fn commit(&self, actor: &ActorKey, ops: Vec<ActorOp>) -> Result<(), Error> {
+        self.writes.propose(actor.clone(), StateWrite { author: None, ops, now: clock::wall() }).await
+    }
+}
+
+/// What an intent records.
+#[derive(Debug, PartialEq, Eq)]
+struct ReminderChange {
+    actor: ActorKey,
+    name: String,
+    /// The first due time, and the data unless it is too large to keep. `None`: the reminder is deleted.
+    registered: Option<(Timestamp, Option<Bytes>)>,
+}
+
+impl ReminderChange {
+    fn of(actor: &ActorKey, op: &ActorOp) -> Option<Self> {
+        let name = op.changed_reminder()?.to_owned();
+        let ActorOp::PutReminder { spec, due, .. } = op else {
+            return Some(Self { actor: actor.clone(), name, registered: None });
+        };
+        let data = Some(spec.data.clone().unwrap_or_default()).filter(|data| data.len() <= MAX_DROP_DATA_BYTES);
+        Some(Self { actor: actor.clone(), name, registered: Some((*due, data)) })
+    }
+
+    /// The bytes are part of the disk format.
+    fn encode(self) -> Bytes {
+        let ActorKey { namespace, actor_type, actor_id } = self.actor;
+        let texts = vec![namespace.to_string(), actor_type.to_string(), actor_id.to_string(), self.name];
+        (texts, self.registered).to_row()
+    }
+
+    fn decode(record: &Bytes) -> Option<Self> {
+        let (texts, registered): (Vec<String>, _) = TopicRow::from_row(record)?;
+        let [namespace, actor_type, actor_id, name] = <[String; 4]>::try_from(texts).ok()?;
+        Some(Self { actor: ActorKey::new(namespace, actor_type, actor_id), name, registered })
+    }
+}
+
+/// The problem of a type that has a new entry in the list of dropped reminders.
+pub(super) fn reminders_dropped(actor: &ActorKey) -> Problem {
+    let (what, advice) = match job::app_of(&actor.actor_type) {
+        Some(app_id) => (format!("runs of jobs of {app_id} were dropped"), "see why with `callboard jobs`"),
+        None => (format!("reminders of {} were dropped", actor.actor_type), "see why with `callboard reminders`"),
+    };
+    Problem::new(ProblemKind::RemindersDropped, what, advice).about(&*actor.actor_type)
+}
+
+/// The problem of a type whose failed turns have taken other writes with them.
+pub(super) fn writes_discarded(actor: &ActorKey) -> Problem {
+    let what = format!("failed turns of {} have discarded writes that may come from other clients", actor.actor_type);
+    let advice = "let other clients call a method of the actor, and let its turns pass their traceparent on";
+    Problem::new(ProblemKind::WritesDiscarded, what, advice).about(&*actor.actor_type)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_matches_its_golden_vector() {
+        let registered = || Some((Timestamp(5), Some(Bytes::from_static(b"x"))));
+        let change =
+            || ReminderChange { actor: ActorKey::new("n", "t", "i"), name: "r".into(), registered: registered() };
+        let golden = Bytes::from_static(
+            b"\x01\0\0\0\x04\0\0\0\x01n\0\0\0\x01t\0\0\0\x01i\0\0\0\x01r\x01\0\0\0\0\0\0\0\x05\x01\0\0\0\x01x",
+        );
+        assert_eq!(change().encode(), golden);
+        assert_eq!(ReminderChange::decode(&golden), Some(change()));
+    }
+}
