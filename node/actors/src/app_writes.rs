@@ -9,8 +9,8 @@
 
 use std::sync::Arc;
 
-use callboard_base::clock;
 use callboard_base::http::trace_context::SpanContext;
+use callboard_base::problems::{Problem, ProblemKind};
 use callboard_base::tasks::Tasks;
 use callboard_engine::actor::fence::WriteToken;
 use callboard_engine::actor::handlers::{TurnContext, WriteOrigin, WriteTarget};
@@ -22,7 +22,6 @@ use crate::error::Error;
 use crate::host::ActorHost;
 use crate::host::handlers::context_of;
 use crate::host::write_lock::{WriteLock, WriteLockGuard};
-use crate::owner::DiscardedWrites;
 use crate::protocol::owner_error::Error as OwnerError;
 use crate::protocol::{ActorRequest, WriteAuthor};
 use crate::router::ActorRouter;
@@ -102,6 +101,11 @@ impl AppWrites {
         // new instance of the actor.
         let instance = self.host.instance(actor);
         let origin = self.origin(actor, source, WriteTarget::State)?;
+        if let WriteSource::App(context) = source
+            && self.host.handlers().is_in_doubt(actor, context)
+        {
+            self.tasks.problems().record(writes_in_doubt(actor), 1);
+        }
         if self.stop.is_closed() {
             return Box::pin(self.save_at_end(actor, origin, ops, now)).await;
         }
@@ -228,20 +232,11 @@ impl AppWrites {
     }
 }
 
-/// Adds the reminders that failed turns have discarded to the list of dropped ones, until the node stops.
-pub(crate) async fn list_discarded(discards: DiscardedWrites, router: Arc<ActorRouter>) {
-    let listing = async {
-        loop {
-            let (actor, op) = discards.next().await;
-            let request = ActorRequest::Commit { author: None, ops: vec![op], now: clock::wall() };
-            if let Err(error) = router.call_owner::<()>(&actor, request).await {
-                tracing::error!(%actor, %error, "cannot add a discarded reminder to the list of dropped ones");
-            }
-        }
-    };
-    tokio::select! {
-        biased;
-        () = router.tasks.stopping() => {}
-        () = listing => {}
-    }
+fn writes_in_doubt(ActorKey { actor_type, .. }: &ActorKey) -> Problem {
+    let what = format!(
+        "the app has closed the connection of a handler of {actor_type}; if that handler ran on, it may have written \
+         during a later turn"
+    );
+    let advice = "look for a crash or a server timeout in the app's log, and let turns pass their traceparent on";
+    Problem::new(ProblemKind::WritesInDoubt, what, advice).about(&**actor_type)
 }

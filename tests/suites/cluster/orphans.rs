@@ -56,6 +56,15 @@ async fn problem(node: &Node, kind: &str) -> Value {
     eventually(TIMEOUT, &format!("the status lists {kind}"), async || node.listed_problem(kind).await).await
 }
 
+/// Waits until the list has an entry, and returns the names.
+async fn dropped_reminders(node: &Node) -> Vec<Value> {
+    let dropped = eventually(TIMEOUT, "a reminder is listed as dropped", async || {
+        let listed = node.get("/cluster/v1/firings/dropped").send().await.expect(200).json();
+        listed["rows"].as_array().filter(|dropped| !dropped.is_empty()).cloned()
+    });
+    dropped.await.iter().map(|row| row["name"].clone()).collect()
+}
+
 /// Each event of `meals` is a turn of felix.
 fn with_meals(setup: Setup) -> Setup {
     subscribed(setup, "meals", json!({"actorType": CAT, "actorMethod": "eat", "actorId": "event.data.cat"}))
@@ -181,6 +190,43 @@ async fn a_quarantined_actor_runs_at_another_host_and_waits_when_that_has_left()
     assert_eq!(cluster.app(first).count(FELIX), 0);
 }
 
+#[tokio::test]
+async fn a_handler_whose_connection_the_app_has_closed_cannot_write_between_turns_and_is_listed_in_one() {
+    let app = App::hosting(&[CAT]).await;
+    let node = Setup::default().app(&app).arg(LONG_TIMEOUT).ready().await;
+    app.on(&format!("{FELIX}/method/time-out"), async |_| Reply::hang_up());
+    node.call(CAT, "felix", "time-out").await.expect(500);
+    node.call(CAT, "felix", "stroke").await.expect(200);
+    save(&node, "felix", "slow", None).await.expect_error(400, "ERR_ACTOR_INSTANCE_MISSING", "closed the connection");
+    let turn = stall(&node, &app).await;
+    save(&node, "felix", "fish", Some(&turn)).await.expect_empty();
+    save(&node, "felix", "milk", None).await.expect_empty();
+    assert_eq!(problem(&node, "writes-in-doubt").await["count"], 1);
+}
+
+#[tokio::test]
+async fn changes_of_reminders_without_a_context_are_reported_after_the_node_has_ended_in_their_turn() {
+    for is_killed in [true, false] {
+        let app = App::hosting(&[CAT]).await;
+        let flags = [LONG_TIMEOUT, "--commit-at-turn-end=cat", "--dapr-graceful-shutdown-seconds=1"];
+        let mut node = Setup::default().app(&app).args(&flags).ready().await;
+        remind(&node, "old", None).await.expect_empty();
+        let turn = stall(&node, &app).await;
+        remind(&node, "its-own", Some(&turn)).await.expect_empty();
+        remind(&node, "plain", None).await.expect_empty();
+        node.delete(&format!("/v1.0{FELIX}/reminders/old")).send().await.expect_empty();
+        if !is_killed {
+            node.terminate();
+            node.wait_end(TIMEOUT).await;
+        }
+        node.restart_ready().await;
+        assert_eq!(dropped_reminders(&node).await, ["plain"]);
+        for kind in ["reminders-dropped", "writes-discarded"] {
+            problem(&node, kind).await;
+        }
+    }
+}
+
 /// The owner is on another node than the app.
 #[tokio::test]
 async fn a_failed_turn_keeps_the_reminder_of_another_trace_and_lists_one_without_a_context() {
@@ -208,12 +254,7 @@ async fn a_failed_turn_keeps_the_reminder_of_another_trace_and_lists_one_without
     save(&node, "felix", "fish", Some(OTHER_TRACE)).await.expect_empty();
     gate.let_through(1);
 
-    let dropped = eventually(TIMEOUT, "a reminder is listed as dropped", async || {
-        let listed = node.get("/cluster/v1/firings/dropped").send().await.expect(200).json();
-        listed["rows"].as_array().filter(|dropped| !dropped.is_empty()).cloned()
-    })
-    .await;
-    assert_eq!(dropped.iter().map(|row| &row["name"]).collect::<Vec<_>>(), ["plain"]);
+    assert_eq!(dropped_reminders(&node).await, ["plain"]);
     for (name, _, status) in reminders {
         node.get(&format!("/v1.0{FELIX}/reminders/{name}")).send().await.expect(status);
     }

@@ -77,7 +77,7 @@ impl AppHandlers {
             slot
         });
         self.file.write(slot, Some(&handler));
-        RunningHandler { handlers: self, slot, end: HandlerEnd::Unseen }
+        RunningHandler { handlers: self, slot, process: self.view.borrow().app_process, end: HandlerEnd::Unseen }
     }
 
     /// Whether the app must get no request for the actor, because it may still run an orphan of it.
@@ -88,6 +88,11 @@ impl AppHandlers {
     /// See [`HandlerTable::origin`].
     pub fn origin(&self, actor: &ActorKey, of: TurnContext, target: WriteTarget) -> Result<WriteOrigin, OrphanWrite> {
         self.list.lock().table.origin(actor, of, target, || self.now())
+    }
+
+    /// See [`HandlerTable::is_in_doubt`].
+    pub fn is_in_doubt(&self, actor: &ActorKey, context: TurnContext) -> bool {
+        self.list.lock().table.is_in_doubt(actor, context, || self.now())
     }
 
     /// See [`HandlerTable::gated_turn`].
@@ -129,6 +134,8 @@ enum HandlerEnd {
     /// The app has answered, or has not got the request.
     Complete,
     CutOff,
+    /// The app has closed the connection.
+    Disconnected,
     /// The node has given the request up.
     Unseen,
 }
@@ -137,6 +144,8 @@ enum HandlerEnd {
 pub(super) struct RunningHandler<'a> {
     handlers: &'a AppHandlers,
     slot: usize,
+    /// The process of the app that has got the request.
+    process: u64,
     end: HandlerEnd,
 }
 
@@ -147,8 +156,7 @@ impl RunningHandler<'_> {
             Some(AppError::TimedOut(_)) => HandlerEnd::Unseen,
             // A node that stops closes streams and connections itself.
             Some(AppError::Lost(_)) if self.handlers.app.is_draining() => HandlerEnd::Unseen,
-            // Servers close the connection when a handler crashes. A quarantine would turn each crash into an outage.
-            Some(AppError::Lost(_) | AppError::Silent(_)) => HandlerEnd::CutOff,
+            Some(AppError::Lost(_) | AppError::Silent(_)) => HandlerEnd::Disconnected,
             None
             | Some(
                 AppError::TooLarge { .. }
@@ -170,6 +178,10 @@ impl RunningHandler<'_> {
 impl Drop for RunningHandler<'_> {
     fn drop(&mut self) {
         let handlers = self.handlers;
+        let timeout = || {
+            let now = handlers.now();
+            AppMoment { time: now.time.saturating_add(handlers.orphan_timeout), ..now }
+        };
         let state = match self.end {
             HandlerEnd::Complete => {
                 // The file comes first: another thread may take the slot as soon as it is free.
@@ -177,10 +189,8 @@ impl Drop for RunningHandler<'_> {
                 return handlers.list.lock().table.forget(self.slot);
             }
             HandlerEnd::CutOff => HandlerState::CutOff,
-            HandlerEnd::Unseen => {
-                let now = handlers.now();
-                HandlerState::Orphan(AppMoment { time: now.time.saturating_add(handlers.orphan_timeout), ..now })
-            }
+            HandlerEnd::Disconnected => HandlerState::Disconnected(AppMoment { process: self.process, ..timeout() }),
+            HandlerEnd::Unseen => HandlerState::Orphan(timeout()),
         };
         handlers.change(|list| list.table.set_state(self.slot, state));
     }

@@ -48,6 +48,8 @@ kinds! {
     BackupFailing = "backup-failing", critical: true;
     /// Calls of actors wait for each other.
     Deadlock = "deadlock", critical: true;
+    /// An ingress refuses all requests.
+    IngressDown = "ingress-down", critical: true;
     /// There is no recent sign of a registered node.
     NodeDown = "node-down", critical: false;
     /// A node is up, but has not sent its report.
@@ -72,11 +74,17 @@ kinds! {
     BackupChainBroken = "backup-chain-broken", critical: false;
     /// Only some of the nodes that back up to one URL have a key.
     BackupKeysDiffer = "backup-keys-differ", critical: false;
+    /// An ingress cannot serve a bundle, a route or a change, or lacks a secret or a certificate.
+    IngressDegraded = "ingress-degraded", critical: false;
+    /// A resource file has an error, or the files cannot be used together.
+    ResourceInvalid = "resource-invalid", critical: false;
+    /// A subscription of an app gets no events.
+    SubscriptionRefused = "subscription-refused", critical: false;
     /// Events were removed before every consumer group had handled them.
     EventsDropped = "events-dropped", critical: false;
     /// Events wait for a consumer group that has no subscriber. They are deleted with the group after seven days.
     GroupAbsent = "group-absent", critical: false;
-    /// Actors get the same events under two consumer groups.
+    /// Actors get the same events under two subscriptions.
     EventsRepeated = "events-repeated", critical: false;
     /// A consumer group has given up events, which wait for an operator.
     EventsParked = "events-parked", critical: false;
@@ -86,6 +94,8 @@ kinds! {
     RemindersWaiting = "reminders-waiting", critical: false;
     /// Acknowledged writes were discarded with a turn that failed.
     WritesDiscarded = "writes-discarded", critical: false;
+    /// Writes were accepted that may come from a handler whose connection the app had closed.
+    WritesInDoubt = "writes-in-doubt", critical: false;
     /// Calls have run again after their turns were cut off, so they may have had their effect twice.
     CallsRepeated = "calls-repeated", critical: false;
     /// Actors stay away from an app process that may still run their handlers.

@@ -6,14 +6,17 @@
 //!
 //! ```text
 //!   Running --the app answers--> (forgotten)
-//!      |  \---a move has cut the turn off, or the app closes the connection---> CutOff
-//!      \------the node ends or gives up--> Orphan --timeout, or the app ends--> CutOff
+//!      |---the app answers after a move has cut the turn off------------------------> CutOff
+//!      |---the node ends or gives up------> Orphan --------timeout, or the app ends--> CutOff
+//!      \---the app closes the connection--> Disconnected --timeout, or the app ends--> CutOff
 //! ```
 //!
-//! Two rules keep such writes out:
+//! Three rules keep such writes out:
 //!
 //! - An actor with an orphan is *quarantined*: the app gets no request for it, and may not write to it.
 //! - A write is refused at any time if its context names a turn of the same actor that was cut off.
+//! - A server closes a connection when a handler crashes, but also when it is slow. A quarantine would turn each crash
+//!   into an outage. So an actor with a disconnected handler gets its turns, but may write its state only in them.
 //!
 //! The word, and the idea to wait until orphans have expired, are from Nelson, "Remote Procedure Call", 1981.
 
@@ -84,6 +87,12 @@ pub struct AppMoment {
     pub process: u64,
 }
 
+impl AppMoment {
+    fn is_before(self, end: Self) -> bool {
+        self.time < end.time && self.process <= end.process
+    }
+}
+
 /// What the host knows of a handler.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HandlerState {
@@ -91,6 +100,8 @@ pub enum HandlerState {
     Running,
     /// It may run until this time, in this process.
     Orphan(AppMoment),
+    /// The app has closed its connection. It has crashed, or may run until this time, in this process.
+    Disconnected(AppMoment),
     /// It has ended, or is assumed to have ended. Its context is not valid any more.
     CutOff,
 }
@@ -112,7 +123,15 @@ pub struct AppHandler {
 
 impl AppHandler {
     fn is_orphan(&self, now: AppMoment) -> bool {
-        matches!(self.state, HandlerState::Orphan(until) if now.time < until.time && now.process <= until.process)
+        matches!(self.state, HandlerState::Orphan(until) if now.is_before(until))
+    }
+
+    fn is_disconnected(&self, now: AppMoment) -> bool {
+        matches!(self.state, HandlerState::Disconnected(until) if now.is_before(until))
+    }
+
+    fn is_running(&self) -> bool {
+        self.state == HandlerState::Running
     }
 
     fn gated_mark(&self) -> Option<TurnMark> {
@@ -149,6 +168,12 @@ pub enum OrphanWrite {
     /// The actor is quarantined.
     #[error("this app may still run a handler of the actor that was cut off; see --orphan-timeout")]
     Quarantined,
+    /// The actor has a disconnected handler, and no turn.
+    #[error(
+        "the app has closed the connection of a handler of the actor, and this write is outside of any turn; \
+         see --orphan-timeout"
+    )]
+    Disconnected,
 }
 
 /// The handlers of one app. Each keeps its slot, a small number, until the table forgets it.
@@ -158,6 +183,7 @@ pub struct HandlerTable {
     by_actor: BTreeSet<(ActorDigest, usize)>,
     /// The gated turns. `None`: it does not run any more.
     gated: BTreeMap<TurnMark, Option<ActorKey>>,
+    /// Those that are orphans or disconnected.
     orphans: BTreeSet<usize>,
     /// The oldest first.
     cut_off: VecDeque<usize>,
@@ -196,9 +222,18 @@ impl HandlerTable {
         }
     }
 
-    /// The host does not wait for the handler any more, and keeps it as an orphan or as cut off.
+    /// The host does not wait for the handler any more, and keeps it in this state.
     pub fn set_state(&mut self, slot: usize, state: HandlerState) {
         debug_assert_ne!(state, HandlerState::Running, "a handler never runs again");
+        if let HandlerState::Disconnected(_) = state {
+            // The latest one is enough, so an actor that crashes again and again does not fill the table.
+            let mut of_actor = slots_of(&self.by_actor, self.handlers[slot].actor);
+            let earlier = of_actor.find(|at| matches!(self.handlers[*at].state, HandlerState::Disconnected(_)));
+            drop(of_actor);
+            if let Some(earlier) = earlier {
+                self.set_state(earlier, HandlerState::CutOff);
+            }
+        }
         self.handlers[slot].state = state;
         self.gated.extend(self.handlers[slot].gated_mark().map(|mark| (mark, None)));
         self.changed.push(slot);
@@ -211,13 +246,15 @@ impl HandlerTable {
         }
     }
 
-    /// Ends the orphans whose time or process is over. Returns the actors that are still quarantined.
+    /// Ends the handlers whose time or process is over. Returns the actors that are still quarantined.
     pub fn expire(&mut self, now: AppMoment) -> BTreeSet<ActorDigest> {
-        let expired: Vec<_> = self.orphans.iter().copied().filter(|at| !self.handlers[*at].is_orphan(now)).collect();
+        let may_run = |handler: &AppHandler| handler.is_orphan(now) || handler.is_disconnected(now);
+        let expired: Vec<_> = self.orphans.iter().copied().filter(|at| !may_run(&self.handlers[*at])).collect();
         for slot in expired {
             self.set_state(slot, HandlerState::CutOff);
         }
-        self.orphans.iter().map(|slot| self.handlers[*slot].actor).collect()
+        let handlers = self.orphans.iter().map(|slot| &self.handlers[*slot]);
+        handlers.filter(|handler| handler.is_orphan(now)).map(|handler| handler.actor).collect()
     }
 
     /// Whether the app may still run an orphan of the actor. `now` is called only if there is any orphan.
@@ -248,7 +285,19 @@ impl HandlerTable {
         if self.is_quarantined(actor, &now) && !is_of_client() {
             return Err(OrphanWrite::Quarantined);
         }
+        let has_turn = || self.of(ActorDigest::of(actor)).any(AppHandler::is_running);
+        if target == WriteTarget::State && self.is_in_doubt(actor, context, &now) && !has_turn() {
+            return Err(OrphanWrite::Disconnected);
+        }
         Ok(origin)
+    }
+
+    /// Whether a write may come from a disconnected handler: the actor has one, and the context is of no running turn.
+    pub fn is_in_doubt(&self, actor: &ActorKey, context: TurnContext, now: impl Fn() -> AppMoment) -> bool {
+        let handlers = || self.of(ActorDigest::of(actor));
+        !self.orphans.is_empty()
+            && handlers().any(|handler| handler.is_disconnected(now()))
+            && !handlers().any(|handler| handler.is_running() && handler.context.is_related(context))
     }
 
     /// The actor whose running, gated turn has this mark. A request to publish names no actor.

@@ -1,6 +1,6 @@
 //! Which writes are refused, and when a quarantine ends.
 
-use super::OrphanWrite::{CutOff, Quarantined};
+use super::OrphanWrite::{CutOff, Disconnected, Quarantined};
 use super::WriteOrigin::{OtherTrace, Turn, Unknown};
 use super::*;
 
@@ -86,6 +86,30 @@ fn a_quarantine_ends_with_its_time_or_its_process_and_the_context_stays_refused(
         assert_eq!(table.expire(later).len(), 0);
         assert_eq!(origins(&table, "felix", traced(7, 1)), [Err(CutOff); 2]);
     }
+}
+
+#[test]
+fn an_actor_with_a_disconnected_handler_gets_turns_and_writes_its_state_only_in_them() {
+    let mut table = after_turn(HandlerState::Disconnected(TIMEOUT));
+    assert!(table.expire(NOW).is_empty() && !table.is_quarantined(&cat("felix"), || NOW));
+    assert_eq!(origins(&table, "felix", NONE), [Err(Disconnected), Ok(Unknown)]);
+    assert_eq!(origins(&table, "tom", NONE), [Ok(Unknown); 2]);
+    begin(&mut table, "felix", traced(8, 2));
+    assert_eq!(origins(&table, "felix", NONE), [Ok(Unknown); 2]);
+    assert_eq!(origins(&table, "felix", traced(7, 1)), [Err(CutOff); 2]);
+    let is_in_doubt = |context, now| table.is_in_doubt(&cat("felix"), context, || now);
+    assert_eq!([NONE, traced(8, 99)].map(|context| is_in_doubt(context, NOW)), [true, false]);
+    assert_eq!([TIMEOUT, AppMoment { process: 1, ..NOW }].map(|later| is_in_doubt(NONE, later)), [false; 2]);
+}
+
+#[test]
+fn only_the_latest_handler_of_an_actor_stays_disconnected() {
+    let mut table = HandlerTable::default();
+    for mark in 0..200 {
+        let slot = begin(&mut table, "felix", traced(9, mark));
+        table.set_state(slot, HandlerState::Disconnected(TIMEOUT));
+    }
+    assert_eq!([table.orphans.len(), table.handlers.len()], [1, 1 + MAX_CUT_OFF_PER_ACTOR]);
 }
 
 #[test]
