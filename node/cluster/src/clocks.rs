@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::clock::{self, OwnClock};
-use callboard_engine::cluster::clocks::{ClockSetBack, DOUBT};
+use callboard_base::problems::{Problem, ProblemKind};
+use callboard_engine::cluster::clocks::{ClockSetBack, ClockSetForward, DOUBT};
 use futures_util::future::join_all;
 
 use crate::clock_offsets::{clocks_off, describe_offset};
@@ -22,7 +23,13 @@ const HAND_OVER: Duration = Duration::from_secs(2);
 /// Compares the clocks until the tasks stop.
 pub async fn follow(own: OwnClock, joined: Arc<JoinedNode>, leadership: GroupLeadership) {
     let (mut set_back, mut told_at) = (ClockSetBack::default(), clock::monotonic());
+    let mut set_forward = ClockSetForward::default();
     loop {
+        let (now, wall) = clock::both();
+        // A clock that differs from the others has a problem of its own.
+        let step =
+            set_forward.note(now, wall).filter(|_| own.off_by() == 0 && !joined.groups().partitions().is_empty());
+        joined.tasks().problems().set(ProblemKind::ClockOff, step.map(early_expiry));
         let off = clocks_off(&joined, &joined.meta.state()).get(&joined.node()).copied();
         match (off, own.off_by()) {
             (Some(by), 0) => {
@@ -66,4 +73,12 @@ pub async fn follow(own: OwnClock, joined: Arc<JoinedNode>, leadership: GroupLea
             () = clock::next_beat(LOOK_AGAIN) => {}
         }
     }
+}
+
+fn early_expiry(step: Duration) -> Problem {
+    let what = format!(
+        "the clock was set forward by {} s, so locks, idempotency keys and values with a TTL end that much earlier",
+        step.as_secs()
+    );
+    Problem::new(ProblemKind::ClockOff, what, "check the clock, and the requests that clients have repeated since")
 }

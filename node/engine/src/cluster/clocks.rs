@@ -101,6 +101,32 @@ impl ClockSetBack {
     }
 }
 
+/// Notices that this node's wall clock was set far forward. Values that expire then end too early.
+#[derive(Debug, Default)]
+pub struct ClockSetForward {
+    /// The last readings of both clocks before that step.
+    before: Option<(Instant, Timestamp)>,
+}
+
+impl ClockSetForward {
+    /// Smaller steps are left to time synchronisation.
+    const STEP: Duration = Duration::from_secs(60);
+    /// After this time, the clock counts as right.
+    const REPORTED_FOR: Duration = Duration::from_secs(3_600);
+
+    /// By how much the clock was set forward in the last hour, unless it was set back again.
+    pub fn note(&mut self, now: Instant, wall: Timestamp) -> Option<Duration> {
+        let (then, wall_then) = *self.before.get_or_insert((now, wall));
+        let passed = now.saturating_since(then);
+        let by = wall.saturating_since(wall_then).saturating_sub(passed);
+        if by >= Self::STEP && passed < Self::REPORTED_FOR {
+            return Some(by);
+        }
+        self.before = Some((now, wall));
+        None
+    }
+}
+
 /// Judges the clock of `node`. `offsets`: the differences that this node has measured, with 0 for itself; `voters`:
 /// those of the meta group; `most`: the difference that the cluster allows.
 pub fn judge(
@@ -152,6 +178,14 @@ mod tests {
         let told = [100, 101, 41, 42, 101, 102, 90].map(|second| clock.note(Timestamp::from_secs(second)));
         let seconds = told.map(|by| by.map_or(0, |by| by.as_secs()));
         assert_eq!(seconds, [0, 0, 60, 0, 0, 0, 12]);
+    }
+
+    #[test]
+    fn a_clock_that_was_set_forward_is_reported_for_an_hour_or_until_it_is_set_back() {
+        let mut clock = ClockSetForward::default();
+        let readings = [(0, 100), (1, 130), (2, 631), (3, 632), (4, 133), (5, 234), (3_603, 3_832), (3_604, 3_833)];
+        let told = readings.map(|(now, wall)| clock.note(Instant(now * 1_000_000), Timestamp::from_secs(wall)));
+        assert_eq!(told.map(|by| by.map_or(0, |by| by.as_secs())), [0, 0, 500, 500, 0, 100, 100, 0]);
     }
 
     #[test]
