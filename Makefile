@@ -65,6 +65,7 @@ pictures: conversations ## a picture of each page of the console, in the target 
 	@cp $(CALLBOARD_PICTURES)/readme.png deploy/docs/console.png
 
 KUBERNETES := kubernetes-server=1.34.3 kubernetes-client=1.34.3 kubernetes-helm=4.2.0 etcd=3.4.16
+sdk-all: export CALLBOARD_INCREMENTS := 10000
 sdk-all: DATABASES := aiosmtpd redis postgresql etcd jq
 conversations: binaries
 	@.ci/packages python3-venv nodejs java curl chromium $(DATABASES)

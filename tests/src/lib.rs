@@ -25,6 +25,7 @@ pub mod raw;
 pub mod reaper;
 pub mod registry;
 pub mod relay;
+pub mod retries;
 pub mod slots;
 pub mod tls;
 pub mod together;

@@ -16,6 +16,9 @@ class DiaryInterface(ActorInterface):
     @actormethod(name='note')
     async def note(self, arguments: object) -> object: ...
 
+    @actormethod(name='add')
+    async def add(self) -> int: ...
+
 
 class Hobbit(Actor, DiaryInterface):
     async def note(self, arguments):
@@ -34,6 +37,12 @@ class Hobbit(Actor, DiaryInterface):
             raise
         handler['is'] = 'saved'
         return {'notes': notes}
+
+    async def add(self):
+        _, count = await self._state_manager.try_get_state('count')
+        count = (count or 0) + 1
+        await self._state_manager.set_state('count', count)
+        return count
 
 
 async def register(actor):

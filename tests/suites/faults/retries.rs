@@ -1,67 +1,19 @@
 //! Calls that are repeated with their idempotency keys while nodes are killed.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::Ipv4Addr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::sync::atomic::Ordering;
 
 use callboard_tests::app::Reply;
 use callboard_tests::cluster::Cluster;
-use callboard_tests::events::until_counted;
-use callboard_tests::http::{Session, request};
+use callboard_tests::http::Session;
 use callboard_tests::node::Setup;
-use callboard_tests::wait::{Gate, eventually};
-use futures_util::future::join_all;
+use callboard_tests::retries::RetryingCallers;
 use serde_json::json;
 
 use crate::dose::{INCREMENTS, dose};
 use crate::events::{COUNTER, add_one, expect_no_panic};
 use crate::scene::report;
-
-const CALLERS: usize = 16;
-/// After a crash, an actor may have to wait until an old handler cannot run any more.
-const SUCCEEDS_WITHIN: Duration = Duration::from_secs(180);
-
-/// The callers of the counter. Increment n has the key n.
-#[derive(Default)]
-struct RetryingCallers {
-    nodes: Vec<SocketAddr>,
-    session: Session,
-    /// Lets each round of faults have its share of the increments.
-    pace: Gate,
-    answered: AtomicU64,
-    failed: AtomicU64,
-    replayed: AtomicU64,
-}
-
-impl RetryingCallers {
-    /// Makes these increments one after the other. Returns each one with the count in its answer.
-    async fn run(&self, numbers: impl Iterator<Item = usize>) -> Vec<(usize, usize)> {
-        let mut counts = Vec::new();
-        for number in numbers {
-            self.pace.enter().await;
-            counts.push((number, self.increment(number).await));
-            self.answered.fetch_add(1, Ordering::Relaxed);
-        }
-        counts
-    }
-
-    /// Tries one node after the other until the call succeeds.
-    async fn increment(&self, number: usize) -> usize {
-        let mut nodes = self.nodes.iter().cycle().skip(number % self.nodes.len());
-        let answer = eventually(SUCCEEDS_WITHIN, "the increment succeeds", async || {
-            let call = request(*nodes.next()?, "POST", &format!("{COUNTER}/method/add"));
-            let answer = self.session.send(call.header("callboard-idempotency-key", &number.to_string())).await;
-            let answer = answer.ok().filter(|answer| answer.status == 200);
-            self.failed.fetch_add(u64::from(answer.is_none()), Ordering::Relaxed);
-            answer
-        })
-        .await;
-        let is_replayed = answer.header("callboard-idempotency-replayed").is_some();
-        self.replayed.fetch_add(u64::from(is_replayed), Ordering::Relaxed);
-        answer.text().parse().expect("a count")
-    }
-}
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "make faults"]
@@ -84,35 +36,29 @@ async fn increments_that_are_repeated_with_their_keys_while_nodes_are_killed_lea
         });
     });
     let nodes = (0..3).map(|at| cluster.node(at).http()).collect();
-    let callers = RetryingCallers { nodes, ..RetryingCallers::default() };
-    let all = || join_all((0..CALLERS).map(|first| callers.run((first..total).step_by(CALLERS))));
-    let until =
-        |count: usize| until_counted("answers", count as u64, async || callers.answered.load(Ordering::Relaxed));
+    let callers = RetryingCallers::new(nodes, &format!("{COUNTER}/method/add"));
     let faults = async {
         for round in 0..rounds {
             callers.pace.let_through(share);
-            until(round * share + share / 4).await;
+            callers.until_answered(round * share + share / 4).await;
             if round % 5 == 4 {
                 cluster.kill_all();
                 cluster.restart_all().await;
             } else {
                 cluster.kill(round % 3);
-                until(round * share + share / 2).await;
+                callers.until_answered(round * share + share / 2).await;
                 cluster.node_mut(round % 3).restart_ready().await;
             }
             cluster.settled().await;
         }
         callers.pace.open();
     };
-    let (answers, ()) = tokio::join!(all(), faults);
+    let (answers, ()) = tokio::join!(callers.run(total), faults);
     let failed = callers.failed.load(Ordering::Relaxed);
     let replayed = callers.replayed.load(Ordering::Relaxed);
     assert!(failed > 0, "no fault has hit a call");
 
-    let mut counts: Vec<usize> = answers.iter().flatten().map(|(_, count)| *count).collect();
-    counts.sort_unstable();
-    assert_eq!(counts.into_iter().zip(1..).find(|(count, expected)| count != expected), None);
-    assert!(all().await == answers, "a repetition has got another answer");
+    assert!(callers.run(total).await == answers, "a repetition has got another answer");
     assert_eq!(cluster.node(0).stored_state("counter", "one", "count").await, Some(json!(total)));
     expect_no_panic(&cluster);
     report(

@@ -1,6 +1,7 @@
 //! Handlers of published packages read their state, stall while their node restarts, and then save.
 
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
 
 use callboard_tests::cluster::ids;
 use callboard_tests::docs::{Page, root};
@@ -8,6 +9,7 @@ use callboard_tests::http::{Outgoing, request};
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::ports;
 use callboard_tests::process::Process;
+use callboard_tests::retries::RetryingCallers;
 use callboard_tests::wait::eventually;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
@@ -63,6 +65,13 @@ fn diary(kit: Kit, address: SocketAddr, node: &Node, from_page: &str) -> Process
     Process::start(command.env("FROM_PAGE", from_page), &node.setup().home().join("app"))
 }
 
+async fn three_python_hosts(flag: &str) -> Vec<DiaryHost> {
+    let setups = [(); 3].map(|()| Setup::new(APP));
+    let peers = setups.each_ref().map(|setup| setup.peer().to_string()).join(",");
+    let setups = setups.map(|setup| setup.args(&["--bootstrap-expect=3", &format!("--join={peers}"), flag]));
+    join_all(setups.map(|setup| DiaryHost::start(Kit::Python, setup, ""))).await
+}
+
 fn note(node: &Node, id: &str, entry: impl Into<Value>) -> Outgoing {
     node.post(&format!("/v1.0/actors/Hobbit/{id}/method/note")).json(&json!([entry.into()]))
 }
@@ -94,15 +103,35 @@ async fn overtake(hosts: &[DiaryHost], ids: &[String], reason: &str) {
 #[tokio::test]
 #[ignore = "needs Python packages: run by `make sdk`"]
 async fn no_acknowledged_turn_is_lost_when_three_nodes_restart_beside_slow_python_handlers() {
-    let setups = [(); 3].map(|()| Setup::new(APP));
-    let peers = setups.each_ref().map(|setup| setup.peer().to_string()).join(",");
-    let setups = setups.map(|setup| setup.args(&["--bootstrap-expect=3", &format!("--join={peers}"), LONG_TIMEOUT]));
-    let mut hosts = join_all(setups.map(|setup| DiaryHost::start(Kit::Python, setup, ""))).await;
+    let mut hosts = three_python_hosts(LONG_TIMEOUT).await;
     let ids = ids("hobbit", 8);
     stall(&hosts, &ids).await;
     hosts.iter_mut().for_each(|host| host.node.kill());
     join_all(hosts.iter_mut().map(DiaryHost::restart_node)).await;
     overtake(&hosts, &ids, "--orphan-timeout").await;
+}
+
+/// `make sdk-all` makes 10,000 increments.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Python packages: run by `make sdk`"]
+async fn increments_of_a_python_actor_that_are_repeated_with_their_keys_leave_their_number() {
+    let total: usize = std::env::var("CALLBOARD_INCREMENTS").map_or(300, |total| total.parse().expect("a number"));
+    let rounds = (total / 1_000).max(3);
+    let share = total / rounds;
+    let mut hosts = three_python_hosts("--orphan-timeout=5s").await;
+    let nodes = hosts.iter().map(|host| host.node.http()).collect();
+    let callers = RetryingCallers::new(nodes, "/v1.0/actors/Hobbit/frodo/method/add");
+    let faults = async {
+        for round in 0..rounds {
+            callers.pace.let_through(share);
+            callers.until_answered(round * share + share / 4).await;
+            hosts[round % 3].restart_node().await;
+        }
+        callers.pace.open();
+    };
+    tokio::join!(callers.run(total), faults);
+    assert!(callers.failed.load(Ordering::Relaxed) > 0, "no fault has hit a call");
+    assert_eq!(hosts[0].node.stored_state("Hobbit", "frodo", "count").await, Some(json!(total)));
 }
 
 #[tokio::test]
