@@ -8,7 +8,7 @@ use callboard_tests::cluster::Cluster;
 use callboard_tests::http::Answer;
 use callboard_tests::lan::skip;
 use callboard_tests::node::{Node, Setup};
-use callboard_tests::wait::busy;
+use callboard_tests::wait::{TIMEOUT, busy, eventually};
 use serde_json::json;
 
 use crate::clock::{faked, library, set};
@@ -72,6 +72,7 @@ async fn locks_and_values_with_a_ttl_last_after_the_clock_was_set_back() {
     let node = faked(&library, &file, setup).ready().await;
     set(&file, 7_200);
     assert!(is_granted(&ask(&node, "gate", "ann", 60).await));
+    eventually(TIMEOUT, "the step is a problem", async || node.listed_problem("clock-off").await).await;
     set(&file, 0);
     let set_back = Instant::now();
     let locked = async {
