@@ -10,7 +10,7 @@
 //! | `POST restore/begin` | `RestoreRequest` | `RestoreMark`, with the `run` for the later requests. The data is held |
 //! | `PUT restore/registry?run=` | rows of one table of the registry | 204 |
 //! | `PUT restore/progress?run=&steps=` | | 204 |
-//! | `POST restore/complete?run=` | | 204: the data is served again |
+//! | `POST restore/complete?run=` | | `RestoreMark`, with the restore that was open. The data is served again |
 //! | `POST restore/abandon` | | `RestoreMark`, with the restore that was open. The data is served again |
 //!
 //! An import has no `run`. A refusal has status 400. The types of restores are in `callboard_registry_core::restore_mark`,

@@ -38,6 +38,8 @@ pub struct FoldedRows {
     entries: MergedEntries,
     /// The deleted prefixes and ranges that have the current key.
     deleted: Vec<SortEntry>,
+    /// The row that [`FoldedRows::next_if`] has left.
+    left: Option<BackupRecord>,
     has_failed: bool,
 }
 
@@ -133,7 +135,7 @@ impl<K: Fn(&RecordName) -> bool> RowFolder<K> {
     }
 
     fn finish(self) -> io::Result<FoldedRows> {
-        Ok(FoldedRows { entries: self.sorter.finish()?, deleted: Vec::new(), has_failed: false })
+        Ok(FoldedRows { entries: self.sorter.finish()?, deleted: Vec::new(), left: None, has_failed: false })
     }
 }
 
@@ -174,7 +176,20 @@ impl FoldedRows {
         self.entries.total
     }
 
+    /// Takes the next row only if it is wanted.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Temporary`].
+    pub fn next_if(&mut self, is_wanted: impl FnOnce(&BackupRecord) -> bool) -> Result<Option<BackupRecord>, Error> {
+        self.left = self.next().transpose()?;
+        Ok(self.left.take_if(|row| is_wanted(row)))
+    }
+
     fn next_row(&mut self) -> io::Result<Option<BackupRecord>> {
+        if let Some(row) = self.left.take() {
+            return Ok(Some(row));
+        }
         while let Some(entry) = self.entries.take_next()? {
             self.deleted.retain(|deletion| deletion.deletes(&entry.key));
             let deleted_at = self.deleted.iter().map(|deletion| deletion.sequence.0).max().unwrap_or(0);

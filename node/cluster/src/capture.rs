@@ -139,7 +139,8 @@ impl ClusterSource {
             return Ok(None);
         }
         let confirmed: BTreeMap<_, _> = confirmed.into_iter().map(|(log, (_, mark))| (log, mark)).collect();
-        // Half of a restore must not become the latest backup.
+        // Half of a whole restore must not become the latest backup. An undo of single actors holds up no backup of the
+        // others: the backup has its mark, and a restore of that backup reads it.
         if released.iter().any(|(_, answer)| answer.is_restoring) {
             return Err(SourceError::Refused("no backup is made until the restore has ended".to_owned()));
         }

@@ -100,8 +100,8 @@ mod tests {
 
     #[test]
     fn an_empty_partition_is_held_again_only_while_rows_are_loaded() {
-        let after = |mark: RestoreMark, step| mark.changed(MarkChange::Of(9, step), 9).unwrap();
-        let begun = RestoreMark::default().changed(MarkChange::Begin(Box::default()), 9).unwrap();
+        let after = |mark: RestoreMark, step| mark.changed(MarkChange::Of(9, step), 9, 0).unwrap();
+        let begun = RestoreMark::default().changed(MarkChange::Begin(Box::default()), 9, 0).unwrap();
         let loading = after(begun, RunStep::Accept { keeps_topics: false });
         let empty = holds(0, HoldScope::Released);
         assert_eq!(missing_hold(&loading, &empty), Some(RestoreHold { run: 8, scope: HoldScope::Whole }));

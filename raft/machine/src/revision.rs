@@ -1,4 +1,5 @@
-//! The rule "numbers never go back". ETags, the fencing tokens of locks and the stamps of events are revisions.
+//! The rule "numbers never go back". ETags, the fencing tokens of locks and the stamps of events are revisions. The
+//! revisions of kie follow the same rule, and each new leader of the registry counts as a claim.
 //!
 //! A revision rises by one with each entry of a log. A log may lose its end: by a recovery, a restore, or an older copy
 //! of a data directory. Clients and other partitions then know revisions that the log does not. A node cannot always

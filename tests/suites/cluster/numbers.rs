@@ -1,4 +1,5 @@
-//! ETags, tokens of locks and stamps of events do not go back when a cluster continues without its latest writes.
+//! ETags, tokens of locks, stamps of events and revisions of kie do not go back when a cluster continues without its
+//! latest writes.
 
 use std::net::Ipv4Addr;
 use std::process::Command;
@@ -36,6 +37,12 @@ async fn numbers(node: &Node, times: usize) -> [u64; 2] {
     last
 }
 
+/// Creates a configuration value, and returns its revision.
+async fn kie_revision(node: &Node) -> u64 {
+    let created = node.post("/v1/default/kie/kv").json(&json!({"key": "k", "value": "v"})).send().await.expect(200);
+    created.json()["update_revision"].as_u64().expect("a revision")
+}
+
 async fn expect_above(node: &Node, before: [u64; 2]) {
     let after = numbers(node, 1).await;
     assert!(after[0] > before[0] && after[1] > before[1], "{after:?} after {before:?}");
@@ -51,11 +58,13 @@ async fn numbers_rise_on_an_older_copy_of_the_data_and_after_an_import() {
     assert!(Command::new("cp").arg("-a").args([&node.data(), &copy]).status().expect("run cp").success());
     node.restart_ready().await;
     let lost = numbers(&node, 10).await;
+    let lost_of_kie = kie_revision(&node).await;
     node.kill();
     std::fs::remove_dir_all(node.data()).expect("remove the data");
     std::fs::rename(&copy, node.data()).expect("put the copy back");
     node.restart_ready().await;
     expect_above(&node, lost).await;
+    assert!(kie_revision(&node).await > lost_of_kie);
 
     let exported = numbers(&node, 10).await;
     let file = node.setup().home().join("export.jsonl");

@@ -6,6 +6,7 @@
 //! - Nodes register themselves and their apps. Such instances in a backup belong to nodes of another cluster.
 //! - A service replaces one with the same name and version, and gets its instances.
 //! - The counters of configuration values are counted again, and their revision is raised.
+//! - The mark of the backup does not replace that of the cluster. The cluster inherits a restore that was loading.
 
 use bytes::{Buf, BufMut, Bytes};
 use callboard_machine::registry::is_large;
@@ -19,7 +20,7 @@ use crate::keys::{RegistryTable, RowKey, revision_floor_key, texts};
 use crate::kie::edit::count_restored;
 use crate::model::MicroService;
 use crate::request::{RegistryRequest, Verb};
-use crate::restore_mark::{MarkChange, RestoreMark, RestoreRefusal};
+use crate::restore_mark::{MarkChange, OpenRestore, RestoreMark, RestorePhase, RestoreRefusal};
 use crate::store::RowStore;
 use crate::tenant::Tenant;
 use crate::v4::center::is_center;
@@ -59,6 +60,16 @@ pub fn mark_request(change: &MarkChange, now: i64) -> RegistryRequest {
 /// The mark in these rows.
 pub fn mark(rows: &RowStore) -> RestoreMark {
     rows.get(mark_key().bytes()).and_then(|row| read(row.value()).ok()).unwrap_or_default()
+}
+
+/// Whether this is the key of the mark.
+pub fn is_mark(key: &[u8]) -> bool {
+    **mark_key().bytes() == *key
+}
+
+/// [`RestoreMark::half_done`] for the mark in a backup.
+pub fn half_done(mark: &[u8]) -> Option<OpenRestore> {
+    read::<RestoreMark>(mark).ok()?.half_done()
 }
 
 /// Whether the restore of a whole backup is open.
@@ -111,7 +122,8 @@ fn hold_key() -> RowKey<bool> {
 fn put_mark(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let stored = draft.get(&mark_key())?.unwrap_or_default();
     let now = call.request.now.saturating_mul(1_000_000);
-    let mark = stored.changed(read(&call.request.body)?, now).map_err(|why| refused(&why))?;
+    let generation = call.settings.recovery_generation;
+    let mark = stored.changed(read(&call.request.body)?, now, generation).map_err(|why| refused(&why))?;
     draft.put(&mark_key(), &mark);
     if mark.open.as_ref().is_some_and(|open| open.plan.is_whole()) {
         draft.put(&hold_key(), &true);
@@ -133,17 +145,29 @@ fn put_floor(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 }
 
 fn put_rows(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let mark = draft.get(&mark_key())?.unwrap_or_default();
-    if !call.request.query("run").and_then(|run| run.parse().ok()).is_some_and(|run| mark.is_loading(run)) {
-        return Err(refused(&RestoreRefusal::Replaced));
-    }
+    let RestoreMark { run, open } = sending_run(call, draft)?;
+    let open = open.filter(|open| open.phase == RestorePhase::Loading);
+    let open = open.ok_or_else(|| refused(&RestoreRefusal::Replaced))?;
     let mut body = call.request.body.clone();
     while !body.is_empty() {
         let row = take_part(&mut body).filter(|key| !key.is_empty()).zip(take_part(&mut body));
         let (key, value) = row.ok_or_else(|| refuse(StatusCode::BAD_REQUEST, "a row is incomplete"))?;
-        put_row(key, value, draft)?;
+        if is_mark(&key) {
+            let open = OpenRestore { inherited: half_done(&value).map(Box::new), ..open.clone() };
+            draft.put(&mark_key(), &RestoreMark { run, open: Some(open) });
+        } else {
+            put_row(call, key, value, draft)?;
+        }
     }
     Ok(RegistryAnswer::empty())
+}
+
+/// The mark, if the run of the request may go on.
+fn sending_run(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<RestoreMark, Failure> {
+    let mark = draft.get(&mark_key())?.unwrap_or_default();
+    let run = call.request.query("run").and_then(|run| run.parse().ok()).unwrap_or_default();
+    mark.check_run(run, call.settings.recovery_generation).map_err(|why| refused(&why))?;
+    Ok(mark)
 }
 
 fn take_part(body: &mut Bytes) -> Option<Bytes> {
@@ -151,7 +175,7 @@ fn take_part(body: &mut Bytes) -> Option<Bytes> {
     (length <= body.len()).then(|| body.split_to(length))
 }
 
-fn put_row(key: Bytes, value: Bytes, draft: &mut Draft<'_>) -> Result<(), Failure> {
+fn put_row(call: &Call<'_>, key: Bytes, value: Bytes, draft: &mut Draft<'_>) -> Result<(), Failure> {
     let is_in = |table: RegistryTable| key.first() == Some(&(table as u8));
     let texts = texts(&key);
     let text = |at: usize| texts.get(at).map_or("", String::as_str);
@@ -160,7 +184,7 @@ fn put_row(key: Bytes, value: Bytes, draft: &mut Draft<'_>) -> Result<(), Failur
         return restore_service(&tenant, &read::<MicroService>(&value)?, draft);
     }
     if is_in(RegistryTable::ConfigurationChange) {
-        return count_restored(text(0), draft);
+        return count_restored(call, text(0), draft);
     }
     let is_wanted = if is_in(RegistryTable::ServiceName) || is_in(RegistryTable::ServiceAlias) {
         draft.peek(&tenant.service(&read::<String>(&value)?))?.is_some()

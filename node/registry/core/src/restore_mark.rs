@@ -8,6 +8,11 @@
 //! The partitions get their hold after `Begin`, and lose it before `Close`. So the mark is open as long as any data is
 //! held, and no row is loaded after any data is served again. A command that repeats the same plan takes the restore
 //! over under a higher run. It need not wait for the earlier command, whose requests are refused from then on.
+//!
+//! A recovery may lose rows that a run has sent. So it ends the run, and the next one sends all rows again.
+//!
+//! The mark is in backups, too. If a restore was loading at the moment of a backup, the backup has only a part of its
+//! rows. The restore of that backup then ends with the same restore open.
 
 use std::collections::BTreeSet;
 
@@ -39,6 +44,12 @@ pub struct OpenRestore {
     pub sequence: String,
     /// How many steps of that sequence the cluster has committed.
     pub steps: u64,
+    /// The recovery generation in which its latest run began.
+    #[serde(default)]
+    pub generation: u64,
+    /// The restore that was loading at the moment of the backup. It is open when this one is complete.
+    #[serde(default)]
+    pub inherited: Option<Box<OpenRestore>>,
 }
 
 /// Which rows a restore brings. Two commands with equal plans have the same result.
@@ -140,6 +151,10 @@ pub enum RestoreRefusal {
     Abandoning,
     /// The run has ended.
     Replaced,
+    /// A recovery has ended the run.
+    Recovered,
+    /// A recovery has come in the phase `Completing`, in which no row may be loaded again.
+    RecoveredAtEnd,
     /// The field names the kind of data.
     HasData(String),
 }
@@ -154,6 +169,13 @@ impl std::fmt::Display for RestoreRefusal {
             ),
             Self::Abandoning => f.write_str("a restore is partly abandoned. Run `callboard restore --abandon` again"),
             Self::Replaced => f.write_str("this restore was abandoned, or another command has taken it over"),
+            Self::Recovered => {
+                f.write_str("the cluster was recovered during this restore, and may have lost rows of it")
+            }
+            Self::RecoveredAtEnd => f.write_str(
+                "the cluster was recovered at the end of this restore, and may have lost rows of it. Clients may have \
+                 written since. Run `callboard restore --abandon`, and then restore again with --overwrite",
+            ),
             Self::HasData(data) => write!(
                 f,
                 "the cluster is not empty: it has {data}. Nothing was changed. Restore into a new cluster, restore only \
@@ -166,37 +188,83 @@ impl std::fmt::Display for RestoreRefusal {
 impl std::error::Error for RestoreRefusal {}
 
 impl RestoreMark {
-    /// The mark after a change. `now` is in microseconds since 1970.
+    /// The mark after a change. `now` is in microseconds since 1970. `generation` is the cluster's recovery generation.
     ///
     /// # Errors
     ///
     /// Another restore is open, or the run of the step has ended.
-    pub fn changed(self, change: MarkChange, now: i64) -> Result<Self, RestoreRefusal> {
+    pub fn changed(self, change: MarkChange, now: i64, generation: u64) -> Result<Self, RestoreRefusal> {
         // The clock keeps it above the runs that a recovery has lost.
         let next_run = self.run.saturating_add(1).max(u64::try_from(now).unwrap_or_default());
         match change {
-            MarkChange::Begin(request) => Ok(Self { run: next_run, open: Some(begun(self.open, *request, now)?) }),
-            MarkChange::Abandon => Ok(Self { run: next_run, open: self.open.map(OpenRestore::abandoned) }),
-            MarkChange::Of(run, _) if run != self.run => Err(RestoreRefusal::Replaced),
-            MarkChange::Of(run, step) => Ok(Self { run, open: self.open.and_then(|open| open.after(step)) }),
+            MarkChange::Begin(request) => {
+                Ok(Self { run: next_run, open: Some(begun(self.open, *request, now, generation)?) })
+            }
+            MarkChange::Abandon => Ok(Self { run: next_run, open: self.open.map(|open| open.abandoned(generation)) }),
+            MarkChange::Of(run, step) => {
+                self.check_run(run, generation)?;
+                Ok(match self.successor().filter(|_| step == RunStep::Close) {
+                    Some(next) => Self { run: next_run, open: Some(OpenRestore { generation, ..next.clone() }) },
+                    None => Self { run, open: self.open.and_then(|open| open.after(step)) },
+                })
+            }
         }
     }
 
-    /// Whether this run may write rows.
-    pub fn is_loading(&self, run: u64) -> bool {
-        run == self.run && self.open.as_ref().is_some_and(|open| open.phase == RestorePhase::Loading)
+    /// Checks that this run may go on in this recovery generation.
+    ///
+    /// # Errors
+    ///
+    /// It is not the latest run, or a recovery has ended it.
+    pub fn check_run(&self, run: u64, generation: u64) -> Result<(), RestoreRefusal> {
+        if run != self.run {
+            return Err(RestoreRefusal::Replaced);
+        }
+        match self.open.as_ref().filter(|open| open.generation < generation) {
+            Some(open) if open.phase == RestorePhase::Completing => Err(RestoreRefusal::RecoveredAtEnd),
+            Some(_) => Err(RestoreRefusal::Recovered),
+            None => Ok(()),
+        }
+    }
+
+    /// The restore that is open after `Close`.
+    pub fn successor(&self) -> Option<&OpenRestore> {
+        self.open.as_ref().filter(|open| open.phase == RestorePhase::Completing)?.inherited.as_deref()
+    }
+
+    /// The restore of which a backup with this mark has only a part. None of its steps counts in another cluster.
+    pub fn half_done(&self) -> Option<OpenRestore> {
+        let open = self.open.as_ref().filter(|open| open.phase == RestorePhase::Loading).or(self.successor())?;
+        Some(OpenRestore { steps: 0, inherited: None, ..open.clone() })
     }
 }
 
-fn begun(open: Option<OpenRestore>, request: RestoreRequest, now: i64) -> Result<OpenRestore, RestoreRefusal> {
+fn begun(
+    open: Option<OpenRestore>,
+    request: RestoreRequest,
+    now: i64,
+    generation: u64,
+) -> Result<OpenRestore, RestoreRefusal> {
     let RestoreRequest { plan, sequence, .. } = request;
     let Some(open) = open else {
-        let phase = RestorePhase::Checking;
-        return Ok(OpenRestore { plan, since: now, phase, keeps_topics: false, sequence, steps: 0 });
+        return Ok(OpenRestore {
+            plan,
+            since: now,
+            phase: RestorePhase::Checking,
+            keeps_topics: false,
+            sequence,
+            steps: 0,
+            generation,
+            inherited: None,
+        });
     };
     open.check_continues(&plan)?;
-    let steps = if open.sequence == sequence { open.steps } else { 0 };
-    Ok(OpenRestore { sequence, steps, ..open })
+    let is_recovered = open.generation < generation;
+    if is_recovered && open.phase == RestorePhase::Completing {
+        return Err(RestoreRefusal::RecoveredAtEnd);
+    }
+    let steps = if open.sequence == sequence && !is_recovered { open.steps } else { 0 };
+    Ok(OpenRestore { sequence, steps, generation, ..open })
 }
 
 impl OpenRestore {
@@ -212,8 +280,9 @@ impl OpenRestore {
         if self.plan == *plan { Ok(()) } else { Err(RestoreRefusal::Other(self.plan.to_string())) }
     }
 
-    fn abandoned(self) -> Self {
-        if self.phase == RestorePhase::Completing { self } else { Self { phase: RestorePhase::Abandoning, ..self } }
+    fn abandoned(self, generation: u64) -> Self {
+        let is_whole = self.phase == RestorePhase::Completing && self.generation >= generation;
+        if is_whole { self } else { Self { phase: RestorePhase::Abandoning, generation, ..self } }
     }
 
     /// A step that does not fit the phase is a late repetition, and changes nothing.
@@ -221,7 +290,7 @@ impl OpenRestore {
         use RestorePhase::{Abandoning, Checking, Completing, Loading};
         match (self.phase, step) {
             (Checking, RunStep::Accept { keeps_topics }) => Some(Self { phase: Loading, keeps_topics, ..self }),
-            (Checking, RunStep::Refuse) => Some(self.abandoned()),
+            (Checking, RunStep::Refuse) => Some(Self { phase: Abandoning, ..self }),
             (Loading, RunStep::Progress(steps)) => Some(Self { steps: steps.max(self.steps), ..self }),
             (Loading, RunStep::Complete) => Some(Self { phase: Completing, ..self }),
             (Completing | Abandoning, RunStep::Close) => None,
@@ -246,6 +315,13 @@ impl RestorePlan {
     /// Whether it names no actors.
     pub fn is_whole(&self) -> bool {
         self.types.is_empty()
+    }
+
+    /// Whether both plans may write the same actor.
+    pub fn overlaps(&self, other: &Self) -> bool {
+        let shares_id = self.ids.is_empty() || other.ids.is_empty() || !self.ids.is_disjoint(&other.ids);
+        let shares_type = self.namespace == other.namespace && !self.types.is_disjoint(&other.types);
+        self.is_whole() || other.is_whole() || (shares_type && shares_id)
     }
 
     /// What the partitions hold for it.
@@ -307,10 +383,40 @@ mod tests {
             (MarkChange::Of(6, RunStep::Close), Ok(None)),
             (MarkChange::Of(5, RunStep::Complete), Err(RestoreRefusal::Replaced)),
         ] {
-            let changed = mark.clone().changed(change.clone(), 0);
+            let changed = mark.clone().changed(change.clone(), 0, 0);
             mark = changed.clone().unwrap_or(mark);
             assert_eq!(changed.map(|mark| mark.open.map(|open| (open.phase, open.steps))), expected, "{change:?}");
         }
+    }
+
+    #[test]
+    fn a_recovery_ends_the_run_and_no_step_before_it_counts() {
+        let mut mark = RestoreMark::default();
+        for (generation, change, expected) in [
+            (0, begin("a", "s"), Ok(Some((Checking, 0)))),
+            (0, MarkChange::Of(1, RunStep::Accept { keeps_topics: false }), Ok(Some((Loading, 0)))),
+            (0, MarkChange::Of(1, RunStep::Progress(7)), Ok(Some((Loading, 7)))),
+            (5, MarkChange::Of(1, RunStep::Progress(9)), Err(RestoreRefusal::Recovered)),
+            (5, MarkChange::Of(1, RunStep::Complete), Err(RestoreRefusal::Recovered)),
+            (5, begin("a", "s"), Ok(Some((Loading, 0)))),
+            (5, MarkChange::Of(2, RunStep::Complete), Ok(Some((Completing, 0)))),
+            (6, MarkChange::Of(2, RunStep::Complete), Err(RestoreRefusal::RecoveredAtEnd)),
+            (6, begin("a", "s"), Err(RestoreRefusal::RecoveredAtEnd)),
+            (6, MarkChange::Abandon, Ok(Some((Abandoning, 0)))),
+            (6, MarkChange::Of(3, RunStep::Close), Ok(None)),
+        ] {
+            let changed = mark.clone().changed(change.clone(), 0, generation);
+            mark = changed.clone().unwrap_or(mark);
+            assert_eq!(changed.map(|mark| mark.open.map(|open| (open.phase, open.steps))), expected, "{change:?}");
+        }
+    }
+
+    #[test]
+    fn plans_overlap_if_they_may_name_the_same_actor() {
+        let names = |text: &str| text.split_whitespace().map(str::to_owned).collect();
+        let plan = |types, ids| RestorePlan { types: names(types), ids: names(ids), ..RestorePlan::default() };
+        let others = [plan("", ""), plan("Cat", ""), plan("Cat Dog", "tom"), plan("Cat", "kim"), plan("Dog", "")];
+        assert_eq!(others.map(|other| plan("Cat", "tom").overlaps(&other)), [true, true, true, false, false]);
     }
 
     #[test]

@@ -106,29 +106,55 @@ fn no_revision_of_configuration_values_is_given_out_again() {
     assert_eq!(stored_by_users(&new.store), Some("configuration values"));
     restore(&old, &mut new);
     let summary = new.store.below(&[RegistryTable::ConfigurationChange as u8]).next().unwrap().value().to_vec();
-    assert_eq!(read::<Value>(&summary).unwrap(), json!({"changes": FLOOR + 1, "values": 2}));
+    let summary: Value = read(&summary).unwrap();
+    assert_eq!([&summary["changes"], &summary["values"]], [&json!(FLOOR + 1), &json!(2)]);
     assert!(create(&mut new, "default", "later") > FLOOR);
     assert!(create(&mut new, "unknown-to-the-backup", "later") > FLOOR);
 }
 
-/// Otherwise a restore soon after the recovery would give out the same revisions.
 #[test]
-fn a_recovery_raises_revisions_only_to_the_clock() {
+fn each_leader_skips_the_revisions_that_a_lost_end_of_the_log_may_have_had() {
+    const HOUR: i64 = 3_600;
     let mut registry = MemoryRegistry::default();
-    let clock = NOW.unsigned_abs() * 1_000_000;
-    registry.settings.recovery_generation = clock;
-    let request = of_client(Method::POST, "/v1/default/kie/kv", &json!({"key": "k", "value": "v"}));
-    // A domain's revision is one more than its count of changes.
-    assert_eq!(run(&mut registry, &request)["update_revision"], json!(clock + 2));
+    for (key, leads_since, now, revision) in [
+        // A domain's revision is one more than its count of changes.
+        ("a new domain", NOW, NOW, NOW * 1_000_000 + 2),
+        ("the same leader", NOW, NOW + 5, NOW * 1_000_000 + 3),
+        ("the next leader", NOW + 9, NOW + 9, (NOW + 9) * 1_000_000 + 2),
+        ("a clock that is ahead", NOW + HOUR, NOW + 10, (NOW + HOUR) * 1_000_000 + 3),
+        ("the right clock again", NOW + 20, NOW + 20, (NOW + 2 * HOUR - 20) * 1_000_000 + 4),
+        ("still ahead of the clock", NOW + 30, NOW + 30, (NOW + 2 * HOUR - 10) * 1_000_000 + 5),
+    ] {
+        registry.settings.leads_since = callboard_types::Timestamp::from_secs(leads_since);
+        let request = of_client(Method::POST, "/v1/default/kie/kv", &json!({"key": now.to_string(), "value": "v"}));
+        let created = run(&mut registry, &RegistryRequest { now, ..request });
+        assert_eq!(created["update_revision"], json!(revision), "{key}");
+    }
 }
 
 #[test]
-fn the_mark_of_a_restore_is_not_restored() {
-    let (mut old, mut new) = (MemoryRegistry::default(), MemoryRegistry::default());
-    begin(&mut old);
-    begin(&mut old);
-    restore(&old, &mut new);
-    assert_eq!([&old, &new].map(|registry| holds_all(&registry.store)), [true, false]);
+fn a_run_stores_no_row_and_does_not_complete_after_a_recovery() {
+    let mut registry = MemoryRegistry::default();
+    let number = begin(&mut registry);
+    registry.settings.recovery_generation = 1;
+    let complete = mark_request(&MarkChange::Of(number, RunStep::Complete), NOW);
+    for request in [rows_request(number, Bytes::new(), NOW), complete] {
+        assert!(String::from_utf8_lossy(&registry.run(&request).0.body).contains("was recovered"));
+    }
+    assert!(holds_all(&registry.store));
+}
+
+#[test]
+fn only_a_restore_that_was_loading_is_open_after_the_restore_of_its_backup() {
+    for (step, is_inherited) in [(RunStep::Progress(7), true), (RunStep::Complete, false)] {
+        let mut old = MemoryRegistry::default();
+        let mut new = MemoryRegistry::default();
+        let number = begin(&mut old);
+        run(&mut old, &mark_request(&MarkChange::Of(number, step), NOW));
+        restore(&old, &mut new);
+        assert_eq!(mark(&new.store).open.map(|open| open.steps), is_inherited.then_some(0));
+        assert_eq!(holds_all(&new.store), is_inherited);
+    }
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use callboard_engine::policy::registry_quotas::RegistryQuotas;
+use callboard_types::Timestamp;
 
 use crate::cluster::EngineCluster;
 use crate::token::TokenSigner;
@@ -20,6 +21,8 @@ pub struct RegistrySettings {
     pub history: String,
     /// When the cluster was last recovered after it had lost a majority, in microseconds since 1970. 0: never.
     pub recovery_generation: u64,
+    /// When this node last became the leader of the registry, by its wall clock.
+    pub leads_since: Timestamp,
     /// Of this binary, as `callboard --version` prints it.
     pub version: String,
     /// `None`: accounts are off, and every client may do everything.

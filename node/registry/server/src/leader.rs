@@ -97,6 +97,7 @@ impl RegistryLeader {
             tokio::time::sleep(ATTEMPT_PAUSE).await;
         };
         self.rows.reach(index).await;
+        self.settings.change(|settings| settings.leads_since = clock::wall());
         {
             let rows = self.rows.read();
             let leases = LeaseTable::of(&rows, lease_time());

@@ -12,12 +12,13 @@ use std::collections::BTreeSet;
 use std::io::Write;
 use std::sync::Arc;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use callboard_backup::{
     BackupChoice, BackupRecord, BackupStore, ClusterChoice, FoldedRows, RecordName, RestorePoint, time_text,
 };
 use callboard_engine::placement::bucket;
+use callboard_registry_core::restore::{half_done, is_mark};
 use callboard_registry_core::restore_mark::{
     OpenRestore, RestoreMark, RestorePhase, RestorePlan, RestoreRequest, RestoreTarget,
 };
@@ -104,8 +105,11 @@ pub async fn run(context: ClientContext<'_>, args: RestoreArgs, out: &mut impl W
     }
     describe(&point, at, &wanted, out)?;
 
-    let (rows, namespace) = read(&store, &point, &wanted).await?;
+    let (mut rows, namespace) = read(&store, &point, &wanted).await?;
     request.plan.namespace = namespace;
+    if !wanted.is_whole() {
+        check_not_half_done(&mut rows, &request.plan)?;
+    }
     let begun = client.ask("POST", "restore/begin", serde_json::to_vec(&request)?.into()).await?;
     let RestoreMark { run, open } = parsed(begun)?;
     let open = open.context("the node's answer names no restore")?;
@@ -120,10 +124,11 @@ pub async fn run(context: ClientContext<'_>, args: RestoreArgs, out: &mut impl W
     let mut unseen = UnseenNames::of(&wanted);
     let totals = load(rows, loader, &open, &mut unseen).await.context(INCOMPLETE)?;
     let completed = client.ask("POST", &format!("restore/complete?run={run}"), Bytes::new()).await;
-    completed.and_then(|answer| answer.ok()).context(INCOMPLETE)?;
+    let completed: RestoreMark = completed.and_then(parsed).context(INCOMPLETE)?;
     // The backup may only have the deletion of an actor.
     ensure!(wanted.is_whole() || totals.actors + totals.of_actors.reminders.written > 0, "{NO_SUCH_ACTOR}");
     writeln!(out, "Restored {}.", summary(&totals))?;
+    describe_successor(&completed, out)?;
     if !wanted.is_whole() && wanted.ids.is_empty() {
         writeln!(out, "Actors that had no keys and no reminders at that moment are not changed, and not deleted.")?;
     }
@@ -139,7 +144,7 @@ fn moment(text: &str) -> Result<Timestamp, String> {
 
 async fn give_up(client: &ImportClient, out: &mut impl Write) -> anyhow::Result<u8> {
     let mark: RestoreMark = parsed(client.ask("POST", "restore/abandon", Bytes::new()).await?)?;
-    match mark.open {
+    match &mark.open {
         None => writeln!(out, "No restore was open. The cluster serves all its data.")?,
         Some(OpenRestore { plan, phase: RestorePhase::Completing, .. }) => {
             writeln!(out, "The restore of {plan} had written all rows. It is complete.")?;
@@ -148,7 +153,32 @@ async fn give_up(client: &ImportClient, out: &mut impl Write) -> anyhow::Result<
             writeln!(out, "Abandoned the restore of {plan}. The cluster keeps and serves the part that it has got.")?;
         }
     }
+    describe_successor(&mark, out)?;
     Ok(0)
+}
+
+fn describe_successor(mark: &RestoreMark, out: &mut impl Write) -> std::io::Result<()> {
+    let Some(OpenRestore { plan, .. }) = mark.successor() else { return Ok(()) };
+    writeln!(
+        out,
+        "At the moment of the backup, the restore of {plan} had not ended. So it is open here, too, and its data answers \
+         503. Run its command again, or `callboard restore --abandon`."
+    )
+}
+
+/// Refuses a moment at which another restore had written only a part of these actors. The mark of the backup sorts
+/// before all actors, and is taken out of `rows`.
+fn check_not_half_done(rows: &mut FoldedRows, plan: &RestorePlan) -> anyhow::Result<()> {
+    let mark = rows.next_if(|row| matches!(row, BackupRecord::Registry { .. }))?;
+    if let Some(BackupRecord::Registry { value, .. }) = mark
+        && let Some(OpenRestore { plan: other, .. }) = half_done(&value)
+        && other.overlaps(plan)
+    {
+        bail!(
+            "at that moment the restore of {other} had not ended; nothing was changed. Choose another moment with --at"
+        );
+    }
+    Ok(())
 }
 
 fn describe(
@@ -309,7 +339,8 @@ impl RestoredRows {
         match name {
             RecordName::Reminder { .. } if self.without_reminders => false,
             RecordName::State { actor, .. } if self.without_topics && belongs_to_topics(&actor.namespace) => false,
-            RecordName::ActorType { .. } | RecordName::Registry { .. } => self.is_whole(),
+            RecordName::ActorType { .. } => self.is_whole(),
+            RecordName::Registry { key } => self.is_whole() || is_mark(key),
             RecordName::State { actor, .. } | RecordName::Reminder { actor, .. } => {
                 let namespace = target_namespace(&actor.namespace);
                 let is_named = !bucket::is_of_buckets(namespace)

@@ -261,3 +261,60 @@ async fn an_undo_holds_only_its_actors_on_all_nodes_and_writes_nothing_after_it_
     until_listed(node, false).await;
     assert!(succeeded(&node.run_command(&["restore", "--abandon"])).contains("No restore was open"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_with_half_an_undo_brings_that_undo_back_as_unfinished() {
+    let app = App::hosting(&[CAT]).await;
+    let old = Setup::default().app(&app).ready().await;
+    save(&old, "felix", "food", "fish").await;
+    let url = back_up(&old);
+    save(&old, "felix", "food", "wrong").await;
+    save(&old, "tom", "food", "own").await;
+    let gate = keep_busy(&old, &app, "felix").await;
+    let undo = ["restore", &url, "--type", CAT, "--id", "felix"];
+    let running = start_restore(&old, &undo, 0).await;
+    let half = old.setup().home().join("half").display().to_string();
+    succeeded(&old.run_command(&["backup", &half]));
+    gate.open();
+    succeeded(&running.wait_with_output().expect("it ends"));
+    failed(&old.run_command(&["restore", &half, "--type", CAT]), "had not ended");
+    succeeded(&old.run_command(&["restore", &half, "--type", CAT, "--id", "tom"]));
+
+    let app = App::hosting(&[CAT]).await;
+    let node = Setup::default().app(&app).ready().await;
+    assert!(succeeded(&node.run_command(&["restore", &half])).contains("it is open here"));
+    until_listed(&node, true).await;
+    node.call(CAT, "felix", "foo").await.expect(503);
+    node.call(CAT, "tom", "foo").await.expect(200);
+    succeeded(&node.run_command(&undo));
+    assert_eq!(node.stored_state(CAT, "felix", "food").await, Some(json!("fish")));
+    until_listed(&node, false).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_shard_is_trimmed_while_a_restore_holds_it() {
+    let app = App::hosting(&[CAT]).await;
+    let gate = Arc::new(Gate::closed());
+    app.hold_at("/orders", &gate);
+    let node = subscribed(Setup::default().app(&app), "orders", json!({})).arg("--log-level=debug").ready().await;
+    node.post("/v1.0/publish/pubsub/orders").json(&json!(1)).send().await.expect_empty();
+    app.wait_for(1, "/orders", TIMEOUT).await;
+    let plan = json!({
+        "manifest": "m", "time": 0, "namespace": "", "types": [], "ids": [],
+        "withoutReminders": false, "withoutTopics": false,
+    });
+    let begin = json!({"plan": plan, "sequence": "", "overwrite": true, "highest": 0});
+    node.post("/cluster/v1/restore/begin").json(&begin).send().await.expect(200);
+    let refused_rounds = || node.log().matches("cannot trim a shard yet").count();
+    let before = refused_rounds();
+    gate.open();
+    // The second round certainly follows the acknowledgement.
+    eventually(TIMEOUT, "two rounds of the upkeep", async || (refused_rounds() >= before + 2).then_some(())).await;
+    let kept = async || {
+        let page = node.get("/cluster/v1/topics/events?pubsub=pubsub&topic=orders").send().await.expect(200).json();
+        page["events"].as_array().expect("a list").len()
+    };
+    assert_eq!(kept().await, 1);
+    succeeded(&node.run_command(&["restore", "--abandon"]));
+    eventually(TIMEOUT, "the shard is trimmed", async || (kept().await == 0).then_some(())).await;
+}

@@ -20,7 +20,6 @@ use callboard_machine::meta::{MetaCommand, MetaResponse, PROTOCOL_2, PROTOCOL_3}
 use callboard_machine::partition::ActorOp;
 use callboard_machine::revision::{MAX_FLOOR, floor_after};
 use callboard_registry_core::restore;
-use callboard_registry_core::restore_mark::RestoreRefusal;
 use callboard_types::{ActorKey, is_of_topics};
 use http::{Request, Response};
 
@@ -98,11 +97,22 @@ fn terms_of(node: &NodeContext, query: &QueryParameters) -> Result<LoadTerms, Ap
         _ => return Err(ApiError::bad_request("overwrite is true or false")),
     };
     let run = query.get("run").map(|_| run_of(query)).transpose()?;
-    // The partitions refuse such a run, too. But the command would repeat its request after their answer.
-    if run.is_some_and(|run| run < restore::mark(&node.cluster.registry.rows()).run) {
-        return Err(ApiError::bad_request(RestoreRefusal::Replaced));
+    if let Some(run) = run {
+        check_run(node, run)?;
     }
     Ok(LoadTerms { overwrite, run })
+}
+
+/// The partitions or the mark refuse such a run, too. But after the answer of a partition the command would repeat its
+/// request for a minute.
+fn check_run(node: &NodeContext, run: u64) -> Result<(), ApiError> {
+    let mark = restore::mark(&node.cluster.registry.rows());
+    // This node's copy of the mark may be behind.
+    if run > mark.run {
+        return Ok(());
+    }
+    let generation = node.cluster.joined.local.peers.identity().recovery_generation;
+    mark.check_run(run, generation).map_err(ApiError::bad_request)
 }
 
 pub(super) fn run_of(query: &QueryParameters) -> Result<u64, ApiError> {

@@ -35,11 +35,9 @@ pub async fn target(node: &NodeContext) -> Result<Response<Body>, ApiError> {
 
 pub async fn begin(node: &NodeContext, request: Request<Body>) -> Result<Response<Body>, ApiError> {
     let body = body_of(request, MAX_PLAN).await?;
-    let mut asked: RestoreRequest = serde_json::from_slice(&body).map_err(ApiError::bad_request)?;
+    let asked: RestoreRequest = serde_json::from_slice(&body).map_err(ApiError::bad_request)?;
     let floor = floor_above(asked.highest)?;
     check_upgrade(node).await?;
-    // A recovery may have lost steps that the mark counts.
-    asked.sequence = format!("{} {}", asked.sequence, node.cluster.joined.meta.state().recovery_generation);
     let mut mark = change_mark(node, MarkChange::Begin(Box::new(asked.clone()))).await?;
     let phase = mark.open.as_ref().map(|open| open.phase);
     if phase != Some(RestorePhase::Completing) {
@@ -72,8 +70,8 @@ pub async fn progress(node: &NodeContext, query: &QueryParameters) -> Result<Res
 }
 
 pub async fn complete(node: &NodeContext, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
-    end(node, MarkChange::Of(run_of(query)?, RunStep::Complete)).await?;
-    Ok(no_content())
+    let mark = end(node, MarkChange::Of(run_of(query)?, RunStep::Complete)).await?;
+    Ok(json_answer(serde_json::to_vec(&mark).unwrap_or_default()))
 }
 
 pub async fn abandon(node: &NodeContext) -> Result<Response<Body>, ApiError> {
@@ -106,7 +104,8 @@ async fn check_cluster(node: &NodeContext, run: u64, asked: &RestoreRequest) -> 
 /// Ends the restore by this change, and lets the partitions serve. Returns the mark as it was before it was closed.
 async fn end(node: &NodeContext, change: MarkChange) -> Result<RestoreMark, ApiError> {
     let mark = change_mark(node, change).await?;
-    node.actors.set_hold(RestoreHold { run: mark.run, scope: HoldScope::Released }).await.map_err(try_later)?;
+    let scope = mark.successor().map_or(HoldScope::Released, |next| next.plan.scope());
+    node.actors.set_hold(RestoreHold { run: mark.run, scope }).await.map_err(try_later)?;
     change_mark(node, MarkChange::Of(mark.run, RunStep::Close)).await?;
     if let Some(open) = &mark.open {
         let is_complete = open.phase == RestorePhase::Completing;

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use callboard_machine::revision::revision_floor;
+use callboard_types::Timestamp;
 use serde::de::IgnoredAny;
 
 use super::error::{KieError, KieErrorCode};
@@ -39,14 +41,9 @@ pub fn edit<T>(
     if tenant.domain.len().max(tenant.project.len()) > MAX_TENANT_NAME {
         return Err(KieError::invalid(format!("domain and project have at most {MAX_TENANT_NAME} bytes")).into());
     }
-    let before = draft.get(&tenant.domain_summary())?.unwrap_or_default();
+    let before = raised_summary(call, &tenant.domain_summary(), draft)?;
     let quota = call.settings.quotas.key_values;
-    // Clients may know higher revisions from before a restore or a recovery. Both floors are the clock in
-    // microseconds, as in `callboard_machine::revision`.
-    let floor = draft.peek(&revision_floor_key())?.unwrap_or_default();
-    let changes = before.changes.max(floor).max(call.settings.recovery_generation);
-    let summary = DomainSummary { changes, ..before };
-    let mut editor = DomainEditor { draft, tenant, now: call.request.now, quota, summary };
+    let mut editor = DomainEditor { draft, tenant, now: call.request.now, quota, summary: before };
     let result = work(&mut editor)?;
     let after = editor.summary;
     if after != before {
@@ -56,13 +53,35 @@ pub fn edit<T>(
 }
 
 /// Writes the counters of a domain whose values a restore has stored. Its revision is then one that no client knows.
-pub(crate) fn count_restored(domain: &str, draft: &mut Draft<'_>) -> Result<(), Failure> {
+pub(crate) fn count_restored(call: &Call<'_>, domain: &str, draft: &mut Draft<'_>) -> Result<(), Failure> {
     let key = RowKey::<DomainSummary>::new(RegistryTable::ConfigurationChange, &[domain]);
-    let before = draft.get(&key)?.unwrap_or_default();
-    let floor = draft.peek(&revision_floor_key())?.unwrap_or_default();
+    let before = raised_summary(call, &key, draft)?;
     let values = draft.below(&RowKey::<IgnoredAny>::new(RegistryTable::Configuration, &[domain]))?.len();
-    draft.put(&key, &DomainSummary { changes: before.changes.max(floor) + 1, values });
+    draft.put(&key, &DomainSummary { changes: before.changes + 1, values, ..before });
     Ok(())
+}
+
+/// The counters from which the next change goes on. Clients may know higher revisions than the log does. So each leader
+/// skips those, as the claim of a partition does, and so does each restore: see [`callboard_machine::revision`].
+fn raised_summary(
+    call: &Call<'_>,
+    key: &RowKey<DomainSummary>,
+    draft: &mut Draft<'_>,
+) -> Result<DomainSummary, Failure> {
+    let stored = draft.get(key)?.unwrap_or_default();
+    let leads_since = call.settings.leads_since;
+    let of_leader = if stored.leader_since == leads_since.as_micros() {
+        stored.changes
+    } else {
+        revision_floor(stored.changes, Timestamp::from_micros(stored.changed_at), leads_since)
+    };
+    let of_restore = draft.peek(&revision_floor_key())?.unwrap_or_default();
+    Ok(DomainSummary {
+        changes: of_leader.max(of_restore),
+        values: stored.values,
+        changed_at: call.request.now.saturating_mul(1_000_000).max(leads_since.as_micros()),
+        leader_since: leads_since.as_micros(),
+    })
 }
 
 impl DomainEditor<'_, '_> {

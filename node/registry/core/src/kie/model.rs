@@ -96,6 +96,12 @@ pub struct DomainSummary {
     pub changes: u64,
     /// How many values the domain has.
     pub values: usize,
+    /// The time of the last change, in microseconds since 1970.
+    #[serde(default)]
+    pub changed_at: i64,
+    /// When the leader that made this change began to lead, in the same unit.
+    #[serde(default)]
+    pub leader_since: i64,
 }
 
 impl DomainSummary {
