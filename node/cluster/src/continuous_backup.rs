@@ -196,7 +196,10 @@ impl ContinuousBackup {
     }
 
     async fn role(&self, me: NodeId, questions: &NodeQuestions) -> BackupRole {
-        let mut reports = reports(questions).await;
+        self.role_among(me, reports(questions).await)
+    }
+
+    fn role_among(&self, me: NodeId, mut reports: BTreeMap<NodeId, BackupReport>) -> BackupRole {
         let own = self.report();
         reports.retain(|_, report| report.to == own.to);
         let keys_differ = reports.values().any(|other| other.is_encrypted != own.is_encrypted);
@@ -358,5 +361,24 @@ mod tests {
         assert_eq!(notes(failing), "backups to s3://shop fail: no answer");
         let elsewhere = BackupReport { to: "/backups".to_owned(), ..report(true, 1) };
         assert_eq!(summarize(by_node([report(true, 1), elsewhere])).len(), 2);
+    }
+
+    #[test]
+    fn the_driver_lists_that_only_some_nodes_with_its_url_have_a_key() {
+        let folder = tempfile::tempdir().unwrap();
+        let url = folder.path().display().to_string();
+        let config = BackupConfig { url, every: OLD_AFTER, keep: OLD_AFTER, key_file: None, key: None };
+        let backup = ContinuousBackup::open(&config).unwrap();
+        backup.0.known.send_modify(|known| known.is_driving = true);
+        let same = BackupReport { is_driving: false, ..backup.report() };
+        let with_key = BackupReport { is_encrypted: true, ..same.clone() };
+        let elsewhere = BackupReport { to: "s3://other".to_owned(), ..with_key.clone() };
+        let problems = NodeProblems::default();
+        for (other, expected) in [(with_key, vec![ProblemKind::BackupKeysDiffer]), (same, vec![]), (elsewhere, vec![])]
+        {
+            assert_eq!(backup.role_among(NodeId(9), by_node([other])), BackupRole::Drive);
+            backup.list_problems(&problems);
+            assert_eq!(problems.list().iter().map(|problem| problem.kind).collect::<Vec<_>>(), expected);
+        }
     }
 }

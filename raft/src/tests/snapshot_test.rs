@@ -1,8 +1,9 @@
 //! A snapshot brings a group's whole state from store to store, or changes nothing.
 
-use callboard_machine::partition::PartitionResponse;
+use callboard_machine::partition::idempotency::{IdempotencyKey, KeyOp, USAGE_KEY};
+use callboard_machine::partition::{BatchCommand, HoldScope, PartitionResponse, RestoreHold};
 use callboard_storage::{OpenOptions, StateDb, StateTable, keyspace};
-use callboard_types::GroupId;
+use callboard_types::{GroupId, keys_place};
 use openraft::storage::RaftStateMachine;
 
 use super::*;
@@ -32,16 +33,17 @@ struct Target {
     db: Arc<dyn StateDb>,
     state: Arc<GroupState>,
     store: StateStore,
+    live: Arc<LiveHeader>,
 }
 
 fn target(stores: StorePair) -> Target {
     let row_prefixes = Arc::new(RowPrefixes::open(stores.state.clone()).unwrap());
     let group = GroupId::Partition(PartitionId(0));
     let state = Arc::new(GroupState::new(group, 9, row_prefixes.allocate().unwrap(), AppliedState::default()));
-    let rules =
-        StateMachine::Partition(PartitionRules::new(PartitionId(0), LiveHeader::new(), Arc::new(Seen::default())));
+    let live = LiveHeader::new();
+    let rules = StateMachine::Partition(PartitionRules::new(PartitionId(0), live.clone(), Arc::new(Seen::default())));
     let store = StateStore::open(stores.state.clone(), row_prefixes, state.clone(), rules).unwrap();
-    Target { db: stores.state, state, store }
+    Target { db: stores.state, state, store, live }
 }
 
 fn export(groups: &Groups, stores: &StorePair) -> (AppliedState, Vec<Bytes>) {
@@ -93,6 +95,32 @@ async fn a_snapshot_from_memory_is_the_same_state_on_disk_and_back() {
     let row_prefix = returned.state.row_prefix();
     back.crash();
     assert_eq!(rows(&*back.open().state, row_prefix), expected);
+    groups.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_has_the_idempotency_keys_and_the_hold_of_a_restore() {
+    let memory = MemoryDisk::new();
+    let groups = start(memory.open(), 1).await;
+    let partition = first(&groups);
+    let epoch = claim(&partition).await.epoch();
+    let key = Box::new(IdempotencyKey { id: "a".to_owned(), fingerprint: "f".to_owned(), window_micros: 1 << 40 });
+    let used = command(epoch, actor("tom"), vec![ActorOp::Key(KeyOp::Use { key, answer: None, max_keys: 1 })]);
+    let hold = RestoreHold { run: 5, scope: HoldScope::Whole };
+    let held = BatchCommand { epoch, revision_floor: 0, hold: Some(hold.clone()), run: None, commands: Vec::new() };
+    for command in [used, PartitionCommand::Batch(held)] {
+        assert_eq!(partition.propose(command).await.unwrap(), PartitionResponse::Done);
+    }
+    let (applied, exported) = export(&groups, &memory.open());
+    let mut target = target(MemoryDisk::new().open());
+    install(&mut target, applied.last, chunks(exported)).await.unwrap();
+    let installed = rows(&*target.db, target.state.row_prefix());
+    for name in ["a", USAGE_KEY] {
+        let key = keyspace::actor_state(0, &keys_place(&actor("tom")), name);
+        let (_, wanted) = keyspace::split_prefix(&key).unwrap();
+        assert!(installed.iter().any(|(_, key, _)| key == wanted), "{name}");
+    }
+    assert_eq!(*target.live.hold(), hold);
     groups.shutdown().await;
 }
 

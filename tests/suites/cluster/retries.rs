@@ -228,6 +228,21 @@ async fn each_client_of_a_route_has_keys_of_its_own() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_import_of_a_data_directory_brings_the_keys_of_actors_and_not_those_of_topics() {
+    let (_old_app, mut old) = counting(Setup::new("zoo")).await;
+    assert_eq!(add(&old, "tom", "a").await, (1, false));
+    retried(|| twenty(&old, "meals", 1)).await.expect_empty();
+    old.kill();
+    let (_app, node) = counting(Setup::new("zoo").arg("--partitions=3")).await;
+    finish(start(&node, &["import", old.data().to_str().expect("a path")])).await;
+    assert_eq!(add(&node, "tom", "a").await, (1, true));
+    assert_eq!(add(&node, "tom", "b").await, (2, false));
+    // An import carries no events, so their publisher must be able to send them again.
+    retried(|| twenty(&node, "meals", 1)).await.expect_empty();
+    assert_eq!(kept(&node, "meals").await, 20);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn keys_belong_to_their_app_and_survive_a_fail_over_and_a_restore() {
     let prepare = |at: usize, setup: Setup| setup.named(["zoo", "zoo", "vet"][at]).arg(format!("--node-name=app-{at}"));
     let configs = vec![json!({"entities": [CAT]}); 3];
