@@ -63,7 +63,8 @@ use crate::reports::{OwnReporter, ReportClient};
 use crate::shared_folder::SHARED_STORE;
 use crate::short_disks::ShortDiskWatch;
 use crate::status::{
-    ClusterProblem, ClusterSummary, ClusterSurvey, ClusterSurveyor, GroupMoves, OwnProblemWatch, ProblemsFirstSeen,
+    ClusterProblem, ClusterSummary, ClusterSurvey, ClusterSurveyor, GroupMoves, OwnProblemWatch, PastEventFile,
+    ProblemsFirstSeen,
 };
 use crate::subscribers::{self, PublishedOffers, SubscriberSync};
 use crate::{clocks, handlers, key_rotation, keyring, second_cluster, statistics};
@@ -268,6 +269,8 @@ impl ClusterMember {
         tasks.spawn(TaskKind::Service, "generation", generation);
         tasks.spawn(TaskKind::Service, "moves", self.moves.clone().follow(joined.meta.watch(), tasks.clone()));
         tasks.spawn(TaskKind::Service, "health", self.surveyor.clone().follow_health());
+        let past_events = PastEventFile::restore(&local.dir, tasks.problems());
+        tasks.spawn(TaskKind::Service, "past-events", past_events.follow(tasks.clone()));
         let problems = OwnProblemWatch {
             joined: joined.clone(),
             gossip: self.gossip.clone(),

@@ -8,6 +8,7 @@ mod first_seen;
 mod lines;
 mod moves;
 mod own_problems;
+mod past_events;
 mod problems;
 mod surveyor;
 
@@ -17,5 +18,6 @@ pub use lines::{
 };
 pub use moves::GroupMoves;
 pub(crate) use own_problems::OwnProblemWatch;
+pub(crate) use past_events::PastEventFile;
 pub use problems::ClusterProblem;
 pub(crate) use surveyor::ClusterSurveyor;

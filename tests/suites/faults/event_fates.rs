@@ -81,13 +81,18 @@ async fn an_event_without_a_handler_is_parked_and_one_without_a_route_is_listed(
 #[tokio::test]
 async fn events_that_a_full_topic_drops_are_counted_in_a_problem_and_purged_ones_are_not() {
     let app = App::plain().await;
-    let node = with_settings(&app, &[("maxEvents", "2"), ("whenFull", "dropOldest")]).ready().await;
+    let mut node = with_settings(&app, &[("maxEvents", "2"), ("whenFull", "dropOldest")]).ready().await;
     for _ in 0..5 {
         publish(&node, "unread").await;
     }
     node.delete("/cluster/v1/topics/events?pubsub=pubsub&topic=unread").send().await.expect(200);
     let problem = eventually(TIMEOUT, "a problem", async || node.listed_problem("events-dropped").await).await;
     assert_eq!(problem["count"], 3, "{problem}");
+    node.wait_log("has dropped events that were still needed", TIMEOUT).await;
+    let is_saved = || std::fs::read_to_string(node.data().join("past-events")).ok()?.find(r#""count":3"#);
+    eventually(TIMEOUT, "the node saves the problem", async || is_saved()).await;
+    node.restart_ready().await;
+    assert_eq!(node.listed_problem("events-dropped").await, Some(problem), "it survives a crash");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -13,6 +13,8 @@ use crate::clock;
 
 /// How long a past event stays in the list after it has last happened.
 const EVENT_LISTED_FOR: Duration = Duration::from_secs(3_600);
+/// A past event that does not enter the list is logged only if none was logged within this time.
+const LOG_AGAIN_AFTER: Duration = Duration::from_secs(10);
 /// The most subjects of one kind. Further ones are left out while the kind has that many.
 const MAX_SUBJECTS: usize = 32;
 /// Longer subjects and texts are cut.
@@ -44,12 +46,35 @@ impl NodeProblems {
     }
 
     /// Lists a past event that has affected `count` items, for an hour. A repetition adds to the count, and the hour
-    /// begins again.
+    /// begins again. The log gets each event that enters the list, and a few of the others.
     pub fn record(&self, problem: Problem, count: u64) {
         let now = clock::monotonic();
         let mut table = self.0.lock();
         table.expire(now);
+        let line = table.takes_line(&problem, now).then(|| problem.to_string());
+        let kind = problem.kind.name();
         table.insert(Problem { count, ..problem }, now.saturating_add(EVENT_LISTED_FOR), clock::wall());
+        drop(table);
+        if let Some(line) = line {
+            tracing::warn!(kind, count, "{line}");
+        }
+    }
+
+    /// The past events, each with the time for which it is still listed.
+    pub fn past_events(&self) -> Vec<(Problem, Duration)> {
+        let now = clock::monotonic();
+        let mut table = self.0.lock();
+        table.expire(now);
+        let events = table.kinds.values().flat_map(BTreeMap::values).filter(|(_, expires)| *expires != Instant::MAX);
+        events.map(|(problem, expires)| (problem.clone(), expires.saturating_since(now))).collect()
+    }
+
+    /// Lists a past event of an earlier process for the time that is `left`, and for an hour at most.
+    pub fn restore(&self, problem: Problem, left: Duration) {
+        if !left.is_zero() {
+            let expires = clock::monotonic().saturating_add(left.min(EVENT_LISTED_FOR));
+            self.0.lock().insert(problem, expires, clock::wall());
+        }
     }
 
     /// The problems at this moment, by kind and subject. Each has its beginning.
@@ -64,9 +89,22 @@ impl NodeProblems {
 struct ProblemTable {
     /// By kind and subject: the problem, and when it expires.
     kinds: BTreeMap<ProblemKind, BTreeMap<String, (Problem, Instant)>>,
+    /// When a past event was last logged.
+    last_line: Option<Instant>,
 }
 
 impl ProblemTable {
+    /// Whether the log gets this past event, which is about to be inserted.
+    fn takes_line(&mut self, problem: &Problem, now: Instant) -> bool {
+        let listed = self.kinds.entry(problem.kind).or_default();
+        let is_new = listed.len() < MAX_SUBJECTS && !listed.contains_key(cut(&problem.subject));
+        let is_logged = is_new || self.last_line.is_none_or(|last| now.saturating_since(last) >= LOG_AGAIN_AFTER);
+        if is_logged {
+            self.last_line = Some(now);
+        }
+        is_logged
+    }
+
     fn insert(&mut self, problem: Problem, expires: Instant, wall: Timestamp) {
         let listed = self.kinds.entry(problem.kind).or_default();
         let subject = cut(&problem.subject);
@@ -139,6 +177,20 @@ mod tests {
         assert_eq!(table.list(), [Problem { count: 5, ..about("a").since(Timestamp(1)) }]);
         table.expire(Instant(20));
         assert!(table.list().is_empty());
+    }
+
+    #[test]
+    fn a_new_event_is_logged_and_a_repetition_only_after_a_pause() {
+        let mut table = ProblemTable::default();
+        let later = Instant(0).saturating_add(LOG_AGAIN_AFTER);
+        let logged = [("a", Instant(0)), ("a", Instant(0)), ("b", Instant(0)), ("a", later), ("b", later)].map(
+            |(subject, now)| {
+                let is_logged = table.takes_line(&about(subject), now);
+                table.insert(about(subject), Instant::MAX, Timestamp(1));
+                is_logged
+            },
+        );
+        assert_eq!(logged, [true, false, true, true, false]);
     }
 
     #[test]

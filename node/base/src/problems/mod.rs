@@ -4,8 +4,8 @@
 //! cluster joins the lists of all nodes, and says "All is well" only if the result is empty. The model is that of Ceph's
 //! health checks: a fixed code, a severity and a text.
 //!
-//! The list is in memory. After a restart, each part raises its conditions again, and past events are gone.
-//! The list writes no log lines.
+//! The list is in memory. After a restart, each part raises its conditions again, and the node restores the past events
+//! from a file. The list logs past events, but no conditions.
 
 mod kind;
 mod list;

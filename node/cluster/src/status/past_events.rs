@@ -1,0 +1,181 @@
+//! Keeps the past events of the node's list of problems across a restart, because the stop itself causes many of them.
+//!
+//! The file is written only when the events have changed, and it is not synced. The node runs on if it cannot read or
+//! write the file: the log has the events, too.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use callboard_base::clock;
+use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
+use callboard_base::tasks::Tasks;
+use callboard_base::telemetry::repeated::RepeatedLine;
+use callboard_sidecar::os::checked;
+use callboard_types::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use crate::disk::read_line;
+
+/// The file in the data directory. It exists only while there are past events.
+const PAST_EVENTS: &str = "past-events";
+/// A crash loses the events of this time. The node wakes at these moments anyway.
+const SAVE_EVERY: Duration = Duration::from_millis(1_200);
+
+static NOT_SAVED: RepeatedLine = RepeatedLine::new();
+
+/// The file with the past events of one node.
+pub struct PastEventFile {
+    path: PathBuf,
+    /// What the file has. `None`: it is damaged.
+    saved: Option<Vec<Problem>>,
+}
+
+impl PastEventFile {
+    /// Adds the events of earlier processes with the data directory `dir` to `problems`.
+    pub fn restore(dir: &Path, problems: &NodeProblems) -> Self {
+        let path = dir.join(PAST_EVENTS);
+        let events = match read(&path) {
+            Ok(events) => events,
+            Err(error) => {
+                tracing::warn!(file = %path.display(), %error, "the problems from before this start are not listed");
+                return Self { path, saved: None };
+            }
+        };
+        let now = clock::wall();
+        for event in &events {
+            problems.restore(event.problem(), Timestamp::from_micros(event.until_us).saturating_since(now));
+        }
+        Self { path, saved: Some(events.iter().map(SavedEvent::problem).collect()) }
+    }
+
+    /// Saves each change until the tasks stop, and a last time then.
+    pub async fn follow(mut self, tasks: Tasks) {
+        loop {
+            tokio::select! {
+                biased;
+                () = tasks.stopping() => return self.save(tasks.problems()).await,
+                () = clock::next_beat(SAVE_EVERY) => self.save(tasks.problems()).await,
+            }
+        }
+    }
+
+    async fn save(&mut self, problems: &NodeProblems) {
+        let events = problems.past_events();
+        let listed: Vec<Problem> = events.iter().map(|(problem, _)| problem.clone()).collect();
+        if self.saved.as_ref() == Some(&listed) {
+            return;
+        }
+        let now = clock::wall();
+        let events: Vec<_> =
+            events.into_iter().map(|(problem, left)| SavedEvent::of(problem, now.saturating_add(left))).collect();
+        let path = self.path.clone();
+        let written = tokio::task::spawn_blocking(move || write(&path, &events)).await;
+        match written.unwrap_or_else(|ended| Err(ended.into())) {
+            Ok(()) => self.saved = Some(listed),
+            Err(error) => {
+                if NOT_SAVED.note().is_some() {
+                    tracing::warn!(file = %self.path.display(), %error, "a restart would forget the latest problems");
+                }
+            }
+        }
+    }
+}
+
+/// A [`Problem`] in the file. Times are microseconds of Unix time.
+#[derive(Serialize, Deserialize)]
+struct SavedEvent {
+    kind: String,
+    subject: String,
+    what: String,
+    advice: String,
+    count: u64,
+    since_us: Option<i64>,
+    /// When it leaves the list.
+    until_us: i64,
+}
+
+impl SavedEvent {
+    fn of(problem: Problem, until: Timestamp) -> Self {
+        let Problem { kind, subject, what, advice, since, count } = problem;
+        let since_us = since.map(Timestamp::as_micros);
+        Self { kind: kind.name().to_owned(), subject, what, advice, count, since_us, until_us: until.as_micros() }
+    }
+
+    fn problem(&self) -> Problem {
+        let problem = Problem::new(ProblemKind::named(&self.kind), &self.what, &self.advice).about(&self.subject);
+        Problem { count: self.count, since: self.since_us.map(Timestamp::from_micros), ..problem }
+    }
+}
+
+fn read(path: &Path) -> io::Result<Vec<SavedEvent>> {
+    let Some(line) = read_line(path)? else { return Ok(Vec::new()) };
+    Ok(serde_json::from_str(&line)?)
+}
+
+/// Replaces the file. On a full disk, the former one stays.
+fn write(path: &Path, events: &[SavedEvent]) -> io::Result<()> {
+    if events.is_empty() {
+        return match std::fs::remove_file(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        };
+    }
+    let next = path.with_extension("next");
+    std::fs::write(&next, checked::seal(&serde_json::to_string(events)?))?;
+    std::fs::rename(&next, path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn event(subject: &str) -> Problem {
+        Problem::new(ProblemKind::CallsRepeated, "what", "advice").about(subject)
+    }
+
+    /// Starts a node on `dir`, and stops it right after `work`. Returns its last list.
+    async fn run(dir: &Path, work: impl FnOnce(&NodeProblems)) -> Vec<Problem> {
+        let tasks = Tasks::new();
+        let file = PastEventFile::restore(dir, tasks.problems());
+        work(tasks.problems());
+        tasks.stop();
+        file.follow(tasks.clone()).await;
+        tasks.problems().list()
+    }
+
+    #[tokio::test]
+    async fn an_event_of_the_last_moment_survives_a_stop_and_a_condition_does_not() {
+        let dir = tempfile::tempdir().unwrap();
+        let before = run(dir.path(), |problems| {
+            problems.raise(Problem::new(ProblemKind::DiskFull, "what", "advice"));
+            problems.record(event("a"), 2);
+        })
+        .await;
+        let after = run(dir.path(), |problems| problems.record(event("a"), 1)).await;
+        assert_eq!(after, [Problem { count: 3, ..before[1].clone() }]);
+        assert_eq!(run(dir.path(), |_| {}).await, after);
+    }
+
+    #[test]
+    fn a_restored_event_is_listed_for_the_rest_of_its_hour_whatever_the_clock_has_done() {
+        let dir = tempfile::tempdir().unwrap();
+        let now = clock::wall();
+        let ends = [("ended", now), ("later", Timestamp::MAX), ("soon", now.saturating_add(Duration::from_secs(600)))];
+        write(&dir.path().join(PAST_EVENTS), &ends.map(|(name, until)| SavedEvent::of(event(name), until))).unwrap();
+        let problems = NodeProblems::default();
+        PastEventFile::restore(dir.path(), &problems);
+        let minutes: Vec<_> = problems.past_events().iter().map(|(_, left)| left.as_secs().div_ceil(60)).collect();
+        assert_eq!(minutes, [60, 10]);
+    }
+
+    #[tokio::test]
+    async fn a_damaged_file_is_removed_and_a_failed_write_stops_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(PAST_EVENTS);
+        std::fs::write(&path, b"[\xff").unwrap();
+        assert!(run(dir.path(), |_| {}).await.is_empty());
+        assert!(!path.exists());
+        assert_eq!(run(&dir.path().join("gone"), |problems| problems.record(event("a"), 1)).await.len(), 1);
+    }
+}
