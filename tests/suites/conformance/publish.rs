@@ -204,6 +204,7 @@ async fn scopes_refuse_a_publish_and_keep_a_listed_subscription_from_starting() 
     }
     app.wait_answered(1, "/open", TIMEOUT).await;
     assert_eq!(app.count("/unread"), 0);
+    assert_eq!(node.listed_problem("subscription-refused").await.expect("a problem")["subject"], "scoped/unread");
     let listed = json!({
         "pubsubname": "scoped", "topic": "unread", "rules": [{"path": "/unread"}],
         "deadLetterTopic": "", "type": "DECLARATIVE",

@@ -56,6 +56,8 @@ async fn parked_events_are_delivered_again_or_deleted(node: &Node, app: &App) {
     publish(node, "orders", 0..3).await;
     wait_for_group(node, "parked", 3).await;
     wait_for_metric(node, "parked_events", 3).await;
+    let problem = eventually(TIMEOUT, "a problem", async || node.listed_problem("events-parked").await).await;
+    assert_eq!(problem["subject"], "default/pubsub/orders/shop");
     let parked = ask(node, "GET", &format!("topics/parked?{ORDERS}&group=shop")).await["events"].clone();
     assert!(parked[0]["attempts"] == 1 && parked[0]["reason"].to_string().contains("500"), "{parked}");
     let [first, second] = [0, 1].map(|at| parked[at]["event"].as_str().expect("a name"));
@@ -77,6 +79,8 @@ async fn parked_events_are_delivered_again_or_deleted(node: &Node, app: &App) {
     assert_eq!(again.iter().map(|call| call.json()["data"].clone()).collect::<Value>(), json!([1, 2]));
     wait_for_group(node, "lag", 0).await;
     wait_for_metric(node, "parked_events", 0).await;
+    let is_over = async || node.listed_problem("events-parked").await.is_none().then_some(());
+    eventually(TIMEOUT, "the problem ends", is_over).await;
 }
 
 async fn a_group_without_a_subscriber_has_a_lag_and_can_be_removed(node: &Node) {

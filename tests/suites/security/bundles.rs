@@ -6,7 +6,7 @@ use std::process::{Command, Output};
 
 use callboard_tests::ingress::{IngressNode, write_proxy};
 use callboard_tests::node::Setup;
-use callboard_tests::wait::TIMEOUT;
+use callboard_tests::wait::{TIMEOUT, eventually};
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -72,4 +72,10 @@ async fn a_folder_of_the_node_may_have_links_and_its_warnings_are_shown() {
     let setup = Setup::new("edge").arg(flag).arg("--check");
     let output = setup.command_line().output().expect("run the check");
     assert!(output.status.success() && printed(&output).contains(WARNING), "{}", printed(&output));
+
+    assert_eq!(ingress.node.listed_problem("ingress-degraded").await, None);
+    std::fs::remove_file(data.join("apiproxy/policies/Log.xml")).expect("remove a policy");
+    let problem =
+        eventually(TIMEOUT, "a problem", async || ingress.node.listed_problem("ingress-degraded").await).await;
+    assert_eq!(problem["subject"], "proxy//logged");
 }

@@ -36,6 +36,10 @@ pub struct ServedProxies {
     pub deployed: Vec<DeployedBundle>,
     /// The node cannot read its environment file, and has no earlier one. So it serves nothing.
     pub(crate) lacks_environment: bool,
+    /// A route has a mistake, or the path of another one.
+    pub(crate) lacks_route: bool,
+    /// The certificates of the environment cannot be used, so `certificates` are the former ones.
+    pub(crate) has_stale_certificates: bool,
 }
 
 /// A bundle that this node serves, or cannot serve.
@@ -84,12 +88,16 @@ pub(crate) fn compile_all(wanted: &WantedDeployments, before: &ServedProxies, co
     }
     let environment = wanted.environment.clone();
     let settings = &environment.settings;
-    let certificates = HostCertificates::new(&settings.certificates).map(Arc::new).unwrap_or_else(|error| {
+    let certificates = HostCertificates::new(&settings.certificates).map(Arc::new);
+    let has_stale_certificates = certificates.is_err();
+    let certificates = certificates.unwrap_or_else(|error| {
         tracing::error!(error, "the port for TLS keeps its last certificates");
         before.certificates.clone()
     });
     let shared = shared_flows(&wanted.bundles);
     let (mut proxies, mut deployed) = (all_routes(config, &environment), Vec::new());
+    let lacks_route =
+        proxies.len() < config.routes.len() + settings.routes.len() || ProxyTable::new(proxies.clone()).is_err();
     for bundle in &wanted.bundles {
         let BundleSource { kind, name, revision, environment: place, .. } = bundle;
         let digest = bundle.digest(&shared, &environment);
@@ -123,7 +131,17 @@ pub(crate) fn compile_all(wanted: &WantedDeployments, before: &ServedProxies, co
         table.close_paths_of(&bundle.files);
     }
     let (organization, directory) = (wanted.organization.clone(), wanted.organization.content.directory(settings));
-    ServedProxies { table, environment, certificates, organization, directory, deployed, lacks_environment: false }
+    ServedProxies {
+        table,
+        environment,
+        certificates,
+        organization,
+        directory,
+        deployed,
+        lacks_environment: false,
+        lacks_route,
+        has_stale_certificates,
+    }
 }
 
 /// What this node serves besides the deployments of the cluster: routes, and the bundles of its folder.

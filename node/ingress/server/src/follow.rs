@@ -18,7 +18,7 @@ use super::environment::LoadedEnvironment;
 use super::secrets::NodeSecrets;
 use super::store::{BundleStore, ClusterDeployments, ClusterOrganization};
 use super::tls::HostCertificates;
-use super::{IngressContext, probes, sources};
+use super::{IngressContext, health, probes, sources};
 
 /// How long a request waits for the deployments of a node that has just started.
 const LONGEST_START: Duration = Duration::from_secs(10);
@@ -101,7 +101,7 @@ impl LiveDeployments {
         }
         local.problems.iter().for_each(|problem| tracing::error!(problem, "a bundle is not served"));
         let served = compile_all(&local, &self.served(), &self.config);
-        self.serve(served);
+        self.serve(&local, served);
         self.tasks.clone().spawn(TaskKind::Service, "ingress-deployments", async move {
             self.follow(local).await;
         });
@@ -152,21 +152,23 @@ impl LiveDeployments {
         for problem in &wanted.problems {
             tracing::error!(problem, "a change is not served");
         }
-        let (deployments, wanted) = (self.clone(), wanted.clone());
+        let deployments = self.clone();
+        let copy = wanted.clone();
         let compiling = tokio::task::spawn_blocking(move || {
             if is_complete {
-                let file = wanted.of_cluster.as_ref().map_or("", |file| file.digest.as_str());
-                deployments.store.forget_files(&wanted.bundles, &[file, wanted.organization.digest.as_str()]);
+                let file = copy.of_cluster.as_ref().map_or("", |file| file.digest.as_str());
+                deployments.store.forget_files(&copy.bundles, &[file, copy.organization.digest.as_str()]);
             }
-            compile_all(&wanted, &deployments.served(), &deployments.config)
+            compile_all(&copy, &deployments.served(), &deployments.config)
         });
         match compiling.await {
-            Ok(served) => self.serve(served),
+            Ok(served) => self.serve(wanted, served),
             Err(error) => tracing::error!(%error, "the deployments cannot be compiled"),
         }
     }
 
-    fn serve(&self, served: ServedProxies) {
+    fn serve(&self, wanted: &WantedDeployments, served: ServedProxies) {
+        health::report(self.tasks.problems(), wanted, &served, &self.config);
         for bundle in &served.deployed {
             let DeployedBundle { name, revision, error, .. } = bundle;
             match error {

@@ -46,6 +46,7 @@ mod flows;
 pub mod follow;
 mod forwarded;
 mod gzip;
+mod health;
 mod ingress;
 pub mod management;
 mod maps;

@@ -91,6 +91,8 @@ async fn a_file_that_becomes_invalid_is_logged_and_its_last_version_stays_in_eff
         assert!(node.log().lines().any(|line| line.contains(says) && line.contains("resiliency.yaml")));
         assert_eq!(attempts(&app, &node).await, 3, "{broken}");
     }
+    let problem = eventually(TIMEOUT, "a problem", async || node.listed_problem("resource-invalid").await).await;
+    assert!(problem["what"].to_string().contains("resiliency.yaml"), "{problem}");
     // Two resources of the same name contradict each other.
     node.write_resource("again.yaml", &document("Resiliency", "myresiliency", json!({})));
     node.wait_log("cannot read the changed resources", TIMEOUT).await;
@@ -98,6 +100,7 @@ async fn a_file_that_becomes_invalid_is_logged_and_its_last_version_stays_in_eff
     node.remove_resource("again.yaml");
     node.write_resource("resiliency.yaml", &policy(1));
     eventually(TIMEOUT, "the file is whole again", async || (attempts(&app, &node).await == 2).then_some(())).await;
+    assert_eq!(node.listed_problem("resource-invalid").await, None);
 }
 
 /// daprd/hotreload/selfhosted/actorstateupdate.go

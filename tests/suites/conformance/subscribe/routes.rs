@@ -82,6 +82,10 @@ async fn the_winning_subscription_and_its_first_matching_rule_choose_the_route()
     assert!(all.iter().any(|one| one["pubsubname"] == "unknown"), "{all:?}");
     assert!(all.iter().all(|one| one["topic"] != "scoped" && one["topic"] != "broken"), "{all:?}");
     assert_eq!(all.len(), expected.len() + 1);
+    let status = node.get("/cluster/v1/status").send().await.expect(200).json();
+    let problems = status["problems"].as_array().expect("a list").iter();
+    let refused = problems.filter(|problem| problem["kind"] == "subscription-refused");
+    assert_eq!(refused.map(|problem| &problem["subject"]).collect::<Vec<_>>(), ["durable/broken", "unknown/t"]);
     let counted = "dapr_component_pubsub_ingress_count{component=\"durable\",process_status=\"success\"}";
     eventually(TIMEOUT, "all deliveries are counted", async || (node.metric(counted).await == 8).then_some(())).await;
 }

@@ -1,6 +1,5 @@
 //! Asks the app for its subscriptions: once for each of its processes, as soon as that is healthy.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_proto::dapr::runtime as wire;
@@ -17,9 +16,12 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 /// How often an app that has answered with a server error is asked again. Some apps answer so to each unknown path.
 const RETRIES_AFTER_ERROR: u32 = 5;
 
+/// The entries of an app's list.
+pub type ListedEntries = Vec<Result<TopicSubscription, RefusedSubscription>>;
+
 /// Calls `take` after each request: with the list, or with `None` if the app has given none. It never ends, because
 /// `app` keeps its own view open.
-pub async fn follow(app: &AppChannel, take: impl Fn(Option<Vec<Arc<TopicSubscription>>>)) {
+pub async fn follow(app: &AppChannel, take: impl Fn(Option<ListedEntries>)) {
     let (mut views, mut pause, mut retries) = (app.watch(), FIRST_PAUSE, 0);
     loop {
         let is_up = |view: &AppView| view.healthy && view.config_read;
@@ -51,18 +53,15 @@ pub async fn follow(app: &AppChannel, take: impl Fn(Option<Vec<Arc<TopicSubscrip
     }
 }
 
-/// Logs and leaves out each entry with a mistake.
-fn read(answer: ListedSubscriptions) -> Option<Vec<Arc<TopicSubscription>>> {
+/// An answer that is no list is only logged: many apps without subscriptions answer so to each unknown path.
+fn read(answer: ListedSubscriptions) -> Option<ListedEntries> {
     let entries = match answer {
         ListedSubscriptions::Absent => Ok(Vec::new()),
         ListedSubscriptions::Json(body) => read_list(&body).map_err(|error| error.to_string()),
         ListedSubscriptions::Grpc(list) => Ok(list.subscriptions.into_iter().map(of_grpc).collect()),
         ListedSubscriptions::Refused(why) | ListedSubscriptions::Failed(why) => Err(why),
     };
-    let entries =
-        entries.inspect_err(|why| tracing::warn!("cannot read the app's list of subscriptions: {why}")).ok()?;
-    let usable = entries.into_iter().filter_map(|entry| entry.inspect_err(|why| tracing::error!("{why}")).ok());
-    Some(usable.map(Arc::new).collect())
+    entries.inspect_err(|why| tracing::warn!("cannot read the app's list of subscriptions: {why}")).ok()
 }
 
 fn of_grpc(entry: wire::TopicSubscription) -> Result<TopicSubscription, RefusedSubscription> {

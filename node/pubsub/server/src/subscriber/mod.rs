@@ -22,10 +22,12 @@ mod streams;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use asking::ListedEntries;
 use callboard_actors::Actors;
 use callboard_base::clock;
 use callboard_base::http::server::OpenCounter;
 use callboard_base::metrics::deliveries::DeliveryCounts;
+use callboard_base::problems::{Problem, ProblemKind};
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_engine::Instant;
 use callboard_proto::dapr::runtime::{SubscribeTopicEventsRequestProcessedAlpha1, TopicEventRequest};
@@ -109,6 +111,8 @@ struct SubscriptionTable {
     /// What the table was built from.
     resources: Weak<Resources>,
     programmatic: Vec<Arc<TopicSubscription>>,
+    /// The entries of the app's list that have a mistake.
+    invalid: Vec<Problem>,
     streams: Vec<(Arc<TopicSubscription>, Arc<TopicStream>)>,
     /// The winners, and then the streams.
     listed: Vec<Arc<TopicSubscription>>,
@@ -331,10 +335,23 @@ impl Subscriber {
     }
 
     /// `None`: the app has not named its subscriptions, so the former ones stay.
-    fn take_list(&self, list: Option<Vec<Arc<TopicSubscription>>>) {
+    fn take_list(&self, list: Option<ListedEntries>) {
         let mut table = self.0.table.lock();
         if let Some(list) = list {
-            table.programmatic = list;
+            table.programmatic.clear();
+            table.invalid.clear();
+            for entry in list {
+                match entry {
+                    Ok(subscription) => table.programmatic.push(Arc::new(subscription)),
+                    Err(refused) => {
+                        tracing::error!("{refused}");
+                        if table.invalid.len() < MAX_SUBSCRIPTIONS {
+                            let advice = "read its mistake in the log of that node, correct it, and restart the app";
+                            table.invalid.push(refusal(&refused.pubsub, &refused.topic, advice));
+                        }
+                    }
+                }
+            }
         }
         self.rebuild(&mut table, true);
         self.0.is_asked.send_replace(true);
@@ -355,8 +372,12 @@ impl Subscriber {
         let takes_events = !parts.draining.is_cancelled();
         let is_app_healthy = is_asked && parts.app.watch().borrow().healthy;
         let mut of_app = winners(&table.programmatic, &resources.subscriptions);
-        if of_app.len() > MAX_SUBSCRIPTIONS {
+        let mut refused = table.invalid.clone();
+        if let Some(first) = of_app.get(MAX_SUBSCRIPTIONS) {
             tracing::error!("the app has more than {MAX_SUBSCRIPTIONS} subscriptions: the others are left out");
+            let advice =
+                format!("give the app at most {MAX_SUBSCRIPTIONS} subscriptions: all further ones are refused");
+            refused.push(refusal(&first.pubsub, &first.topic, &advice));
             of_app.truncate(MAX_SUBSCRIPTIONS);
         }
         let of_streams = table.streams.iter().cloned().map(|(subscription, stream)| (subscription, Some(stream)));
@@ -366,13 +387,22 @@ impl Subscriber {
         for (subscription, stream) in all {
             let has_target =
                 stream.is_some() || parts.app.is_initialized() || subscription.actor.is_some() && parts.app.may_host();
+            if !has_target {
+                continue;
+            }
             let found = resources.pubsubs.iter().find(|component| component.name == subscription.pubsub);
-            let Some(component) = found.filter(|_| has_target) else { continue };
+            let Some(component) = found else {
+                let advice = "give the app a pub/sub Component of that name, or remove the subscription from the app";
+                refused.push(refusal(&subscription.pubsub, &subscription.topic, advice));
+                continue;
+            };
             if !component.may_subscribe(&subscription.topic) {
                 if !logged.contains(&subscription) {
                     let (pubsub, topic) = (&subscription.pubsub, &subscription.topic);
                     tracing::error!("the scopes of pubsub {pubsub} do not let this app subscribe to topic {topic}");
                 }
+                let advice = "allow the topic in the scopes of that Component, or remove the subscription from the app";
+                refused.push(refusal(&subscription.pubsub, &subscription.topic, advice));
                 table.forbidden.push(subscription);
                 continue;
             }
@@ -386,6 +416,7 @@ impl Subscriber {
         for ended in before {
             ended.handler.closed.cancel();
         }
+        parts.problems.set(ProblemKind::SubscriptionRefused, refused);
         self.offer(&table.served);
     }
 
@@ -541,6 +572,12 @@ impl Drop for StreamingSubscription {
         self.subscriber.refresh();
         self.stream.ended.cancel();
     }
+}
+
+/// The problem of a subscription that gets no events.
+fn refusal(pubsub: &str, topic: &str, advice: &str) -> Problem {
+    let what = format!("the subscription to the topic {topic:?} of {pubsub:?} is refused, and gets no events");
+    Problem::new(ProblemKind::SubscriptionRefused, what, advice).about(format!("{pubsub}/{topic}"))
 }
 
 fn is_same_group(one: &SubscriberOffer, other: &SubscriberOffer) -> bool {

@@ -7,7 +7,8 @@
 //!
 //! If a changed file is broken or empty, its old content stays in use, and the log names the file. If the files
 //! contradict each other, or if a pipeline would lose its middleware, nothing changes. If the secrets of a state store
-//! cannot be read again, the store keeps its old ones.
+//! cannot be read again, the store keeps its old ones. The node lists each file with an error as a problem. That text
+//! gives no reason, because an error of a parser may quote a secret.
 
 use callboard_base::clock;
 use std::collections::BTreeSet;
@@ -15,6 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 use callboard_base::tasks::Tasks;
 use tokio::sync::Notify;
 
@@ -25,6 +27,7 @@ use super::{
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+const SEE_LOG: &str = "read the reason in the log of that node, and correct the files";
 
 /// The folders and files with the resources, and the node that reads them.
 #[derive(Debug, Clone)]
@@ -173,6 +176,13 @@ impl ResourceSource {
     pub async fn follow(self, live: Arc<LiveResources>, reload: Arc<Notify>, tasks: Tasks) {
         let source = Arc::new(self);
         let (mut known, mut last) = (None, None);
+        report(tasks.problems(), &live.now(), Vec::new());
+        let read_again = || {
+            let source = source.clone();
+            let live = live.clone();
+            let problems = tasks.problems().clone();
+            blocking(move || source.read_again(&live, &problems))
+        };
         loop {
             let is_hot = live.now().configuration.hot_reload;
             tokio::select! {
@@ -180,8 +190,7 @@ impl ResourceSource {
                 () = tasks.stopping() => return,
                 () = reload.notified() => {
                     tracing::info!("SIGHUP: the files with resources are read again");
-                    let (source, live) = (source.clone(), live.clone());
-                    let _ = blocking(move || source.read_again(&live)).await;
+                    let _ = read_again().await;
                     continue;
                 }
                 () = clock::next_beat(CHECK_INTERVAL), if is_hot => {}
@@ -192,8 +201,7 @@ impl ResourceSource {
             last.clone_from(&look);
             if look.is_some() && look != known && is_at_rest {
                 known = look;
-                let (source, live) = (source.clone(), live.clone());
-                let _ = blocking(move || source.read_again(&live)).await;
+                let _ = read_again().await;
             }
         }
     }
@@ -204,22 +212,26 @@ impl ResourceSource {
     }
 
     /// Reads the files, and replaces the resources if they have changed.
-    fn read_again(&self, live: &LiveResources) {
+    fn read_again(&self, live: &LiveResources, problems: &NodeProblems) {
         let now = live.now();
+        let mut unused = Vec::new();
         let instead = |path: &Path| now.files.text(path).map(str::to_owned);
         // The files in the home directory are listed one by one. If one is deleted, the others can still change.
         let folders: Vec<_> = self.folders.iter().filter(|path| !is_deleted(path)).cloned().collect();
         let read = ResourceFiles::read(&folders, &self.configurations, instead).and_then(|mut files| {
-            self.restore_broken(&mut files, &now);
+            unused = self.restore_broken(&mut files, &now);
             self.parse(files, &now)
         });
         let (mut resources, complaints) = match read {
             Ok(read) => read,
             Err(error) => {
                 tracing::error!("cannot read the changed resources; the old ones stay in use: {error}");
-                return;
+                let what = "the changed resource files cannot be used, so the former resources stay in use";
+                unused.push(Problem::new(ProblemKind::ResourceInvalid, what, SEE_LOG));
+                return report(problems, &now, unused);
             }
         };
+        report(problems, &resources, unused);
         let is_news = |complaint: &&IgnoredResource| {
             let fault = complaint.fault().map(|fault| (complaint.path.clone(), fault.clone()));
             now.files.text(&complaint.path) != resources.files.text(&complaint.path)
@@ -253,16 +265,20 @@ impl ResourceSource {
     }
 
     /// Replaces the text of files that are now broken by their old text. A new file that is broken is ignored.
-    fn restore_broken(&self, files: &mut ResourceFiles, now: &Resources) {
+    /// Returns a problem for each of these files.
+    fn restore_broken(&self, files: &mut ResourceFiles, now: &Resources) -> Vec<Problem> {
+        let mut restored = Vec::new();
         let before = |path: &Path| now.files.text(path).unwrap_or_default();
         // An error in one file may be caused by another one. So all files are parsed together, and again after each
         // replacement.
         for _ in 0..files.all().count() {
             let changed = |path: &Path| files.text(path) != Some(before(path));
-            let Some((path, why)) = self.broken(files, now, changed) else { return };
+            let Some((path, why)) = self.broken(files, now, changed) else { break };
             tracing::error!(path = %path.display(), "the file is broken; its old content stays in use: {why}");
             files.replace(&path, before(&path));
+            restored.push(file_problem(&path, "is broken, so its latest change has no effect"));
         }
+        restored
     }
 
     /// Finds a changed file with an error that it did not have before.
@@ -287,6 +303,18 @@ impl ResourceSource {
         };
         fault.filter(|(path, _)| changed(path))
     }
+}
+
+/// Lists the files of `resources` that have errors, and the changes that are `unused`.
+fn report(problems: &NodeProblems, resources: &Resources, unused: Vec<Problem>) {
+    let paths: BTreeSet<_> = resources.faults.iter().map(|(path, _)| path).collect();
+    let faulty = paths.into_iter().map(|path| file_problem(path, "has an error, so not all of it has its effect"));
+    problems.set(ProblemKind::ResourceInvalid, faulty.chain(unused));
+}
+
+fn file_problem(path: &Path, state: &str) -> Problem {
+    let path = path.display().to_string();
+    Problem::new(ProblemKind::ResourceInvalid, format!("the resource file {path} {state}"), SEE_LOG).about(path)
 }
 
 /// The key of a component with this name.

@@ -10,6 +10,7 @@ struct ReloadScene {
     home: TempDir,
     source: ResourceSource,
     live: Arc<LiveResources>,
+    problems: NodeProblems,
 }
 
 impl ReloadScene {
@@ -34,7 +35,7 @@ impl ReloadScene {
             env: |_| None,
         };
         let live = LiveResources::new(source.load().unwrap());
-        Self { home, source, live }
+        Self { home, source, live, problems: NodeProblems::default() }
     }
 
     fn write(&self, name: &str, text: &str) -> Arc<Resources> {
@@ -43,7 +44,7 @@ impl ReloadScene {
     }
 
     fn look(&self) -> Arc<Resources> {
-        self.source.read_again(&self.live);
+        self.source.read_again(&self.live, &self.problems);
         self.live.now()
     }
 }
@@ -112,8 +113,20 @@ fn a_deleted_file_of_a_list_is_removed_and_the_others_change() {
 fn files_that_contradict_each_other_change_nothing() {
     let scene = ReloadScene::of(&[("a.yaml", &resiliency("a", "2"))]);
     assert_eq!(most(&scene.write("b.yaml", &resiliency("a", "3"))), Some(2));
+    assert_eq!(scene.problems.list().len(), 1);
     std::fs::remove_file(scene.home.path().join("a.yaml")).unwrap();
     assert_eq!(most(&scene.look()), Some(3));
+    assert!(scene.problems.list().is_empty());
+}
+
+#[test]
+fn a_file_that_was_broken_at_the_start_is_listed_without_its_content() {
+    let scene = ReloadScene::of(&[("a.yaml", &resiliency("a", "s3cret"))]);
+    scene.look();
+    let listed = format!("{:?}", scene.problems.list());
+    assert!(listed.contains("a.yaml") && !listed.contains("s3cret"), "{listed}");
+    scene.write("a.yaml", &resiliency("a", "2"));
+    assert!(scene.problems.list().is_empty());
 }
 
 fn vault(secrets: &str, more: &str) -> String {

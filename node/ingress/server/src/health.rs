@@ -1,0 +1,80 @@
+//! Lists what the ingress of this node does not serve as problems.
+//!
+//! The texts give no reasons, because an error of a parser may quote a secret. The log has the reasons.
+
+use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
+use callboard_sidecar::config::IngressConfig;
+
+use super::deployments::{ServedProxies, WantedDeployments};
+use super::sources::kind_name;
+
+const SEE_LOG: &str = "read the reason in the log of that node, and correct it";
+
+/// Replaces the problems of the ingress. `served` is what the node has made of `wanted`.
+pub(crate) fn report(
+    problems: &NodeProblems,
+    wanted: &WantedDeployments,
+    served: &ServedProxies,
+    config: &IngressConfig,
+) {
+    let what = "the ingress refuses all requests, because it cannot read its environment";
+    let down = served.lacks_environment.then(|| Problem::new(ProblemKind::IngressDown, what, SEE_LOG));
+    problems.set(ProblemKind::IngressDown, down);
+    let flaws = if served.lacks_environment { Vec::new() } else { flaws(wanted, served, config) };
+    problems.set(ProblemKind::IngressDegraded, flaws);
+}
+
+fn flaws(wanted: &WantedDeployments, served: &ServedProxies, config: &IngressConfig) -> Vec<Problem> {
+    let lacks_certificates = served.has_stale_certificates || served.certificates.is_empty();
+    let checks = [
+        ("files", !wanted.problems.is_empty(), "the ingress cannot read a bundle or the latest environment"),
+        ("routes", served.lacks_route, "the ingress does not serve one of its routes"),
+        ("secrets", !served.environment.missing.is_empty(), "the ingress lacks a secret, and refuses what needs it"),
+        (
+            "certificates",
+            config.tls_port.is_some() && lacks_certificates,
+            "the environment has no usable certificates for the TLS port of the ingress",
+        ),
+    ];
+    let flaw = |what: String| Problem::new(ProblemKind::IngressDegraded, what, SEE_LOG);
+    let failed = checks.into_iter().filter(|(_, has_failed, _)| *has_failed);
+    let mut found: Vec<_> = failed.map(|(subject, _, what)| flaw(what.to_owned()).about(subject)).collect();
+    for bundle in served.deployed.iter().filter(|bundle| bundle.error.is_some()) {
+        let kind = kind_name(bundle.kind);
+        let what = format!("the ingress cannot serve revision {} of the {kind} {}", bundle.revision, bundle.name);
+        found.push(flaw(what).about(format!("{kind}/{}/{}", bundle.environment, bundle.name)));
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::deployments::compile_all;
+    use crate::secrets::NodeSecrets;
+    use crate::sources;
+    use crate::store::ClusterEnvironment;
+
+    #[test]
+    fn what_is_not_served_is_listed_until_it_is_served() {
+        let config = IngressConfig { routes: vec![("/a".to_owned(), "app:a".to_owned())], ..IngressConfig::default() };
+        let secrets = NodeSecrets::of_process(Vec::new());
+        let problems = NodeProblems::default();
+        let mut wanted = WantedDeployments::default();
+        for (environment, expected) in [
+            ("name: [", Some((ProblemKind::IngressDown, ""))),
+            ("name: prod", None),
+            ("name: [", Some((ProblemKind::IngressDegraded, "files"))),
+            ("routes: {/a: 'app:b'}", Some((ProblemKind::IngressDegraded, "routes"))),
+            ("apiKeys: [{key: {file: /not/on/this/node}}]", Some((ProblemKind::IngressDegraded, "secrets"))),
+            ("name: prod", None),
+        ] {
+            let file = ClusterEnvironment { digest: String::new(), text: environment.to_owned() };
+            wanted = sources::local(&config, Some(file), &secrets, &wanted);
+            report(&problems, &wanted, &compile_all(&wanted, &ServedProxies::default(), &config), &config);
+            let listed = problems.list();
+            let listed: Vec<_> = listed.iter().map(|problem| (problem.kind, problem.subject.as_str())).collect();
+            assert_eq!(listed, Vec::from_iter(expected), "{environment}");
+        }
+    }
+}
