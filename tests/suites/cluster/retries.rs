@@ -115,6 +115,11 @@ async fn a_call_with_a_key_runs_once_over_http_and_grpc() {
         assert_eq!(grpc.invoke_actor(asked).await.expect("an answer").into_inner().data, count);
     }
 
+    for (key, count) in [("a", "1"), ("b", "2"), ("a", "1")] {
+        let of_operator = node.post(&format!("/cluster/v1/actor/call?type={CAT}&id=kitty&method=add")).header(KEY, key);
+        assert_eq!(of_operator.send().await.expect(200).json()["body"], count);
+    }
+
     keyed(&node, "tom", "fail", "b").send().await.expect(500);
     assert_eq!(add(&node, "tom", "b").await, (2, false), "a failed turn leaves no write and no key");
     assert_eq!(keyed(&node, "tom", "large", "c").send().await.expect(200).body.len(), 2 << 20);

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use super::path;
 
+const KEY: &str = "callboard-idempotency-key";
 const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 
 /// Adds a Component.
@@ -56,7 +57,19 @@ async fn each_upsert_of_a_committed_transaction_is_one_event_over_both_protocols
     let request = Some(StateItem { key: "k".into(), value: "\"last\"".into(), ..StateItem::default() });
     let operations = vec![TransactionalStateOperation { operation_type: "upsert".into(), request }];
     let asked = ExecuteStateTransactionRequest { store_name: "store".into(), operations, ..Default::default() };
-    client(&node).await.execute_state_transaction(asked).await.expect("it commits");
+    let keyed = json!({"operations": [upsert(json!({"key": "k", "value": "keyed"}))]});
+    let refused = node.post("/v1.0/state/store/transaction").header(KEY, "a").json(&keyed).send().await;
+    refused.expect_error(400, "ERR_BAD_REQUEST", "no idempotency key");
+    let mut api = client(&node).await;
+    let mut in_call = tonic::Request::new(asked.clone());
+    in_call.metadata_mut().insert(KEY, "a".parse().expect("a value"));
+    let mut in_message = tonic::Request::new(asked.clone());
+    in_message.get_mut().metadata.insert(KEY.to_uppercase(), "a".to_owned());
+    for keyed in [in_call, in_message] {
+        let status = api.execute_state_transaction(keyed).await.expect_err("it has a key");
+        assert_eq!(status.code(), tonic::Code::InvalidArgument);
+    }
+    api.execute_state_transaction(asked).await.expect("it commits");
 
     let events: Vec<Value> = app.wait_for(3, "/orders", TIMEOUT).await.iter().map(|call| call.json()).collect();
     let data: Vec<Value> = events.iter().map(|event| event["data"].clone()).collect();

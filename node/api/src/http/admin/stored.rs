@@ -32,6 +32,7 @@ use crate::context::NodeContext;
 use crate::http::actors::transaction::revision;
 use crate::operations::actors::errors::{DELETE_ACTOR, EndpointErrors, SAVE_STATE};
 use crate::operations::actors::{ActorCall, invoke};
+use crate::operations::idempotency::{KEY_HEADERS, invalid_key};
 
 /// How much of a value or an answer is shown.
 const SHOWN_BYTES: usize = 64 << 10;
@@ -76,10 +77,19 @@ pub async fn call(
 ) -> Result<Response<Body>, ApiError> {
     let actor = actor_of(node, query)?;
     let method = method::normalize(required(query, "method")?).map_err(ApiError::bad_request)?;
+    // The other headers have the operator's credentials, which the app must not get.
+    let mut headers = HeaderMap::new();
+    for name in KEY_HEADERS {
+        for value in request.headers().get_all(&name) {
+            headers.try_append(&name, value.clone()).map_err(|_| invalid_key())?;
+        }
+    }
     let body = body_of(request, node.config.http.max_body).await?;
     // Some SDKs refuse an empty body that claims to be JSON.
-    let kind = (!body.is_empty()).then_some((CONTENT_TYPE, HeaderValue::from_static("application/json")));
-    let (headers, begun): (HeaderMap, _) = (kind.into_iter().collect(), clock::monotonic());
+    if !body.is_empty() {
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    }
+    let begun = clock::monotonic();
     let call = ActorCall { caller: CALLER, method: &method, query: None, headers, body, timeout: None };
     let response = Box::pin(invoke(node, &actor, call)).await?;
     let duration_ms = clock::monotonic().saturating_since(begun).as_secs_f64() * 1e3;

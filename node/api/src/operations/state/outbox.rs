@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use callboard_base::http::error::{ApiCode, ApiError};
+use callboard_base::http::internal_headers::IDEMPOTENCY_KEY;
 use callboard_machine::partition::ActorOp;
 use callboard_proto::dapr::common::StateItem;
 use callboard_proto::dapr::runtime::TransactionalStateOperation;
@@ -45,6 +46,7 @@ impl<'a> OutboxEvents<'a> {
     /// # Errors
     ///
     /// The outbox is not complete, the app may not publish to its topic, or the cluster's upgrade is not finished.
+    /// Or the request has an idempotency key: its caller would repeat it, and so publish twice.
     pub async fn of(
         node: &'a NodeContext,
         (store, outbox): (&StateComponent, &'a StateOutbox),
@@ -52,6 +54,9 @@ impl<'a> OutboxEvents<'a> {
         operations: &[TransactionalStateOperation],
     ) -> Result<Self, ApiError> {
         let StateOutbox::Topic { pubsub, topic } = outbox else { return Err(errors::no_outbox(store)) };
+        if has_idempotency_key(head, operations) {
+            return Err(ApiError::bad_request("a transaction with an outbox takes no idempotency key: use an ETag"));
+        }
         let call = PublishCall::new(node, head, pubsub, topic).map_err(refused)?;
         call.check_protocol().await.map_err(refused)?;
         let events = call.outbox_events(contents(operations, form));
@@ -76,6 +81,14 @@ impl<'a> OutboxEvents<'a> {
 /// Whether the item of an upsert is not stored, but is the data of the event for another upsert of its key.
 pub fn is_projection(item: &StateItem) -> bool {
     item.metadata.get(PROJECTION).is_some_and(|value| is_truthy(value))
+}
+
+/// As for a publish, the key may be a header or an entry of metadata.
+fn has_idempotency_key(head: &Parts, operations: &[TransactionalStateOperation]) -> bool {
+    let items = operations.iter().filter_map(|operation| operation.request.as_ref());
+    let mut names = items.flat_map(|item| item.metadata.keys());
+    let key = IDEMPOTENCY_KEY;
+    head.headers.contains_key(&key) || names.any(|name| name.eq_ignore_ascii_case(key.as_str()))
 }
 
 fn refused(error: ApiError) -> ApiError {
