@@ -10,7 +10,7 @@ use callboard_machine::meta::{
 use callboard_raft::{GroupStatus, ReplicaRole};
 use callboard_types::{GroupId, NodeId, PartitionId, ReplicaId};
 
-use super::driver::is_recent;
+use super::driver::{awaits_sound_copy, is_recent};
 use super::planner::remove_silent_nodes;
 use super::registry::next_registry_row;
 use super::rows::{members, observed};
@@ -157,4 +157,20 @@ fn a_cluster_gets_the_registrys_group_once_all_its_nodes_know_it() {
     state.partitions.insert(PartitionId::REGISTRY, PartitionRecord { initialized: true, settled: 1, ..row });
     let all = vec![placed(1, 8), placed(2, 7), placed(3, 9)];
     assert_eq!(next(&state), place(2, all), "then it is where the meta group is");
+}
+
+#[test]
+fn a_damaged_leader_waits_for_a_sound_copy_that_can_take_over_but_not_for_ever() {
+    let awaits = |status: &GroupStatus, seconds, sound: &[u64]| {
+        awaits_sound_copy(status, Duration::from_secs(seconds), |node| sound.contains(&node.0))
+    };
+    let behind = GroupStatus { voters: vec![(1..=3).map(ReplicaId).collect()], expected: 9, ..status(&[1, 2, 3]) };
+    assert!(awaits(&behind, 10, &[3]));
+    assert!(!awaits(&behind, 60, &[3]));
+    assert!(!awaits(&behind, 0, &[1]), "gossip may not know of its own damage yet");
+    let mut with_learner = GroupStatus { voters: vec![vec![ReplicaId(1)]], expected: 9, ..status(&[1, 2]) };
+    with_learner.heard.insert(ReplicaId(2), Duration::ZERO);
+    assert!(!awaits(&with_learner, 0, &[2]), "a new copy may need the damaged rows");
+    with_learner.matched.insert(ReplicaId(2), 9);
+    assert!(awaits(&with_learner, 0, &[2]));
 }

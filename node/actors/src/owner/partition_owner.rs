@@ -13,6 +13,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use callboard_base::clock;
@@ -42,7 +43,7 @@ const BEGIN_LIMIT: Duration = Duration::from_millis(750);
 /// milliseconds, and the calls of the partition wait meanwhile.
 const FIRST_CLAIM_PAUSE: Duration = Duration::from_millis(3);
 const LONGEST_CLAIM_PAUSE: Duration = Duration::from_millis(50);
-/// A damaged copy that is elected claims this late. If a sound copy lives, the node has handed the group to it by then.
+/// A damaged copy that is elected claims this late. By then, the node knows whether a sound copy lives.
 const DAMAGED_CLAIM_DELAY: Duration = Duration::from_secs(2);
 
 /// The owner of one partition. It exists as long as the node holds a replica, and owns the partition only while it has
@@ -60,6 +61,8 @@ pub struct PartitionOwner {
     handover: Mutex<Option<HandoverNotice>>,
     /// Until this time, this node tells hosts that it is handing the partition over.
     hands_over_until: Mutex<Instant>,
+    /// See [`PartitionOwner::set_sound_copy`].
+    has_sound_copy: AtomicBool,
     /// Cancelled when the node drops its replica.
     gone: CancellationToken,
 }
@@ -75,6 +78,7 @@ impl PartitionOwner {
             claim_lock: Arc::default(),
             handover: Mutex::new(notice),
             hands_over_until: Mutex::new(Instant::ZERO),
+            has_sound_copy: AtomicBool::new(false),
             gone: CancellationToken::new(),
         })
     }
@@ -103,6 +107,9 @@ impl PartitionOwner {
             self.context.clock.is_good().await;
             if self.partition.is_damaged() {
                 tokio::time::sleep(DAMAGED_CLAIM_DELAY).await;
+                if self.has_sound_copy.load(Ordering::Acquire) {
+                    continue;
+                }
             }
             // A claim and a hand-over exclude each other. A hand-over that comes during a claim waits until the epoch
             // has begun, because only then are there turns that it can drain.
@@ -170,6 +177,11 @@ impl PartitionOwner {
             epoch.next(),
             OwnershipChange::Planned,
         );
+    }
+
+    /// Says whether a sound copy on another node can take the partition. While one can, a damaged copy claims nothing.
+    pub fn set_sound_copy(&self, has_sound_copy: bool) {
+        self.has_sound_copy.store(has_sound_copy, Ordering::Release);
     }
 
     /// Keeps the notice of the former owner for the next claim of this node.

@@ -73,7 +73,7 @@ impl DamageRemedy {
         match self {
             Self::Reset => "stop no other node. This one will start again, and get its data from them. Check its disk",
             Self::ResetByHand => {
-                "the other nodes have all data, but this one has no room for a second copy, has begun anew lately, or has \
+                "the other nodes have all data, but this one has no room for a second copy, was reset lately, or has \
                  a shared store. Make room, or stop it and start it with an empty data directory and --join"
             }
             Self::StartOthers => {

@@ -28,6 +28,9 @@ use crate::joined_node::JoinedNode;
 /// How long a node leads a group before it gives way to the preferred leader. The move of a replica may need two
 /// hand-overs, and no call should wait for both.
 const LEADS_AT_LEAST: Duration = Duration::from_secs(1);
+/// How long a damaged leader leaves its partition without an owner while a sound copy catches up. That copy may never
+/// do so: its disk may be full, or it may need a snapshot of the damaged rows.
+const WAITS_FOR_SOUND_COPY: Duration = Duration::from_secs(30);
 
 /// Takes the steps of the groups that this node leads.
 #[derive(Clone)]
@@ -60,7 +63,14 @@ impl GroupDriver {
                 };
                 let now = clock::monotonic();
                 let led = now.saturating_since(*leads_since.entry(group).or_insert(now));
-                if let Some((node, replica)) = self.sound_successor(&status, &off) {
+                let successor = self.sound_successor(&status, &off);
+                if let GroupId::Partition(partition) = group
+                    && let Some(owner) = self.joined.owners().get(partition)
+                {
+                    let is_sound = |node| self.gossip.is_live(node) && self.can_own(node, &off);
+                    owner.set_sound_copy(successor.is_some() || awaits_sound_copy(&status, led, is_sound));
+                }
+                if let Some((node, replica)) = successor {
                     let leadership = self.leadership.clone();
                     self.begin(group, &busy, async move {
                         if let Err(error) = leadership.hand_over(group, node, replica).await {
@@ -138,11 +148,13 @@ impl GroupDriver {
             return None;
         }
         let is_current = |replica| replica != status.replica && is_heard(status, replica) && keeps_up(status, replica);
-        let can_own =
-            |node| !self.gossip.is_damaged(node) && !self.gossip.is_stopping(node) && !off.contains_key(&node);
         let voters = voters.iter().filter_map(|replica| Some((*status.members.get(replica)?, *replica)));
-        let able = voters.filter(|(node, replica)| is_current(*replica) && can_own(*node));
+        let able = voters.filter(|(node, replica)| is_current(*replica) && self.can_own(*node, off));
         able.min_by_key(|(node, replica)| (self.gossip.is_disk_slow(*node), status.lag(*replica)))
+    }
+
+    fn can_own(&self, node: NodeId, off: &BTreeMap<NodeId, i64>) -> bool {
+        !self.gossip.is_damaged(node) && !self.gossip.is_stopping(node) && !off.contains_key(&node)
     }
 
     /// Takes one step with a group that this node leads. After a failure the next look finds the same step again.
@@ -191,6 +203,15 @@ impl GroupDriver {
             tracing::debug!(%group, ?step, %error, "a step towards the placement table has failed");
         }
     }
+}
+
+/// Whether a damaged copy that has `led` for this long waits for another one: for a voter that still has to catch up, or
+/// for a current copy that still has to get a vote.
+pub fn awaits_sound_copy(status: &GroupStatus, led: Duration, is_sound: impl Fn(NodeId) -> bool) -> bool {
+    let may_take_over =
+        |replica| status.voters.iter().any(|voters| voters.contains(&replica)) || keeps_up(status, replica);
+    let mut others = status.members.iter().filter(|(replica, _)| **replica != status.replica);
+    led < WAITS_FOR_SOUND_COPY && others.any(|(replica, node)| may_take_over(*replica) && is_sound(*node))
 }
 
 /// Whether the table is recent enough for a group that this node leads. After a start, the node's table may be a minute
