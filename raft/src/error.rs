@@ -81,6 +81,9 @@ pub enum ProposeError {
     /// The Raft core of the group has ended, for this reason.
     #[error("the group has stopped: {0}")]
     Stopped(String),
+    /// Nothing was proposed: this copy is damaged, and could not apply the command. The text says why.
+    #[error("{0}")]
+    Damaged(String),
 }
 
 impl ProposeError {
@@ -89,7 +92,7 @@ impl ProposeError {
         match self {
             ProposeError::NotReady { group: _, leader: _ } => ErrorClass::Busy,
             ProposeError::Unknown => ErrorClass::Unknown,
-            ProposeError::Stopped(_) => ErrorClass::Fatal,
+            ProposeError::Stopped(_) | ProposeError::Damaged(_) => ErrorClass::Fatal,
         }
     }
 }

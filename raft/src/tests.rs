@@ -18,6 +18,7 @@ use crate::{ApplyObserver, Groups, GroupsConfig, NoPeers, OwnerLease, PartitionR
 mod capture_test;
 mod chaos_test;
 mod cluster;
+mod damage_test;
 mod flush_test;
 mod force_single_voter_test;
 mod full_disk_test;

@@ -298,6 +298,20 @@ pub trait StateView: Send + Sync {
         }
         Ok(keys)
     }
+
+    /// The keys of `range`, for a caller that deletes them one by one. `None`: there are more than `most`, or some are
+    /// damaged. The caller then deletes the range as a whole, which reads nothing.
+    ///
+    /// # Errors
+    ///
+    /// The store cannot be read, for another reason than damage.
+    fn few_keys(&self, table: StateTable, range: Range<Bytes>, most: usize) -> Result<Option<Vec<Bytes>>, Error> {
+        match self.keys(table, range, most.saturating_add(1)) {
+            Ok(keys) => Ok(Some(keys).filter(|keys| keys.len() <= most)),
+            Err(error) if error.is_damage() => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
 }
 
 /// The state store. Writes are not synced, and a flush makes them durable atomically.

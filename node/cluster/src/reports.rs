@@ -2,6 +2,7 @@
 //!
 //! The status for operators, a recovery and the reset of a damaged node all begin with these reports.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -120,7 +121,8 @@ pub fn own_report(groups: &Groups, owners: &PartitionOwners) -> StatusReport {
         GroupId::Partition(partition) => owners.get(partition)?.serving_state().ok().map(|state| state.epoch()),
     };
     let keys = groups.meta().state().keys.as_ref().map_or(0, |keys| keys.version);
-    let damage = groups.is_damaged().then(|| damage_problem("stop no other node while this one checks its data"));
+    let advice = "stop no other node while this one checks its data";
+    let damage = groups.is_damaged().then(|| damage_problem(&groups.witnesses(), advice));
     let problems = Vec::from_iter(damage);
     let alarms = groups.data_alarms();
     let groups = groups.statuses().iter().map(|status| GroupReport::of(status, epoch(status.group))).collect();
@@ -129,7 +131,14 @@ pub fn own_report(groups: &Groups, owners: &PartitionOwners) -> StatusReport {
     StatusReport { version, groups, keys, waiting_reminders, alarms, problems, ..StatusReport::default() }
 }
 
-/// The problem of a node that has found damage.
-pub fn damage_problem(advice: &str) -> Problem {
-    Problem::new(ProblemKind::DamagedCopy, "data on disk is damaged, so its copies do not count", advice)
+/// The problem of a node that has found damage. Its copies of `witnesses` apply no writes.
+pub fn damage_problem(witnesses: &BTreeSet<GroupId>, advice: &str) -> Problem {
+    const DAMAGED: &str = "data on disk is damaged, so its copies do not count";
+    let stopped = match (witnesses.first(), witnesses.len()) {
+        (None, _) => return Problem::new(ProblemKind::DamagedCopy, DAMAGED, advice),
+        (Some(only), 1) => format!("partition {only}"),
+        (Some(_), count) => format!("{count} partitions"),
+    };
+    let what = format!("{DAMAGED}; for {stopped} it applies no writes, and serves no reminders and events");
+    Problem::new(ProblemKind::DamagedCopy, what, advice)
 }

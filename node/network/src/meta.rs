@@ -88,7 +88,7 @@ impl MetaClient {
             let own = match self.groups.meta().propose(command.clone()).await {
                 Ok(response) => return response,
                 Err(ProposeError::NotReady { leader, .. }) => leader,
-                Err(ProposeError::Unknown | ProposeError::Stopped(_)) => None,
+                Err(ProposeError::Unknown | ProposeError::Stopped(_) | ProposeError::Damaged(_)) => None,
             };
             // A replica that was removed from the group does not learn of new leaders. So only every second attempt
             // uses the leader that this node's replica knows.
@@ -125,7 +125,7 @@ impl MetaClient {
         let (response, leader) = match self.groups.meta().propose(command).await {
             Ok(response) => (response.encode(), 0),
             Err(ProposeError::NotReady { leader, .. }) => (Bytes::new(), leader.map_or(0, |leader| leader.0)),
-            Err(ProposeError::Unknown | ProposeError::Stopped(_)) => (Bytes::new(), 0),
+            Err(ProposeError::Unknown | ProposeError::Stopped(_) | ProposeError::Damaged(_)) => (Bytes::new(), 0),
         };
         Ok(wire::Proposed { response, leader })
     }

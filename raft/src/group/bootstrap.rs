@@ -18,7 +18,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use super::groups::GroupsInner;
 use super::holding::hold_first;
 use super::replica::GroupReplica;
-use crate::error::{ProposeError, StartError};
+use crate::error::StartError;
 
 /// Partitions that are created at once.
 const PARTITIONS_AT_ONCE: usize = 8;
@@ -122,8 +122,6 @@ async fn commit(inner: &GroupsInner, command: MetaCommand) -> Result<(), StartEr
     match inner.propose_meta(command).await {
         Ok(MetaResponse::Done) => Ok(()),
         Ok(MetaResponse::Rejected(rejection)) => Err(failed(rejection.to_string())),
-        Err(error @ (ProposeError::NotReady { .. } | ProposeError::Unknown | ProposeError::Stopped(_))) => {
-            Err(failed(error.to_string()))
-        }
+        Err(error) => Err(failed(error.to_string())),
     }
 }

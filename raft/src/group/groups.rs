@@ -453,6 +453,12 @@ impl Groups {
         has_witness || (!replicas.is_empty() && self.inner.stores.state.is_damaged())
     }
 
+    /// The groups whose replicas here apply no more writes, because one of those needs damaged rows.
+    pub fn witnesses(&self) -> BTreeSet<GroupId> {
+        let replicas = self.inner.replicas.borrow();
+        replicas.iter().filter(|replica| replica.state.is_witness()).map(|replica| replica.group).collect()
+    }
+
     /// Reads all data of this node from the disk, at most `bytes_per_second`, and fails at the first damaged place.
     /// Ends early when the returned future is dropped. The store remembers the result over a restart.
     ///

@@ -97,12 +97,12 @@ impl PartitionReplica {
     ///
     /// # Errors
     ///
-    /// `NotReady`: nothing was proposed. `Unknown`: the command may be in the log. `Stopped`: the group has ended, or
-    /// the command needs damaged rows. A command that the machine refuses is no error here, but an answer.
+    /// `NotReady`: nothing was proposed. `Unknown`: the command may be in the log. `Stopped`: the group has ended.
+    /// `Damaged`: this copy could not apply it. A command that the machine refuses is no error here, but an answer.
     pub async fn propose(&self, command: impl Into<Arc<PartitionCommand>>) -> Result<PartitionResponse, ProposeError> {
         let command = command.into();
-        if self.is_damaged() {
-            self.dry_run(&command).map_err(|error| ProposeError::Stopped(error.to_string()))?;
+        if self.db.is_damaged() && !self.source.replica.state.is_witness() {
+            self.dry_run(&command).map_err(|error| ProposeError::Damaged(error.to_string()))?;
         }
         match self.source.replica.propose(LogProposal::Partition(command)).await?.answer {
             ProposalAnswer::Partition(response) => Ok(response),
@@ -113,19 +113,19 @@ impl PartitionReplica {
     }
 
     /// Waits until a quorum has confirmed, after this call began, that this replica leads, and until everything that
-    /// was committed before has been applied here.
+    /// was committed before has been applied here. A witness has skipped some of that, and its reader hides those rows.
     ///
     /// # Errors
     ///
     /// `NotReady`: this replica does not lead, or no quorum has answered. `Stopped`: the group has ended.
     pub async fn confirm(&self) -> Result<(), ProposeError> {
         // Boxed: it is large, and would be a part of the future of every read.
-        Box::pin(self.source.replica.confirm()).await
+        Box::pin(self.source.replica.confirm_lead()).await
     }
 
-    /// Whether the store of this replica has known damage.
+    /// Whether this replica or its store has known damage.
     pub fn is_damaged(&self) -> bool {
-        self.db.is_damaged()
+        self.db.is_damaged() || self.source.replica.state.is_witness()
     }
 
     /// Applies the command to a batch that is never stored. In the log, a command that needs damaged rows would stop all

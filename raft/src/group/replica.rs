@@ -56,7 +56,7 @@ use crate::recovery::log_repair;
 use crate::state::change_ring::{ChangeRing, ChangeTap};
 use crate::state::group_state::GroupState;
 use crate::state::row_prefixes::RowPrefixes;
-use crate::state::state_machine::StateMachine;
+use crate::state::state_machine::{StateMachine, needs_no_rows};
 use crate::state::state_store::StateStore;
 use crate::type_config::{
     ElectionTiming, LogId, LogProposal, ProposalAnswer, ProposalReply, ReplicaMember, TypeConfig, Vote, log_id,
@@ -360,7 +360,7 @@ impl GroupReplica {
 
     /// Waits until the proposal has been applied.
     pub async fn propose(&self, proposal: LogProposal) -> Result<ProposalOutcome, ProposeError> {
-        self.check_applies()?;
+        self.check_answers(&proposal)?;
         let full = || ProposeError::NotReady { group: self.group, leader: None };
         let place = self.places.clone().try_acquire_owned().map_err(|_| full())?;
         if let Some(gate) = self.gate.as_ref().filter(|gate| gate.is_closed()) {
@@ -383,8 +383,14 @@ impl GroupReplica {
     /// Waits until a quorum has confirmed, after this call began, that this replica leads, and until everything that
     /// was committed before has been applied here.
     pub async fn confirm(&self) -> Result<(), ProposeError> {
+        self.confirm_lead().await?;
+        self.check_applies()
+    }
+
+    /// The same, but a witness has only skipped these entries.
+    pub async fn confirm_lead(&self) -> Result<(), ProposeError> {
         match self.answered(self.raft.ensure_linearizable(ReadPolicy::ReadIndex)).await {
-            Some(Ok(_applied)) => self.check_applies(),
+            Some(Ok(_applied)) => Ok(()),
             Some(Err(RaftError::APIError(_not_leading))) => {
                 Err(ProposeError::NotReady { group: self.group, leader: None })
             }
@@ -417,7 +423,18 @@ impl GroupReplica {
         }
     }
 
-    /// A witness may win an election, because it may have the longest log. It then only passes that log on.
+    /// A witness answers only commands that need no rows. Callers of others wait, if another replica may take over.
+    fn check_answers(&self, proposal: &LogProposal) -> Result<(), ProposeError> {
+        match proposal {
+            LogProposal::Partition(command) if needs_no_rows(command) => Ok(()),
+            LogProposal::Partition(_) if self.state.is_witness() && self.is_alone() => Err(ProposeError::Damaged(
+                format!("the only copy of partition {} is damaged, and takes no writes", self.group),
+            )),
+            LogProposal::Partition(_) | LogProposal::Meta(_) | LogProposal::Registry(_) => self.check_applies(),
+        }
+    }
+
+    /// A witness may win an election, because it may have the longest log. It then passes that log on.
     fn check_applies(&self) -> Result<(), ProposeError> {
         if self.state.is_witness() {
             return Err(ProposeError::NotReady { group: self.group, leader: None });

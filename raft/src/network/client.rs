@@ -181,7 +181,8 @@ impl ReplicaClient {
     }
 }
 
-/// Reads one chunk on a thread that may block.
+/// Reads one chunk on a thread that may block. Damage fails only this transfer. An error of the storage would end the
+/// node, which may have the only copy, or a vote that its groups need.
 async fn read_chunk(mut chunks: SnapshotChunks) -> Result<Option<(Bytes, SnapshotChunks)>, StreamingError<TypeConfig>> {
     let read = tokio::task::spawn_blocking(move || chunks.next().map(|chunk| chunk.map(|chunk| (chunk, chunks))));
     let failed = |error: &dyn std::fmt::Display| {
@@ -190,6 +191,7 @@ async fn read_chunk(mut chunks: SnapshotChunks) -> Result<Option<(Bytes, Snapsho
     match read.await {
         Ok(Some(Ok(chunk))) => Ok(Some(chunk)),
         Ok(None) => Ok(None),
+        Ok(Some(Err(error))) if error.is_damage() => Err(StreamingError::Unreachable(Unreachable::from_string(error))),
         Ok(Some(Err(error))) => Err(failed(&error)),
         Err(error) => Err(failed(&error)),
     }

@@ -185,3 +185,9 @@ async fn a_replica_asks_for_no_votes_while_its_promise_holds() {
     assert!(RaftNetworkV2::vote(&mut peer, transfer, option()).await.is_err(), "it goes to the transport");
     assert!(!peer.network.promise.lock().renew(4, lease, tokio::time::Instant::now()), "it has voted for itself");
 }
+
+#[tokio::test]
+async fn damaged_rows_fail_a_snapshot_and_do_not_end_its_sender() {
+    let chunks = SnapshotChunks::new(std::iter::once(Err(crate::convert::corrupt("row", "a bit has changed"))));
+    assert!(matches!(read_chunk(chunks).await, Err(StreamingError::Unreachable(_))));
+}

@@ -12,6 +12,7 @@ use callboard_storage::{Error, StateTable, StateView, keyspace};
 use callboard_types::{GroupId, Timestamp};
 use parking_lot::Mutex;
 
+use super::skipped_writes::SkippedWrites;
 use crate::convert::{ClockRecord, Storable};
 use crate::error::StartError;
 use crate::type_config::{LogId, StoredMembership};
@@ -58,6 +59,8 @@ pub struct GroupState {
     has_met_damage: AtomicBool,
     /// See [`GroupState::become_witness`].
     is_witness: AtomicBool,
+    /// Empty unless the replica is a witness.
+    pub skipped: Mutex<SkippedWrites>,
 }
 
 impl GroupState {
@@ -75,11 +78,13 @@ impl GroupState {
             held,
             has_met_damage,
             is_witness: AtomicBool::new(false),
+            skipped: Mutex::default(),
         }
     }
 
     /// An entry cannot be applied, because the state is damaged. Until its next start, the replica is a witness: it votes
-    /// and keeps the log, but applies and proposes nothing. `applied` stays, so none of the later entries is purged.
+    /// and keeps the log, but applies and proposes no writes. `applied` stays, so none of the later entries is purged.
+    /// It can still own its partition, and then shows the state keys that no skipped entry changes.
     pub fn become_witness(&self, damage: &Error) {
         self.is_witness.store(true, Ordering::Release);
         tracing::error!(group = %self.group, %damage, "this copy applies no more writes; it still votes and keeps the log");

@@ -11,6 +11,7 @@ pub mod registry_copy;
 pub mod registry_feed;
 pub mod registry_tables;
 pub mod row_prefixes;
+pub mod skipped_writes;
 pub mod snapshot;
 pub mod state_machine;
 pub mod state_store;

@@ -5,6 +5,8 @@
 //! partition's own, so that a value that has expired once stays expired. Calls may read the disk, so they belong
 //! on a blocking thread. Those whose names begin with `cached` never do.
 //!
+//! A witness has skipped entries. It reads only single state keys that none of them changes; all other reads fail.
+//!
 //! Listing actors seeks from actor to actor (`seek`), so an actor with a million keys costs as little as one with few.
 //!
 //! Values may be large. So a list of rows ends not only at the caller's limit but also at [`SCAN_BYTES`]. The caller
@@ -137,6 +139,7 @@ impl PartitionReader {
     /// The store cannot be read, or a row is damaged.
     pub fn state(&self, actor: &ActorKey, key: &str, now: Timestamp) -> Result<Option<StateValue>, Error> {
         let clock = now.max(self.live.clock());
+        self.check_key(actor, key)?;
         let row = self.db.get(StateTable::State, &keyspace::actor_state(self.state.row_prefix(), actor, key))?;
         visible_value(row, clock)
     }
@@ -153,6 +156,7 @@ impl PartitionReader {
         now: Timestamp,
     ) -> Result<CacheLookup<Option<StateValue>>, Error> {
         let clock = now.max(self.live.clock());
+        self.check_key(actor, key)?;
         let row = self.db.get_cached(StateTable::State, &keyspace::actor_state(self.state.row_prefix(), actor, key))?;
         row.try_map(|row| visible_value(row, clock))
     }
@@ -195,7 +199,8 @@ impl PartitionReader {
     ///
     /// The store cannot be read, or the row is damaged.
     pub fn reminder(&self, actor: &ActorKey, name: &str) -> Result<Option<StoredReminder>, Error> {
-        let row = self.db.get(StateTable::Reminder, &keyspace::reminder(self.state.row_prefix(), actor, name))?;
+        let row =
+            self.current()?.get(StateTable::Reminder, &keyspace::reminder(self.state.row_prefix(), actor, name))?;
         row.map(|row| StoredReminder::decode(&row)).transpose()
     }
 
@@ -205,8 +210,9 @@ impl PartitionReader {
     ///
     /// The store cannot be read, or the row is damaged.
     pub fn cached_reminder(&self, actor: &ActorKey, name: &str) -> Result<CacheLookup<Option<StoredReminder>>, Error> {
-        let row =
-            self.db.get_cached(StateTable::Reminder, &keyspace::reminder(self.state.row_prefix(), actor, name))?;
+        let row = self
+            .current()?
+            .get_cached(StateTable::Reminder, &keyspace::reminder(self.state.row_prefix(), actor, name))?;
         row.try_map(|row| row.map(|row| StoredReminder::decode(&row)).transpose())
     }
 
@@ -245,7 +251,7 @@ impl PartitionReader {
         let mut count = 0;
         let range = keyspace::actor_reminders_range(self.state.row_prefix(), actor);
         if most > 0 {
-            self.db.visit(StateTable::Reminder, range, &mut |_, _| {
+            self.current()?.visit(StateTable::Reminder, range, &mut |_, _| {
                 count += 1;
                 count < most
             })?;
@@ -291,7 +297,7 @@ impl PartitionReader {
     ) -> Result<Vec<R>, Error> {
         let row_prefix = self.state.row_prefix();
         // One view for both reads, so that a reminder whose due time changes meanwhile is found in exactly one place.
-        let view = self.db.view()?;
+        let view = self.current()?.view()?;
         let after = after.map(|cursor| keyspace::due(row_prefix, cursor.due, &cursor.actor, &cursor.name));
         let range = from(keyspace::due_all(row_prefix), after);
         let keys = view.scan(StateTable::Reminder, range, limit.min(MAX_SCAN))?;
@@ -313,7 +319,7 @@ impl PartitionReader {
     /// The store cannot be read, or a row is damaged.
     pub fn dropped(&self, limit: usize) -> Result<Vec<DroppedFiring>, Error> {
         let range = keyspace::dropped_range(self.state.row_prefix());
-        let rows = self.db.scan_back(StateTable::System, range, limit.min(MAX_SCAN))?;
+        let rows = self.current()?.scan_back(StateTable::System, range, limit.min(MAX_SCAN))?;
         rows.iter().map(|(_, row)| DroppedFiring::decode(row)).collect()
     }
 
@@ -325,7 +331,7 @@ impl PartitionReader {
     pub fn intents(&self, ids: Range<IntentId>) -> Result<Vec<(IntentId, Bytes)>, Error> {
         let key = |id: IntentId| keyspace::intent(self.state.row_prefix(), id.epoch.0, id.number);
         let mut intents = Vec::new();
-        for (key, record) in self.db.scan(StateTable::System, key(ids.start)..key(ids.end), SCAN_STEP)? {
+        for (key, record) in self.current()?.scan(StateTable::System, key(ids.start)..key(ids.end), SCAN_STEP)? {
             let (_, epoch, number) = keyspace::parse_intent(&key)?;
             intents.push((IntentId { epoch: Epoch(epoch), number }, record));
         }
@@ -339,7 +345,7 @@ impl PartitionReader {
     /// The store cannot be read, or a row is damaged.
     pub fn scan_actors(&self, query: &ActorQuery<'_>, now: Timestamp) -> Result<Vec<ActorRow>, Error> {
         let clock = now.max(self.live.clock());
-        let mut seek = ActorSeek::new(self.db.view()?, self.state.row_prefix(), query);
+        let mut seek = ActorSeek::new(self.current()?.view()?, self.state.row_prefix(), query);
         let (mut rows, mut bytes) = (Vec::new(), 0);
         while rows.len() < query.limit.min(MAX_SCAN) && bytes < SCAN_BYTES {
             let Some(actor) = seek.next()? else { break };
@@ -350,6 +356,16 @@ impl PartitionReader {
             }
         }
         Ok(rows)
+    }
+
+    /// The store, unless this replica has skipped entries.
+    fn current(&self) -> Result<&dyn StateDb, Error> {
+        if self.state.is_witness() { Err(outdated()) } else { Ok(&*self.db) }
+    }
+
+    /// Fails if a skipped entry may have changed this key.
+    fn check_key(&self, actor: &ActorKey, key: &str) -> Result<(), Error> {
+        if self.state.is_witness() && self.state.skipped.lock().covers(actor, key) { Err(outdated()) } else { Ok(()) }
     }
 
     /// Gives the rows of `range` to `take`, which says whether it keeps the row, until it has kept `limit` rows or
@@ -380,13 +396,17 @@ impl PartitionReader {
     /// The first rows of `range`: [`SCAN_STEP`] of them, or as many as reach [`SCAN_BYTES`].
     fn step(&self, table: StateTable, range: Range<Bytes>) -> Result<Vec<KeyValue>, Error> {
         let (mut pairs, mut bytes) = (Vec::new(), 0);
-        self.db.visit(table, range, &mut |key, value| {
+        self.current()?.visit(table, range, &mut |key, value| {
             pairs.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
             bytes += key.len() + value.len();
             pairs.len() < SCAN_STEP && bytes < SCAN_BYTES
         })?;
         Ok(pairs)
     }
+}
+
+fn outdated() -> Error {
+    corrupt("rows", "this copy is damaged, and cannot apply the writes that may have changed them")
 }
 
 fn visible_value(row: Option<Bytes>, clock: Timestamp) -> Result<Option<StateValue>, Error> {

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use callboard_machine::meta::{MetaCommand, MetaKey, MetaState};
-use callboard_machine::partition::{self, PartitionEffect, PartitionOwnership, RestoreHold};
+use callboard_machine::partition::{self, PartitionCommand, PartitionEffect, PartitionOwnership, RestoreHold};
 use callboard_machine::registry::{self, RegistryCommand};
 use callboard_storage::{Error, StateTable, StateView, keyspace};
 use callboard_types::{Epoch, PartitionId, Timestamp};
@@ -225,6 +225,29 @@ impl StateMachine {
         }
     }
 
+    /// For a witness: answers a command that needs no rows, and changes only the header in memory. So a witness counts
+    /// the same epochs as every other replica. The caller never stores `rows`.
+    ///
+    /// # Errors
+    ///
+    /// As [`StateMachine::apply`].
+    pub fn apply_in_memory(
+        &mut self,
+        rows: &mut WriteBatch,
+        row_prefix: u64,
+        index: u64,
+        command: &PartitionCommand,
+    ) -> Result<Option<ProposalAnswer>, Error> {
+        let StateMachine::Partition(rules) = self else { return Ok(None) };
+        if !needs_no_rows(command) {
+            return Ok(None);
+        }
+        let mut tables = PartitionTables { rows, header: &mut rules.header, row_prefix, index };
+        let outcome = partition::apply(&mut tables, index, command)?;
+        rules.live.publish(&rules.header);
+        Ok(Some(ProposalAnswer::Partition(outcome.response)))
+    }
+
     /// The batch is stored: publishes its effects, up to log `index`.
     pub fn committed(&mut self, index: u64) {
         match self {
@@ -241,6 +264,14 @@ impl StateMachine {
             }
             StateMachine::Registry(rules) => rules.feed.applied(index, std::mem::take(&mut rules.commands)),
         }
+    }
+}
+
+/// Whether the command reads and writes only the header of its partition.
+pub fn needs_no_rows(command: &PartitionCommand) -> bool {
+    match command {
+        PartitionCommand::Claim(_) | PartitionCommand::Noop { .. } => true,
+        PartitionCommand::Actor(_) | PartitionCommand::Batch(_) => false,
     }
 }
 

@@ -65,12 +65,9 @@ impl StateStore {
         self.tap = Some(tap);
     }
 
-    /// Runs one step of an apply. `None`: the replica is a witness, or the step has met damage and has made it one. The
-    /// batch is then never stored. An error would end the node, and its groups may need its vote.
+    /// Runs one step of an apply. `None`: the step has met damage, and has made the replica a witness. An error would end
+    /// the node, and its groups may need its vote.
     fn unless_damaged<T>(&mut self, step: impl FnOnce(&mut Self) -> Result<T, Error>) -> io::Result<Option<T>> {
-        if self.state.is_witness() {
-            return Ok(None);
-        }
         match step(self) {
             Ok(done) => Ok(Some(done)),
             Err(error) if error.is_damage() => {
@@ -81,24 +78,40 @@ impl StateStore {
         }
     }
 
+    /// What a witness does with an entry. A write gets no answer, so its outcome is unknown.
+    fn skip_entry(&mut self, entry: &RaftEntry) -> io::Result<Option<ProposalAnswer>> {
+        match &entry.payload {
+            EntryPayload::Blank | EntryPayload::Membership(_) => Ok(Some(ProposalAnswer::Blank)),
+            EntryPayload::Normal(LogProposal::Meta(_) | LogProposal::Registry(_)) => Ok(None),
+            EntryPayload::Normal(LogProposal::Partition(command)) => {
+                self.state.skipped.lock().add(command);
+                let mut rows = WriteBatch::new(self.db.clone());
+                let answer =
+                    self.rules.apply_in_memory(&mut rows, self.state.row_prefix(), entry.log_id.index, command);
+                answer.map_err(|error| self.state.io_error(error))
+            }
+        }
+    }
+
+    /// After an error, `applied` is as before.
     fn apply_entry(
         &mut self,
         rows: &mut WriteBatch,
         applied: &mut AppliedState,
-        entry: RaftEntry,
+        entry: &RaftEntry,
     ) -> Result<ProposalAnswer, Error> {
-        let index = entry.log_id.index;
-        applied.last = Some(entry.log_id);
-        match entry.payload {
-            EntryPayload::Blank => Ok(ProposalAnswer::Blank),
+        let answer = match &entry.payload {
+            EntryPayload::Blank => ProposalAnswer::Blank,
             EntryPayload::Membership(membership) => {
-                applied.membership = StoredMembership::new(applied.last, membership);
+                applied.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
                 let key = keyspace::membership(self.state.row_prefix());
                 rows.put(StateTable::System, key, applied.membership.encode());
-                Ok(ProposalAnswer::Blank)
+                ProposalAnswer::Blank
             }
-            EntryPayload::Normal(proposal) => self.apply_command(rows, index, &proposal),
-        }
+            EntryPayload::Normal(proposal) => self.apply_command(rows, entry.log_id.index, proposal)?,
+        };
+        applied.last = Some(entry.log_id);
+        Ok(answer)
     }
 
     fn apply_command(
@@ -123,6 +136,19 @@ impl StateStore {
             tap.applied(index, clock, writes);
         }
         Ok(answer)
+    }
+
+    /// If the store refuses the batch because of damage, its entries count as skipped.
+    fn store_unless_damaged(
+        &mut self,
+        rows: &mut WriteBatch,
+        applied: &mut AppliedState,
+        answers: &mut BatchAnswers,
+    ) -> io::Result<()> {
+        if self.unless_damaged(|store| store.store(rows, applied, answers))?.is_none() {
+            self.state.skipped.lock().add_all();
+        }
+        Ok(())
     }
 
     fn store(
@@ -180,25 +206,36 @@ impl RaftStateMachine<TypeConfig> for StateStore {
         let mut pending = 0;
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
-            let is_command = matches!(entry.payload, EntryPayload::Normal(_));
-            let Some(answer) = self.unless_damaged(|store| store.apply_entry(&mut rows, &mut applied, entry))? else {
-                // A command gets no answer, so its outcome is unknown. A change of the members needs no state.
-                if let Some(responder) = responder.filter(|_| !is_command) {
-                    responder.send(ProposalAnswer::Blank);
+            let bytes_before = rows.bytes();
+            let answer = if self.state.is_witness() {
+                None
+            } else {
+                self.unless_damaged(|store| store.apply_entry(&mut rows, &mut applied, &entry))?
+            };
+            let Some(answer) = answer else {
+                // The earlier entries of the batch are stored, unless the failed one has left writes among theirs.
+                if pending > 0 && rows.bytes() == bytes_before {
+                    self.store_unless_damaged(&mut rows, &mut applied, &mut answers)?;
+                } else if pending > 0 {
+                    self.state.skipped.lock().add_all();
+                }
+                pending = 0;
+                if let Some((answer, responder)) = self.skip_entry(&entry)?.zip(responder) {
+                    responder.send(answer);
                 }
                 continue;
             };
             answers.extend(responder.map(|responder| (responder, answer)));
             pending += 1;
             if rows.bytes() >= MAX_BATCH_BYTES || pending >= MAX_BATCH_ENTRIES {
-                self.unless_damaged(|store| store.store(&mut rows, &mut applied, &mut answers))?;
+                self.store_unless_damaged(&mut rows, &mut applied, &mut answers)?;
                 pending = 0;
                 // Many entries may be ready, and the thread must also send heartbeats.
                 tokio::task::yield_now().await;
             }
         }
         if pending > 0 {
-            self.unless_damaged(|store| store.store(&mut rows, &mut applied, &mut answers))?;
+            self.store_unless_damaged(&mut rows, &mut applied, &mut answers)?;
         }
         Ok(())
     }

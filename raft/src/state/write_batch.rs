@@ -125,10 +125,10 @@ impl WriteBatch {
     /// Deletes up to `singles` rows one by one, and more as a range. False: the range is empty.
     fn clear(&mut self, table: StateTable, range: Range<Bytes>, singles: usize) -> Result<bool, Error> {
         let written: Vec<_> = self.written(table, &range).map(|(key, _)| key.clone()).collect();
-        let stored = self.db.keys(table, range.clone(), singles + 1)?;
-        let rows = stored.len() + written.len();
+        let stored = self.db.few_keys(table, range.clone(), singles)?;
+        let has_rows = !written.is_empty() || stored.as_ref().is_none_or(|stored| !stored.is_empty());
         self.bytes += range.start.len() + range.end.len();
-        if rows <= singles {
+        if let Some(stored) = stored.filter(|stored| stored.len() + written.len() <= singles) {
             let keys = stored.into_iter().chain(written);
             self.writes.extend(keys.map(|key| ((table, key), None)));
         } else {
@@ -136,7 +136,7 @@ impl WriteBatch {
             let end = self.cleared.entry((table, range.start)).or_default();
             *end = range.end.max(end.clone());
         }
-        Ok(rows > 0)
+        Ok(has_rows)
     }
 
     fn written(

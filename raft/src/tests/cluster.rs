@@ -261,7 +261,7 @@ impl Cluster {
             match self.partition(leader).claim(leader, NOW, Duration::from_secs(1)).await {
                 Ok(lease) => return (leader, lease),
                 Err(ProposeError::NotReady { .. } | ProposeError::Unknown) => {}
-                Err(error @ ProposeError::Stopped(_)) => panic!("{error}"),
+                Err(error @ (ProposeError::Stopped(_) | ProposeError::Damaged(_))) => panic!("{error}"),
             }
         }
     }

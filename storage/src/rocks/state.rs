@@ -111,11 +111,9 @@ impl RocksState {
             return Ok(());
         }
         let family = self.inner.family(table);
-        let keys = self.keys(table, range.clone(), POINT_DELETES + 1)?;
-        if keys.len() <= POINT_DELETES {
-            keys.iter().for_each(|key| batch.delete_cf(family, key));
-        } else {
-            batch.delete_range_cf(family, range.start, range.end);
+        match self.few_keys(table, range.clone(), POINT_DELETES)? {
+            Some(keys) => keys.iter().for_each(|key| batch.delete_cf(family, key)),
+            None => batch.delete_range_cf(family, range.start, range.end),
         }
         Ok(())
     }

@@ -240,6 +240,31 @@ async fn the_only_copy_serves_what_it_can_and_remembers_its_damage() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_only_copy_serves_other_keys_when_an_acknowledged_write_needs_damaged_rows() {
+    let mut node = Setup::default().resource("orders.yaml", ORDERS).ready().await;
+    let items = random_items(|_| "all");
+    save(&node, &items).await;
+    node.terminate();
+    node.wait_end(TIMEOUT).await;
+    node.restart_ready().await;
+    // The first key is at the beginning of the table, which stays sound.
+    let (untouched, written) = items.split_at(1);
+    save(&node, &with_etags(&node, written).await).await;
+    node.kill();
+    damage_at(&node, |size| (size / 4..size * 3 / 4).step_by(8 << 10).collect());
+    node.restart_ready().await;
+    expect_saved(&node, untouched).await;
+    for item in written {
+        let path = format!("/v1.0/state/orders/{}?metadata.partitionKey=all", text_of(&item["key"]));
+        node.get(&path).within(TIMEOUT).send().await.expect(500);
+    }
+    let refused = node.post("/v1.0/state/orders").json(&untouched).within(TIMEOUT).send().await.expect(500);
+    assert!(refused.text().contains("is damaged, and takes no writes"), "{}", refused.text());
+    let problem = listed(&node, "damaged-copy").await;
+    assert!(text_of(&problem["what"]).contains("applies no writes"), "{problem}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_only_copy_serves_after_a_compaction_has_met_damage() {
     let mut node = Setup::default().resource("orders.yaml", ORDERS).ready().await;
     let items = random_items(|_| "all");

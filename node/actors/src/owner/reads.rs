@@ -105,6 +105,7 @@ impl OwnerReads {
             }
             Err(ProposeError::Unknown) => Err(Error::Unknown("no answer from the partition's log".into())),
             Err(ProposeError::Stopped(_)) => Err(Error::Unknown("the partition's log has stopped".into())),
+            Err(ProposeError::Damaged(why)) => Err(Error::Storage(why)),
         }
     }
 

@@ -175,6 +175,7 @@ impl OwnerWrites {
                 Err(ProposeError::NotReady { .. }) => return Err(Error::NotServing(self.partition.id())),
                 Err(ProposeError::Unknown) => return Err(Error::Unknown("no answer from the partition's log".into())),
                 Err(ProposeError::Stopped(_)) => return Err(Error::Unknown("the partition's log has stopped".into())),
+                Err(ProposeError::Damaged(why)) => return Err(Error::Storage(why)),
             }
         }
     }
@@ -200,6 +201,7 @@ impl OwnerWrites {
             Ok(PartitionResponse::Fenced { .. }) | Err(ProposeError::NotReady { .. }) => {
                 Err(Error::NotServing(self.partition.id()))
             }
+            Err(ProposeError::Damaged(why)) => Err(Error::Storage(why)),
             Ok(PartitionResponse::Claimed { .. }) | Err(ProposeError::Unknown | ProposeError::Stopped(_)) => {
                 Err(Error::Unknown("no answer from the partition's log".into()))
             }

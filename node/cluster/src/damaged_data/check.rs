@@ -147,7 +147,7 @@ impl DataCheck {
         if remedy == DamageRemedy::Reset && !self.may_reset() {
             remedy = DamageRemedy::ResetByHand;
         }
-        problems.raise(damage_problem(remedy.advice()));
+        problems.raise(damage_problem(&self.groups.witnesses(), remedy.advice()));
         if repair.remedy.replace(remedy) != Some(remedy) {
             tracing::error!("the data of this node is damaged: {}", remedy.advice());
             if remedy == DamageRemedy::Restore {

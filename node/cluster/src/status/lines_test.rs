@@ -321,7 +321,7 @@ fn slow(survey: &mut ClusterSurvey, nodes: &[u64]) {
 }
 
 fn damage(survey: &mut ClusterSurvey, node: u64) {
-    report(survey, node).problems.push(crate::reports::damage_problem("wait"));
+    report(survey, node).problems.push(crate::reports::damage_problem(&[].into(), "wait"));
 }
 
 #[test]

@@ -153,7 +153,7 @@ fn only_reads(request: &RegistryRequest, settings: &RegistrySettings) -> bool {
 fn not_leading(error: ProposeError) -> NotLeading {
     match error {
         ProposeError::NotReady { leader, .. } => NotLeading(leader),
-        ProposeError::Unknown | ProposeError::Stopped(_) => NotLeading(None),
+        ProposeError::Unknown | ProposeError::Stopped(_) | ProposeError::Damaged(_) => NotLeading(None),
     }
 }
 

@@ -46,7 +46,7 @@ impl PartitionReader {
     /// The store cannot be read, or the row is damaged.
     pub fn head(&self, shard: &ShardKey) -> Result<ShardHead, Error> {
         let key = keyspace::actor_state(self.state.row_prefix(), &shard.place(), HEAD_KEY);
-        Ok(self.db.get(StateTable::State, &key)?.map(|row| decode(&row)).transpose()?.unwrap_or_default())
+        Ok(self.current()?.get(StateTable::State, &key)?.map(|row| decode(&row)).transpose()?.unwrap_or_default())
     }
 
     /// The head of a shard and the progress of its groups, of one moment. A shard that does not exist is empty.
@@ -55,7 +55,7 @@ impl PartitionReader {
     ///
     /// The store cannot be read, or a row is damaged.
     pub fn shard(&self, shard: &ShardKey) -> Result<ShardProgress, Error> {
-        let (row_prefix, view, place) = (self.state.row_prefix(), self.db.view()?, shard.place());
+        let (row_prefix, view, place) = (self.state.row_prefix(), self.current()?.view()?, shard.place());
         let key = |key: &str| keyspace::actor_state(row_prefix, &place, key);
         let Some(head) = read::<ShardHead>(&*view, &key(HEAD_KEY))? else { return Ok(ShardProgress::default()) };
         let mut found = ShardProgress { head, ..ShardProgress::default() };
@@ -83,11 +83,15 @@ impl PartitionReader {
         }
         let key = |position| keyspace::actor_state(self.state.row_prefix(), &place, &event_key(position));
         let (last, mut rows, mut bytes) = (key(end - 1), Vec::new(), 0);
-        self.db.visit(StateTable::State, key(from)..keyspace::after(&key(batch_end(end - 1))), &mut |key, row| {
-            rows.push(Bytes::copy_from_slice(row));
-            bytes += row.len();
-            key < &last[..] && bytes < SCAN_BYTES
-        })?;
+        self.current()?.visit(
+            StateTable::State,
+            key(from)..keyspace::after(&key(batch_end(end - 1))),
+            &mut |key, row| {
+                rows.push(Bytes::copy_from_slice(row));
+                bytes += row.len();
+                key < &last[..] && bytes < SCAN_BYTES
+            },
+        )?;
         let batches: Vec<EventBatch> = rows.iter().map(decode).collect::<Result<_, _>>()?;
         let mut events: Vec<StoredEvent> = Vec::new();
         for stored in batches.into_iter().flat_map(|batch| batch.0) {
@@ -108,7 +112,7 @@ impl PartitionReader {
         let place = shard.place();
         for key in keys_of_event(position) {
             let key = keyspace::actor_state(self.state.row_prefix(), &place, &key);
-            match self.db.get_cached(StateTable::State, &key)? {
+            match self.current()?.get_cached(StateTable::State, &key)? {
                 CacheLookup::Hit(Some(row)) => return decode(&row).map(CacheLookup::Hit),
                 CacheLookup::Hit(None) => {}
                 CacheLookup::Miss => return Ok(CacheLookup::Miss),
@@ -140,8 +144,9 @@ impl PartitionReader {
     /// The store cannot be read, or the row is damaged.
     pub fn groups(&self, namespace: &str, pubsub: &str) -> Result<Vec<GroupRecord>, Error> {
         let place = ShardKey::of_groups(namespace, pubsub).place();
-        let row =
-            self.db.get(StateTable::State, &keyspace::actor_state(self.state.row_prefix(), &place, GROUPS_KEY))?;
+        let row = self
+            .current()?
+            .get(StateTable::State, &keyspace::actor_state(self.state.row_prefix(), &place, GROUPS_KEY))?;
         row.map_or(Ok(Vec::new()), |row| decode(&row))
     }
 
@@ -179,7 +184,7 @@ impl PartitionReader {
         let keys = mark_key(shard, "")..mark_key(shard, &char::MAX.to_string());
         let range = keyspace::actor_keys_range(self.state.row_prefix(), &marks_place(actor), &keys);
         let mut marks = Vec::new();
-        for (key, row) in self.db.scan(StateTable::State, range, MOST)? {
+        for (key, row) in self.current()?.scan(StateTable::State, range, MOST)? {
             let (_, _, key) = keyspace::parse_actor_state(&key)?;
             marks.push((key.strip_prefix(&keys.start).unwrap_or(&key).to_owned(), decode(&row)?));
         }
@@ -193,7 +198,7 @@ impl PartitionReader {
         key: &str,
         limit: usize,
     ) -> Result<Vec<(ShardKey, R)>, Error> {
-        let (row_prefix, view) = (self.state.row_prefix(), self.db.view()?);
+        let (row_prefix, view) = (self.state.row_prefix(), self.current()?.view()?);
         let mut range = keyspace::namespace_range(row_prefix, SHARDS_NAMESPACE);
         if let Some(after) = after {
             range.start = keyspace::actor_range(row_prefix, &after.place()).end;

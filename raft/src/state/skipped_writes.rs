@@ -1,0 +1,76 @@
+//! The state keys whose rows a witness must not show, because an entry that it has skipped may have changed them.
+//!
+//! Such an entry may have been acknowledged: before a crash, or by another owner. The log keeps it, so each start finds
+//! the same keys again. Other rows, such as reminders and events, are not listed. A witness shows none of them.
+
+use std::collections::HashSet;
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use callboard_machine::partition::{ActorCommand, ActorOp, PartitionCommand};
+use callboard_types::{ActorKey, keys_place, marks_place};
+
+/// With more entries than this in the list, every key counts as changed.
+const MOST_LISTED: usize = 100_000;
+
+/// What the skipped entries of one partition may have changed.
+#[derive(Default)]
+pub struct SkippedWrites {
+    /// Hashes of keys and of whole actors. A collision only hides one more row.
+    listed: HashSet<u64>,
+    covers_all: bool,
+}
+
+impl SkippedWrites {
+    pub fn add(&mut self, command: &PartitionCommand) {
+        match command {
+            PartitionCommand::Claim(_) | PartitionCommand::Noop { .. } => {}
+            PartitionCommand::Actor(command) => self.add_ops(command),
+            // A restore has begun or ended, and the header does not show that.
+            PartitionCommand::Batch(batch) if batch.hold.is_some() => self.add_all(),
+            PartitionCommand::Batch(batch) => batch.commands.iter().for_each(|command| self.add_ops(command)),
+        }
+    }
+
+    /// Entries are skipped whose commands are not known.
+    pub fn add_all(&mut self) {
+        *self = Self { listed: HashSet::new(), covers_all: true };
+    }
+
+    /// Whether the stored value of this key may be outdated.
+    pub fn covers(&self, actor: &ActorKey, key: &str) -> bool {
+        self.covers_all || self.listed.contains(&hash(actor, None)) || self.listed.contains(&hash(actor, Some(key)))
+    }
+
+    fn add_ops(&mut self, command: &ActorCommand) {
+        if self.covers_all {
+            return;
+        }
+        self.listed.extend(command.ops.iter().filter_map(|op| changed_by(&command.actor, op)));
+        if self.listed.len() > MOST_LISTED {
+            self.add_all();
+        }
+    }
+}
+
+fn changed_by(actor: &ActorKey, op: &ActorOp) -> Option<u64> {
+    match op {
+        ActorOp::Upsert { key, .. } | ActorOp::Delete { key } => Some(hash(actor, Some(key))),
+        ActorOp::DeleteActor => Some(hash(actor, None)),
+        ActorOp::Key(_) => Some(hash(&keys_place(actor), None)),
+        ActorOp::Topic { .. } => Some(hash(&marks_place(actor), None)),
+        ActorOp::Expect { .. }
+        | ActorOp::Intent { .. }
+        | ActorOp::PutReminder { .. }
+        | ActorOp::DeleteReminder { .. }
+        | ActorOp::ReminderFired { .. }
+        | ActorOp::ReminderDropped { .. }
+        | ActorOp::ReminderDiscarded { .. } => None,
+    }
+}
+
+/// Without a key, the hash stands for all keys of the actor.
+fn hash(actor: &ActorKey, key: Option<&str>) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (actor, key).hash(&mut hasher);
+    hasher.finish()
+}
