@@ -234,8 +234,7 @@ impl AppWrites {
 
 fn writes_in_doubt(ActorKey { actor_type, .. }: &ActorKey) -> Problem {
     let what = format!(
-        "the app has closed the connection of a handler of {actor_type}; if that handler ran on, it may have written \
-         during a later turn"
+        "the app has given up a handler of {actor_type}; if that ran on, it may have written during a later turn"
     );
     let advice = "look for a crash or a server timeout in the app's log, and let turns pass their traceparent on";
     Problem::new(ProblemKind::WritesInDoubt, what, advice).about(&**actor_type)

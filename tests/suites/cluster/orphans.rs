@@ -191,13 +191,23 @@ async fn a_quarantined_actor_runs_at_another_host_and_waits_when_that_has_left()
 }
 
 #[tokio::test]
-async fn a_handler_whose_connection_the_app_has_closed_cannot_write_between_turns_and_is_listed_in_one() {
+async fn a_handler_that_its_server_has_given_up_cannot_write_between_turns_and_is_listed_in_one() {
     let app = App::hosting(&[CAT]).await;
     let node = Setup::default().app(&app).arg(LONG_TIMEOUT).ready().await;
-    app.on(&format!("{FELIX}/method/time-out"), async |_| Reply::hang_up());
-    node.call(CAT, "felix", "time-out").await.expect(500);
-    node.call(CAT, "felix", "stroke").await.expect(200);
-    save(&node, "felix", "slow", None).await.expect_error(400, "ERR_ACTOR_INSTANCE_MISSING", "closed the connection");
+    app.on("/actors/cat/tom/method/time-out", async |_| Reply::hang_up());
+    app.on(&format!("{FELIX}/method/time-out"), async |_| Reply::status(504));
+    app.on("/actors/cat/luna/method/time-out", async |_| Reply::status(500));
+    for id in ["tom", "felix", "luna"] {
+        node.call(CAT, id, "time-out").await.expect(500);
+        node.call(CAT, id, "stroke").await.expect(200);
+        let failed = app.calls_to(&format!("/actors/cat/{id}/method/time-out")).remove(0);
+        let late = save(&node, id, "slow", failed.header("traceparent")).await;
+        late.expect_error(400, "ERR_ACTOR_INSTANCE_MISSING", CUT_OFF);
+    }
+    for id in ["tom", "felix"] {
+        save(&node, id, "slow", None).await.expect_error(400, "ERR_ACTOR_INSTANCE_MISSING", "outside of any turn");
+    }
+    save(&node, "luna", "fish", None).await.expect_empty();
     let turn = stall(&node, &app).await;
     save(&node, "felix", "fish", Some(&turn)).await.expect_empty();
     save(&node, "felix", "milk", None).await.expect_empty();

@@ -196,7 +196,7 @@ impl InFlightTurn {
         if answer.is_ok() && instances.table().fence.is_cut_off(&self.actor) {
             handler.end_too_late();
         } else {
-            handler.end(answer.as_ref().err());
+            handler.end(&answer);
         }
         span.set_outcome(&answer);
         watch.end(status_of(&answer));

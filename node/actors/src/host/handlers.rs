@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use bytes::Bytes;
 use callboard_base::clock;
 use callboard_base::http::trace_context::SpanContext;
 use callboard_engine::actor::deadlock::TurnMark;
@@ -15,7 +16,7 @@ use callboard_engine::actor::handlers::{
 use callboard_sidecar::app::call::REENTRANCY_ID;
 use callboard_sidecar::app::{AppChannel, AppView, Error as AppError};
 use callboard_types::ActorKey;
-use http::{HeaderMap, HeaderValue};
+use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -134,10 +135,22 @@ enum HandlerEnd {
     /// The app has answered, or has not got the request.
     Complete,
     CutOff,
-    /// The app has closed the connection.
+    /// The app's server has stopped waiting for the handler.
     Disconnected,
     /// The node has given the request up.
     Unseen,
+}
+
+impl HandlerEnd {
+    /// A timeout middleware or a proxy answers in place of a slow handler, which then runs on.
+    fn of_status(status: StatusCode) -> Self {
+        match status.as_u16() {
+            408 | 502..=504 => Self::Disconnected,
+            // Some middleware answers with 500, but so does every handler that has thrown an exception.
+            500.. => Self::CutOff,
+            _ => Self::Complete,
+        }
+    }
 }
 
 /// A handler whose answer the host waits for. If this is dropped before its end, the handler is an orphan.
@@ -150,15 +163,15 @@ pub(super) struct RunningHandler<'a> {
 }
 
 impl RunningHandler<'_> {
-    /// The request has ended with this error, or with an answer.
-    pub fn end(mut self, error: Option<&AppError>) {
-        self.end = match error {
-            Some(AppError::TimedOut(_)) => HandlerEnd::Unseen,
+    /// The request has ended with this answer or error.
+    pub fn end(mut self, answer: &Result<Response<Bytes>, AppError>) {
+        self.end = match answer {
+            Ok(response) => HandlerEnd::of_status(response.status()),
+            Err(AppError::TimedOut(_)) => HandlerEnd::Unseen,
             // A node that stops closes streams and connections itself.
-            Some(AppError::Lost(_)) if self.handlers.app.is_draining() => HandlerEnd::Unseen,
-            Some(AppError::Lost(_) | AppError::Silent(_)) => HandlerEnd::Disconnected,
-            None
-            | Some(
+            Err(AppError::Lost(_)) if self.handlers.app.is_draining() => HandlerEnd::Unseen,
+            Err(AppError::Lost(_) | AppError::Silent(_)) => HandlerEnd::Disconnected,
+            Err(
                 AppError::TooLarge { .. }
                 | AppError::NotInitialized
                 | AppError::Unhealthy

@@ -186,7 +186,7 @@ impl InstanceRemover {
         let asked = tokio::time::timeout(DELETE_LIMIT, self.instances.app.call_regardless(request)).await;
         let late = |_elapsed| Err(AppError::TimedOut(format!("no answer within {} s", DELETE_LIMIT.as_secs())));
         let answer = asked.unwrap_or_else(late);
-        handler.end(answer.as_ref().err());
+        handler.end(&answer);
         answer
     }
 

@@ -71,7 +71,7 @@ impl ReminderIntents {
     /// Commits an intent for each operation that changes a reminder.
     pub async fn begin(&self, actor: &ActorKey, ops: &[ActorOp]) -> Result<Vec<Arc<HeldIntent>>, Error> {
         let mut intents = Vec::new();
-        for change in ops.iter().filter_map(|op| ReminderChange::of(actor, op)) {
+        for change in ops.iter().filter_map(|op| IntentRecord::of(actor, op)) {
             let id = IntentId { epoch: self.epoch, number: self.begun.fetch_add(1, Ordering::Relaxed) };
             self.commit(actor, vec![ActorOp::Intent { id, record: Some(change.encode()) }]).await?;
             intents.push(Arc::new(HeldIntent { id, ended: self.ended.clone() }));
@@ -112,7 +112,7 @@ impl ReminderIntents {
                 return Ok(());
             }
             for (id, record) in found {
-                match ReminderChange::decode(&record) {
+                match IntentRecord::decode(&record) {
                     Some(change) => self.report(id, change).await?,
                     None => tracing::error!(?id, "the record of a reminder that was lost with its turn is damaged"),
                 }
@@ -121,8 +121,8 @@ impl ReminderIntents {
         }
     }
 
-    async fn report(&self, id: IntentId, change: ReminderChange) -> Result<(), Error> {
-        let ReminderChange { actor, name, registered } = change;
+    async fn report(&self, id: IntentId, change: IntentRecord) -> Result<(), Error> {
+        let IntentRecord { actor, name, registered } = change;
         let resolution = ActorOp::Intent { id, record: None };
         if let Some((due, data)) = registered {
             self.commit(&actor, vec![resolution, ActorOp::ReminderDiscarded { name: name.clone(), due, data }]).await?;
@@ -143,14 +143,14 @@ impl ReminderIntents {
 
 /// What an intent records.
 #[derive(Debug, PartialEq, Eq)]
-struct ReminderChange {
+struct IntentRecord {
     actor: ActorKey,
     name: String,
     /// The first due time, and the data unless it is too large to keep. `None`: the reminder is deleted.
     registered: Option<(Timestamp, Option<Bytes>)>,
 }
 
-impl ReminderChange {
+impl IntentRecord {
     fn of(actor: &ActorKey, op: &ActorOp) -> Option<Self> {
         let name = op.changed_reminder()?.to_owned();
         let ActorOp::PutReminder { spec, due, .. } = op else {
@@ -198,11 +198,11 @@ mod tests {
     fn a_record_matches_its_golden_vector() {
         let registered = || Some((Timestamp(5), Some(Bytes::from_static(b"x"))));
         let change =
-            || ReminderChange { actor: ActorKey::new("n", "t", "i"), name: "r".into(), registered: registered() };
+            || IntentRecord { actor: ActorKey::new("n", "t", "i"), name: "r".into(), registered: registered() };
         let golden = Bytes::from_static(
             b"\x01\0\0\0\x04\0\0\0\x01n\0\0\0\x01t\0\0\0\x01i\0\0\0\x01r\x01\0\0\0\0\0\0\0\x05\x01\0\0\0\x01x",
         );
         assert_eq!(change().encode(), golden);
-        assert_eq!(ReminderChange::decode(&golden), Some(change()));
+        assert_eq!(IntentRecord::decode(&golden), Some(change()));
     }
 }

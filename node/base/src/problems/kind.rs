@@ -94,7 +94,7 @@ kinds! {
     RemindersWaiting = "reminders-waiting", critical: false;
     /// Acknowledged writes were discarded with a turn that failed.
     WritesDiscarded = "writes-discarded", critical: false;
-    /// Writes were accepted that may come from a handler whose connection the app had closed.
+    /// Writes were accepted that may come from a handler that the app had given up.
     WritesInDoubt = "writes-in-doubt", critical: false;
     /// Calls have run again after their turns were cut off, so they may have had their effect twice.
     CallsRepeated = "calls-repeated", critical: false;

@@ -6,17 +6,18 @@
 //!
 //! ```text
 //!   Running --the app answers--> (forgotten)
-//!      |---the app answers after a move has cut the turn off------------------------> CutOff
-//!      |---the node ends or gives up------> Orphan --------timeout, or the app ends--> CutOff
-//!      \---the app closes the connection--> Disconnected --timeout, or the app ends--> CutOff
+//!      |---the app fails, or answers after a move has cut the turn off---------------> CutOff
+//!      |---the node ends or gives up----> Orphan --------timeout, or the app ends----> CutOff
+//!      \---the app's server gives up----> Disconnected --timeout, or the app ends----> CutOff
 //! ```
 //!
 //! Three rules keep such writes out:
 //!
 //! - An actor with an orphan is *quarantined*: the app gets no request for it, and may not write to it.
 //! - A write is refused at any time if its context names a turn of the same actor that was cut off.
-//! - A server closes a connection when a handler crashes, but also when it is slow. A quarantine would turn each crash
-//!   into an outage. So an actor with a disconnected handler gets its turns, but may write its state only in them.
+//! - A server gives up by closing the connection, or by an answer such as 504. It does so when a handler is slow, but
+//!   also when it has crashed, and a quarantine would turn each crash into an outage. So an actor with a *disconnected*
+//!   handler gets its turns, but may write its state only in them.
 //!
 //! The word, and the idea to wait until orphans have expired, are from Nelson, "Remote Procedure Call", 1981.
 
@@ -100,7 +101,7 @@ pub enum HandlerState {
     Running,
     /// It may run until this time, in this process.
     Orphan(AppMoment),
-    /// The app has closed its connection. It has crashed, or may run until this time, in this process.
+    /// The app's server has given it up. It has crashed, or may run until this time, in this process.
     Disconnected(AppMoment),
     /// It has ended, or is assumed to have ended. Its context is not valid any more.
     CutOff,
@@ -169,10 +170,7 @@ pub enum OrphanWrite {
     #[error("this app may still run a handler of the actor that was cut off; see --orphan-timeout")]
     Quarantined,
     /// The actor has a disconnected handler, and no turn.
-    #[error(
-        "the app has closed the connection of a handler of the actor, and this write is outside of any turn; \
-         see --orphan-timeout"
-    )]
+    #[error("the app has given up a handler of the actor, and this write is outside of any turn; see --orphan-timeout")]
     Disconnected,
 }
 
@@ -330,8 +328,10 @@ impl HandlerTable {
         }
         let actor = ActorDigest::of(actor);
         let related = || self.of(actor).filter(|handler| handler.context.is_related(context));
-        let is_running = |handler: &AppHandler| handler.state == HandlerState::Running;
-        if let Some(named) = related().find(|handler| handler.context.is_same_turn(context)) {
+        let is_running = AppHandler::is_running;
+        // A retry may have the mark of its failed attempt.
+        let named = related().filter(|handler| handler.context.is_same_turn(context));
+        if let Some(named) = named.max_by_key(|handler| handler.is_running()) {
             return if is_running(named) { Ok(WriteOrigin::Turn) } else { Err(OrphanWrite::CutOff) };
         }
         if related().any(is_running) {
