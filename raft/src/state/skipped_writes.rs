@@ -45,26 +45,26 @@ impl SkippedWrites {
         if self.covers_all {
             return;
         }
-        self.listed.extend(command.ops.iter().filter_map(|op| changed_by(&command.actor, op)));
+        self.listed.extend(command.ops.iter().flat_map(|op| changed_by(&command.actor, op)));
         if self.listed.len() > MOST_LISTED {
             self.add_all();
         }
     }
 }
 
-fn changed_by(actor: &ActorKey, op: &ActorOp) -> Option<u64> {
+fn changed_by(actor: &ActorKey, op: &ActorOp) -> Vec<u64> {
     match op {
-        ActorOp::Upsert { key, .. } | ActorOp::Delete { key } => Some(hash(actor, Some(key))),
-        ActorOp::DeleteActor => Some(hash(actor, None)),
-        ActorOp::Key(_) => Some(hash(&keys_place(actor), None)),
-        ActorOp::Topic { .. } => Some(hash(&marks_place(actor), None)),
+        ActorOp::Upsert { key, .. } | ActorOp::Delete { key } => vec![hash(actor, Some(key))],
+        ActorOp::DeleteActor => vec![hash(actor, None)],
+        ActorOp::Key(_) => vec![hash(&keys_place(actor), None)],
+        ActorOp::Topic { shard, .. } => vec![hash(&marks_place(actor), None), hash(&shard.place(), None)],
         ActorOp::Expect { .. }
         | ActorOp::Intent { .. }
         | ActorOp::PutReminder { .. }
         | ActorOp::DeleteReminder { .. }
         | ActorOp::ReminderFired { .. }
         | ActorOp::ReminderDropped { .. }
-        | ActorOp::ReminderDiscarded { .. } => None,
+        | ActorOp::ReminderDiscarded { .. } => Vec::new(),
     }
 }
 
@@ -73,4 +73,20 @@ fn hash(actor: &ActorKey, key: Option<&str>) -> u64 {
     let mut hasher = DefaultHasher::new();
     (actor, key).hash(&mut hasher);
     hasher.finish()
+}
+
+#[cfg(test)]
+mod tests {
+    use callboard_machine::partition::topic::TopicOp;
+    use callboard_types::ShardKey;
+
+    use super::*;
+
+    #[test]
+    fn a_skipped_change_of_a_shard_hides_its_rows() {
+        let shard = ShardKey::of_groups("default", "pubsub");
+        let op = TopicOp::Seen { group: "cats".to_owned(), position: 1, revision: 1 };
+        let changed = changed_by(&ActorKey::new("default", "Cat", "tom"), &ActorOp::Topic { shard: shard.clone(), op });
+        assert!(changed.contains(&hash(&shard.place(), None)));
+    }
 }
