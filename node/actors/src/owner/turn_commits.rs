@@ -166,15 +166,15 @@ impl TurnCommits {
                 batch.put(HeldRow::Intent(intent.id), of_owner(intent.resolution(), 0, Some(intent.clone())), 0);
             }
         }
-        let taken = {
+        let (taken, is_repeat) = {
             let mut held = gate.held();
             // A repeated write gets its first answer, although its own reminder exists by now.
             match held.known_answer(author.number) {
-                Some(answer) => answer,
-                None => held.hold(author.number, batch?),
+                Some(answer) => (answer, true),
+                None => (held.hold(author.number, batch?), false),
             }
         };
-        if taken.is_err() {
+        if is_repeat || taken.is_err() {
             in_time(self.intents.cancel(&gate.actor, &intents)).await?;
         }
         match taken {
@@ -448,28 +448,40 @@ fn of_owner(op: ActorOp, bytes: usize, intent: Option<Arc<HeldIntent>>) -> HeldO
     HeldOp { op, now: clock::wall(), number: None, origin: WriteOrigin::Turn, _memory: memory, _intent: intent }
 }
 
-/// Prepares a change of reminders that commits by itself. A held change of the same reminder was acknowledged earlier,
-/// so it must not commit later: the running turn gives its change up, and those of ended turns commit first.
+/// Prepares a change of a reminder that commits by itself. A held change of the same reminder was acknowledged earlier,
+/// so it must not commit later: those of ended turns commit first, and the running turn gives its change up. The caller
+/// proposes `ops` at once, because nothing puts that change back.
 async fn supersede_held(gate: &ActivationGate, ops: &mut [ActorOp]) -> Result<(), Error> {
-    for op in ops {
-        let Some(name) = op.changed_reminder() else { continue };
-        let row = HeldRow::Reminder(name.to_owned());
-        let earlier = {
-            let mut held = gate.held();
-            let Some(latest) = held.get(&row) else { continue };
-            if let ActorOp::PutReminder { name, overwrite, .. } = op {
-                if !*overwrite && matches!(latest.op, ActorOp::PutReminder { .. }) {
+    partition::check_ops(ops)?;
+    let [op] = ops else { return Ok(()) };
+    let Some(name) = op.changed_reminder() else { return Ok(()) };
+    let row = HeldRow::Reminder(name.to_owned());
+    if gate.held().get(&row).is_none() {
+        return Ok(());
+    }
+    ended_turns_committed(gate).await?;
+    {
+        let mut held = gate.held();
+        if held.is_settled() {
+            if let (Some(earlier), ActorOp::PutReminder { name, overwrite, .. }) = (held.get(&row), op) {
+                if !*overwrite && matches!(earlier.op, ActorOp::PutReminder { .. }) {
                     return Err(CommandRejection::ReminderExists { name: name.clone() }.into());
                 }
-                // The log may never see a held deletion.
+                // The log never sees a held deletion.
                 *overwrite = true;
             }
             held.withdraw(&row);
-            held.latest()
-        };
-        in_time(gate.until(move |held| held.fate(earlier)).map(Ok)).await?;
+            return Ok(());
+        }
     }
-    Ok(())
+    // The running turn has ended meanwhile. Later turns overlap this request, so their order does not matter.
+    ended_turns_committed(gate).await
+}
+
+/// Waits until the commits of all turns that have ended by now are durable or have failed.
+async fn ended_turns_committed(gate: &ActivationGate) -> Result<(), Error> {
+    let latest = gate.held().latest();
+    in_time(gate.until(move |held| held.fate(latest)).map(|_fate| Ok(()))).await
 }
 
 fn too_large() -> Error {
