@@ -37,6 +37,7 @@ const USED: u8 = 1;
 const MAY_RUN: u8 = 2;
 const GATED: u8 = 4;
 const REPEATED: u8 = 8;
+const FAILED: u8 = 16;
 
 /// What an earlier process has left.
 #[derive(Debug, PartialEq, Eq)]
@@ -128,8 +129,12 @@ fn encode(handler: Option<&AppHandler>) -> Vec<u8> {
     bytes.put_u64(clock::since_boot().as_millis() as u64);
     if let Some(&AppHandler { actor, context, is_gated, is_repeated, state }) = handler {
         let flag = |flag: u8, is_set: bool| if is_set { flag } else { 0 };
-        let may_run = state != HandlerState::CutOff;
-        bytes.put_u8(USED | flag(MAY_RUN, may_run) | flag(GATED, is_gated) | flag(REPEATED, is_repeated));
+        let state = match state {
+            HandlerState::Running | HandlerState::Orphan(_) | HandlerState::Disconnected(_) => MAY_RUN,
+            HandlerState::CutOff => 0,
+            HandlerState::Failed => FAILED,
+        };
+        bytes.put_u8(USED | state | flag(GATED, is_gated) | flag(REPEATED, is_repeated));
         bytes.put_u64(actor.0);
         bytes.put_u128(context.turn.map_or(0, |turn| turn.trace));
         bytes.put_u32(context.turn.map_or(0, |turn| turn.mark));
@@ -172,7 +177,11 @@ fn decode_handler(mut record: &[u8]) -> Option<AppHandler> {
         context: TurnContext { turn, chain },
         is_gated: flags & GATED != 0,
         is_repeated: flags & REPEATED != 0,
-        state: if flags & MAY_RUN != 0 { HandlerState::Running } else { HandlerState::CutOff },
+        state: match flags & (MAY_RUN | FAILED) {
+            0 => HandlerState::CutOff,
+            FAILED => HandlerState::Failed,
+            _ => HandlerState::Running,
+        },
     })
 }
 
@@ -196,9 +205,11 @@ mod tests {
         let cut_off = AppHandler { is_gated: false, is_repeated: true, state: HandlerState::CutOff, ..RUNNING };
         let (file, slots) = HandlerFile::create(path.clone(), &[RUNNING, cut_off]).expect("it opens");
         file.write(0, None);
+        let failed = AppHandler { state: HandlerState::Failed, ..RUNNING };
+        file.write(2, Some(&failed));
         file.write(file.grow(slots) - 1, Some(&RUNNING));
         let RecordedHandlers::Listed { handlers, .. } = HandlerFile::read(&path) else { panic!("no list") };
-        assert_eq!(handlers, [cut_off, RUNNING]);
+        assert_eq!(handlers, [cut_off, failed, RUNNING]);
     }
 
     #[test]

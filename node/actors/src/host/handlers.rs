@@ -135,6 +135,7 @@ enum HandlerEnd {
     /// The app has answered, or has not got the request.
     Complete,
     CutOff,
+    Failed,
     /// The app's server has stopped waiting for the handler.
     Disconnected,
     /// The node has given the request up.
@@ -147,7 +148,7 @@ impl HandlerEnd {
         match status.as_u16() {
             408 | 502..=504 => Self::Disconnected,
             // Some middleware answers with 500, but so does every handler that has thrown an exception.
-            500.. => Self::CutOff,
+            500.. => Self::Failed,
             _ => Self::Complete,
         }
     }
@@ -202,6 +203,7 @@ impl Drop for RunningHandler<'_> {
                 return handlers.list.lock().table.forget(self.slot);
             }
             HandlerEnd::CutOff => HandlerState::CutOff,
+            HandlerEnd::Failed => HandlerState::Failed,
             HandlerEnd::Disconnected => HandlerState::Disconnected(AppMoment { process: self.process, ..timeout() }),
             HandlerEnd::Unseen => HandlerState::Orphan(timeout()),
         };

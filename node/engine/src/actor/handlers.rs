@@ -6,9 +6,10 @@
 //!
 //! ```text
 //!   Running --the app answers--> (forgotten)
-//!      |---the app fails, or answers after a move has cut the turn off---------------> CutOff
-//!      |---the node ends or gives up----> Orphan --------timeout, or the app ends----> CutOff
-//!      \---the app's server gives up----> Disconnected --timeout, or the app ends----> CutOff
+//!      |---the app answers after a move has cut the turn off-----------------------> CutOff
+//!      |---the node ends or gives up----> Orphan --------timeout, or the app ends--> CutOff
+//!      |---the app's server gives up----> Disconnected --timeout, or the app ends--> Failed
+//!      \---the app answers with an error-------------------------------------------> Failed
 //! ```
 //!
 //! Three rules keep such writes out:
@@ -35,6 +36,7 @@ use crate::Instant;
 use crate::placement::partition::key_hash;
 
 /// The table remembers so many turns that were cut off, and forgets the oldest ones. Orphans do not count.
+/// Failed turns have the same limits of their own: they are frequent, and must not push the others out.
 const MAX_CUT_OFF: usize = 16_384;
 /// The same for one actor. Each turn and each write of the actor looks at all of them.
 const MAX_CUT_OFF_PER_ACTOR: usize = 64;
@@ -105,6 +107,8 @@ pub enum HandlerState {
     Disconnected(AppMoment),
     /// It has ended, or is assumed to have ended. Its context is not valid any more.
     CutOff,
+    /// The same, but the app has ended the turn and not the node.
+    Failed,
 }
 
 /// One request to the app: a turn or a deactivation.
@@ -185,6 +189,7 @@ pub struct HandlerTable {
     orphans: BTreeSet<usize>,
     /// The oldest first.
     cut_off: VecDeque<usize>,
+    failed: VecDeque<usize>,
     /// See [`Self::take_changed`].
     changed: Vec<usize>,
 }
@@ -229,16 +234,15 @@ impl HandlerTable {
             let earlier = of_actor.find(|at| matches!(self.handlers[*at].state, HandlerState::Disconnected(_)));
             drop(of_actor);
             if let Some(earlier) = earlier {
-                self.set_state(earlier, HandlerState::CutOff);
+                self.set_state(earlier, HandlerState::Failed);
             }
         }
         self.handlers[slot].state = state;
         self.gated.extend(self.handlers[slot].gated_mark().map(|mark| (mark, None)));
         self.changed.push(slot);
-        if state == HandlerState::CutOff {
+        if matches!(state, HandlerState::CutOff | HandlerState::Failed) {
             self.orphans.remove(&slot);
-            self.cut_off.push_back(slot);
-            self.forget_oldest(self.handlers[slot].actor);
+            self.remember(slot);
         } else {
             self.orphans.insert(slot);
         }
@@ -249,7 +253,8 @@ impl HandlerTable {
         let may_run = |handler: &AppHandler| handler.is_orphan(now) || handler.is_disconnected(now);
         let expired: Vec<_> = self.orphans.iter().copied().filter(|at| !may_run(&self.handlers[*at])).collect();
         for slot in expired {
-            self.set_state(slot, HandlerState::CutOff);
+            let is_of_app = matches!(self.handlers[slot].state, HandlerState::Disconnected(_));
+            self.set_state(slot, if is_of_app { HandlerState::Failed } else { HandlerState::CutOff });
         }
         let handlers = self.orphans.iter().map(|slot| &self.handlers[*slot]);
         handlers.filter(|handler| handler.is_orphan(now)).map(|handler| handler.actor).collect()
@@ -350,15 +355,18 @@ impl HandlerTable {
         slot
     }
 
-    /// Keeps the limits after a turn of this actor was cut off.
-    fn forget_oldest(&mut self, actor: ActorDigest) {
-        let of_actor = self.of(actor).filter(|handler| handler.state == HandlerState::CutOff).count();
+    /// Keeps a handler that was cut off or has failed, and forgets the oldest one of its state at a limit.
+    fn remember(&mut self, slot: usize) {
+        let AppHandler { actor, state, .. } = self.handlers[slot];
+        let of_actor = self.of(actor).filter(|handler| handler.state == state).count();
+        let queue = if state == HandlerState::Failed { &mut self.failed } else { &mut self.cut_off };
+        queue.push_back(slot);
         let oldest = if of_actor > MAX_CUT_OFF_PER_ACTOR {
-            self.cut_off.iter().position(|slot| self.handlers[*slot].actor == actor)
+            queue.iter().position(|slot| self.handlers[*slot].actor == actor)
         } else {
-            (self.cut_off.len() > MAX_CUT_OFF).then_some(0)
+            (queue.len() > MAX_CUT_OFF).then_some(0)
         };
-        if let Some(slot) = oldest.and_then(|at| self.cut_off.remove(at)) {
+        if let Some(slot) = oldest.and_then(|at| queue.remove(at)) {
             self.forget(slot);
             self.changed.push(slot);
         }

@@ -103,13 +103,14 @@ fn an_actor_with_a_disconnected_handler_gets_turns_and_writes_its_state_only_in_
 }
 
 #[test]
-fn only_the_latest_handler_of_an_actor_stays_disconnected() {
-    let mut table = HandlerTable::default();
+fn failures_fill_no_table_and_push_out_no_turn_that_was_cut_off() {
+    let mut table = after_turn(HandlerState::CutOff);
     for mark in 0..200 {
         let slot = begin(&mut table, "felix", traced(9, mark));
         table.set_state(slot, HandlerState::Disconnected(TIMEOUT));
     }
-    assert_eq!([table.orphans.len(), table.handlers.len()], [1, 1 + MAX_CUT_OFF_PER_ACTOR]);
+    assert_eq!([table.orphans.len(), table.handlers.len()], [1, 2 + MAX_CUT_OFF_PER_ACTOR]);
+    assert_eq!(origins(&table, "felix", traced(7, 1)), [Err(CutOff); 2]);
 }
 
 #[test]
