@@ -120,7 +120,7 @@ impl AppWrites {
     }
 
     /// Writes while the node stops. If the actor's activation has already ended, the app may still save its state, as
-    /// long as no other app can host the actor. A turn that was cut off may not, because it runs again.
+    /// long as no other app can have had the actor. A turn that was cut off may not, because it runs again.
     async fn save_at_end(
         &self,
         actor: &ActorKey,
@@ -128,6 +128,8 @@ impl AppWrites {
         ops: Vec<ActorOp>,
         now: Timestamp,
     ) -> Result<(), Error> {
+        // The owner sees only the hosts that still run. One that has ended may have written newer state.
+        let may_be_stale = self.host.is_inherited(actor) || self.router.catalog.was_hosted_elsewhere(actor);
         let mut unknown = None;
         if let Ok(Some(ticket)) = self.ticket(actor, origin).await {
             match self.write_as(ticket, actor, ops.clone(), now).await {
@@ -137,7 +139,7 @@ impl AppWrites {
                 written => return written,
             }
         }
-        if self.host.is_in_turn(actor) {
+        if may_be_stale || self.host.is_in_turn(actor) {
             return Err(unknown.unwrap_or(Error::NotActive));
         }
         match (self.router.call_owner(actor, ActorRequest::LastSave { ops, now }).await, unknown) {

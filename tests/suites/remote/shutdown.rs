@@ -170,21 +170,34 @@ async fn an_app_saves_calls_actors_and_apps_of_other_nodes_at_its_end() {
 
 /// By then another app may host the actor, and may have written its state.
 #[tokio::test]
-async fn an_app_that_ends_saves_nothing_for_an_actor_that_another_app_hosts() {
-    let (setup, port, other) = (Setup::new("passes-on"), ports::free(), App::hosting(&["passed-on"]).await);
-    let other = guest(Setup::new("takes-on").app(&other)).await;
-    let report = setup.home().join("report");
-    let state = "/v1.0/actors/passed-on/a/state";
-    let words = [
-        [env!("CARGO_BIN_EXE_saver"), report.to_str().expect("a plain path"), "passed-on"],
-        ["POST", state, r#"[{"operation":"upsert","request":{"key":"last","value":"old"}}]"#],
-    ];
-    let mut node = guest(setup.arg(GRACE).arg(format!("--app-port={port}")).command(&words.concat())).await;
-    node.terminate();
-    assert!(node.wait_end(TIMEOUT).await.success(), "{}", node.log());
-    let said = std::fs::read_to_string(&report).expect("a report of the app");
-    assert!(said.contains("ERR_ACTOR_INSTANCE_MISSING"), "{said}");
-    assert_eq!(other.get_state("passed-on", "a", "last").await.status, 204);
+async fn an_app_that_ends_saves_nothing_for_an_actor_that_another_app_hosts_or_has_hosted() {
+    for (kind, has_other_ended) in [("passed-on", false), ("passed-back", true)] {
+        let app = App::hosting(&[kind]).await;
+        let mut other = guest(Setup::new(&format!("takes-{kind}")).app(&app)).await;
+        let setup = Setup::new(&format!("gives-{kind}")).arg(GRACE).arg(format!("--app-port={}", ports::free()));
+        let report = setup.home().join("report");
+        let state = format!("/v1.0/actors/{kind}/a/state");
+        let words = [
+            [env!("CARGO_BIN_EXE_saver"), report.to_str().expect("a plain path"), kind],
+            ["POST", &state, r#"[{"operation":"upsert","request":{"key":"last","value":"old"}}]"#],
+        ];
+        let mut node = guest(setup.command(&words.concat())).await;
+        let knows_other = async || {
+            let nodes = node.get("/cluster/v1/nodes").send().await.expect(200).json();
+            let is_other = |one: &serde_json::Value| one["name"] == format!("takes-{kind}") && one["types"][0] == kind;
+            nodes["nodes"].as_array()?.iter().any(is_other).then_some(())
+        };
+        eventually(TIMEOUT, "the node knows the other host", knows_other).await;
+        if has_other_ended {
+            other.terminate();
+            other.wait_end(TIMEOUT).await;
+        }
+        node.terminate();
+        assert!(node.wait_end(TIMEOUT).await.success(), "{}", node.log());
+        let said = std::fs::read_to_string(&report).expect("a report of the app");
+        assert!(said.contains("ERR_ACTOR_INSTANCE_MISSING"), "{said}");
+        assert_eq!(stage().await.node(0).stored_state(kind, "a", "last").await, None);
+    }
 }
 
 /// Apps start and stop, each with its own node. A node without data leaves nothing behind in the cluster.

@@ -193,6 +193,11 @@ impl ActorHost {
         self.table().fence.life(actor)
     }
 
+    /// Whether the actor's instance is from before the start of this process. Such an instance has the number 0.
+    pub(crate) fn is_inherited(&self, actor: &ActorKey) -> bool {
+        self.instance(actor) == Some(0)
+    }
+
     /// Token and number for the next write of the actor's instance, and the number of the instance. The caller must
     /// hold the actor's [`WriteLock`](super::write_lock::WriteLock).
     pub(crate) fn write_token(&self, actor: &ActorKey) -> (WriteToken, Option<u64>) {

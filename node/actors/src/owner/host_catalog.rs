@@ -88,13 +88,24 @@ pub(crate) struct HostCatalog {
     /// The last known configuration of the types on other nodes. It is still needed when the last host of a type is
     /// leaving, and when this node has just started and has not heard from the hosts.
     configured: Mutex<HashMap<TypeKey, ActorTypeConfig>>,
+    /// The types that have been in the directory at any time.
+    ever_listed: Mutex<HashSet<TypeKey>>,
 }
 
 impl HostCatalog {
     pub fn new(node: NodeId, namespace: &str, local: ActorHost, configured: HashMap<TypeKey, ActorTypeConfig>) -> Self {
         let (directory, view) = (watch::Sender::new(Arc::default()), RwLock::default());
         let (stopping, configured) = (Mutex::default(), Mutex::new(configured));
-        Self { node, namespace: namespace.into(), local, directory, view, stopping, configured }
+        Self {
+            node,
+            namespace: namespace.into(),
+            local,
+            directory,
+            view,
+            stopping,
+            configured,
+            ever_listed: Mutex::default(),
+        }
     }
 
     pub fn local(&self) -> &ActorHost {
@@ -112,6 +123,7 @@ impl HostCatalog {
             if changed {
                 let configured = directory.types.iter().map(|(key, hosted)| (key.clone(), hosted.config));
                 self.configured.lock().extend(configured);
+                self.ever_listed.lock().extend(directory.types.keys().cloned());
                 *known = Arc::new(directory);
             }
             changed
@@ -155,6 +167,11 @@ impl HostCatalog {
     /// Whether an app of another node hosts the actor's type.
     pub fn hosted_elsewhere(&self, actor: &ActorKey) -> bool {
         self.directory.borrow().type_hosts(actor).is_some()
+    }
+
+    /// Whether an app of another node has hosted the actor's type at any time since this node has started.
+    pub fn was_hosted_elsewhere(&self, actor: &ActorKey) -> bool {
+        self.ever_listed.lock().contains(&(actor.namespace.clone(), actor.actor_type.clone()))
     }
 
     /// Whether a host of the actor's type stops in order, or has just done so: it may restart.
