@@ -240,7 +240,8 @@ mod tests {
     fn a_backup_that_was_given_up_does_not_replace_an_older_one_that_goes_on() {
         let backups = [backup("a", 1, &[10, 20, 90], None), backup("a", 2, &[12, 14], None)];
         for horizon in [13, 50, 999] {
-            let (_, needed) = oldest_needed(&backups, second(horizon)).unwrap();
+            let (id, needed) = oldest_needed(&backups, second(horizon)).unwrap();
+            assert_eq!(*id, backups[0].id, "{horizon}");
             assert!(obsolete(&backups, Some(needed), second(999)).is_empty(), "{horizon}");
         }
     }
