@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`clock`] | the time. No other code of the node reads a clock |
 //! | [`tasks`] | named tasks, which the node stops and joins. No other code of the node spawns one |
+//! | [`compute`] | threads beside the workers, for work whose amount a client or an app chooses |
 //! | [`sockets`] | TCP and UDP |
 //! | [`simulated`] | where the simulation replaces the clock and the sockets |
 //! | [`descriptors`] | how many connections and files each part of the node may have open |
@@ -18,6 +19,7 @@
 //! above depend on that.
 
 pub mod clock;
+pub mod compute;
 pub mod descriptors;
 #[doc(hidden)]
 pub mod fuzzing;

@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::Instrument;
 
+use crate::compute::ComputePool;
 use crate::problems::NodeProblems;
 
 /// What the end of a task means for the node.
@@ -37,6 +38,7 @@ struct TaskSet {
     /// Names of the running services.
     services: Mutex<Vec<&'static str>>,
     problems: NodeProblems,
+    compute: ComputePool,
 }
 
 impl Tasks {
@@ -83,6 +85,11 @@ impl Tasks {
     /// Where the tasks report their problems. A node has one set of tasks, and so one list.
     pub fn problems(&self) -> &NodeProblems {
         &self.0.problems
+    }
+
+    /// Where the tasks run work that would block a worker.
+    pub fn compute(&self) -> &ComputePool {
+        &self.0.compute
     }
 
     /// Number of running tasks.

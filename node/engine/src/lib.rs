@@ -35,6 +35,7 @@
 //! | [`policy::resiliency`] | whether a failed call is tried again, and when a circuit breaker refuses calls |
 //! | [`policy::access`] | which callers may call which operations of an app |
 //! | [`parse`] | which names, data, sizes and spans of time are valid |
+//! | [`work`] | how many steps and how much memory the work for one input may take |
 //!
 //! Invariants of the crate: time is an argument ([`Instant`] of the monotonic clock, `callboard_types::Timestamp` of
 //! the wall clock); no code iterates a hash map; every collection has a named limit or an owner that has one;
@@ -47,6 +48,7 @@ pub mod parse;
 pub mod placement;
 pub mod policy;
 pub mod reminder;
+pub mod work;
 
 pub use instant::Instant;
 

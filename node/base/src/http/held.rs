@@ -47,10 +47,16 @@ pub struct HeldMemory {
     bytes: AtomicU64,
 }
 
+impl Default for HeldMemory {
+    fn default() -> Self {
+        Self::within(&BODIES)
+    }
+}
+
 impl HeldMemory {
     /// For a body from which nothing has been read yet.
     pub fn unread() -> Arc<Self> {
-        Arc::new(Self::within(&BODIES))
+        Arc::default()
     }
 
     /// For a body whose length is known.
@@ -86,11 +92,24 @@ impl HeldMemory {
     ///
     /// As [`HeldMemory::of_body`].
     pub fn grow_to(&self, bytes: u64) -> Result<(), BodyMemoryFull> {
-        let more = bytes.saturating_sub(self.bytes.load(Ordering::Relaxed));
+        self.grow_by(bytes.saturating_sub(self.bytes()))
+    }
+
+    /// The limit for all bodies, in bytes.
+    pub(crate) fn limit(&self) -> u64 {
+        self.of.limit.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn shrink_by(&self, less: u64) {
+        self.bytes.fetch_sub(less, Ordering::Relaxed);
+        self.of.held.fetch_sub(less, Ordering::Relaxed);
+    }
+
+    pub(crate) fn grow_by(&self, more: u64) -> Result<(), BodyMemoryFull> {
         if more == 0 {
             return Ok(());
         }
-        let limit = self.of.limit.load(Ordering::Relaxed);
+        let limit = self.limit();
         let grown = |held: u64| held.checked_add(more).filter(|held| *held <= limit);
         self.of.held.fetch_update(Ordering::Relaxed, Ordering::Relaxed, grown).map_err(|_held| BodyMemoryFull)?;
         self.bytes.fetch_add(more, Ordering::Relaxed);

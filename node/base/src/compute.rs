@@ -1,0 +1,276 @@
+//! The compute pool: threads beside the workers, for work whose amount a client or an app chooses.
+//!
+//! The workers carry Raft and all requests, so they must never compute for long. The threads of the pool have a lower
+//! priority. One user, which is a proxy or an app, gets as many of them as the machine has processors. The pool has
+//! four times as many, and hands them out in the order of arrival. So the backlog of one user delays no other.
+//!
+//! Work has a [`WorkBudget`]. Its memory counts as body memory, and its budget ends when its caller leaves. It keeps
+//! its thread and its memory until it has really ended.
+
+use std::collections::HashMap;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use callboard_engine::work::{OverBudget, WorkBudget, WorkHost};
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+
+use crate::http::held::HeldMemory;
+use crate::simulated;
+
+/// So many users can have their whole share at the same time.
+const FULL_SHARES: usize = 4;
+/// The longest wait for a thread. The limits on requests and on body memory bound what waits.
+const LONGEST_WAIT: Duration = Duration::from_secs(10);
+/// Bytes. Parsers and evaluators recurse up to their limits of depth.
+const STACK: usize = 16 << 20;
+/// See nice(2).
+const NICENESS: i32 = 5;
+
+/// A runtime that runs no task. It starts its blocking threads when they are needed, and ends idle ones.
+static THREADS: LazyLock<std::io::Result<Runtime>> = LazyLock::new(|| {
+    Builder::new_current_thread()
+        .thread_name("compute")
+        .thread_stack_size(STACK)
+        .on_thread_start(lower_priority)
+        .build()
+});
+
+/// Gives the calling thread the priority of the pool.
+pub fn lower_priority() {
+    // On Linux this changes only the calling thread. The work also runs with the usual priority.
+    let _ = rustix::process::nice(NICENESS);
+}
+
+/// The pool of a node: [`Tasks::compute`](crate::tasks::Tasks::compute).
+#[derive(Debug)]
+pub struct ComputePool {
+    all: Arc<Semaphore>,
+    users: Mutex<HashMap<String, Arc<Semaphore>>>,
+    /// The permits of one user.
+    share: usize,
+}
+
+/// The right to compute on one thread, until this is dropped.
+#[derive(Debug)]
+pub struct ComputePermit {
+    _of_user: OwnedSemaphorePermit,
+    _of_all: OwnedSemaphorePermit,
+}
+
+impl Default for ComputePool {
+    fn default() -> Self {
+        Self::with_share(std::thread::available_parallelism().map_or(2, |count| count.get().max(2)))
+    }
+}
+
+impl ComputePool {
+    fn with_share(share: usize) -> Self {
+        Self { all: Arc::new(Semaphore::new(share * FULL_SHARES)), users: Mutex::default(), share }
+    }
+
+    /// Runs `work` in the pool with a budget of `steps`. `user` names whose share it takes, such as `app/shop`.
+    ///
+    /// # Errors
+    ///
+    /// [`OverBudget::Busy`]: the work has not begun.
+    pub async fn run<T: Send + 'static>(
+        &self,
+        user: &str,
+        steps: u64,
+        work: impl FnOnce(&WorkBudget) -> T + Send + 'static,
+    ) -> Result<T, OverBudget> {
+        self.drive(user, steps, |budget| Box::pin(async move { budget.offload().await.map(|()| work(&budget)) })).await
+    }
+
+    /// Runs work that both computes and waits. It begins in the caller's task. After each [`WorkBudget::offload`] it
+    /// runs in the pool until it waits for something. Work that waits holds no thread.
+    pub async fn drive<T: Send + 'static>(
+        &self,
+        user: &str,
+        steps: u64,
+        start: impl FnOnce(WorkBudget) -> BoxFuture<'static, T>,
+    ) -> T {
+        let job = Arc::new(ComputeJob::default());
+        let mut work = start(WorkBudget::new(steps, Some(job.clone())));
+        let _caller = JobCaller(&job);
+        loop {
+            let until_offload = std::future::poll_fn(|cx| match work.as_mut().poll(cx) {
+                Poll::Pending if *job.place.lock() == JobPlace::Queue => Poll::Ready(None),
+                polled => polled.map(Some),
+            });
+            if let Some(done) = until_offload.await {
+                return done;
+            }
+            let (Ok(permit), Ok(threads)) = (self.admit(user).await, &*THREADS) else {
+                *job.place.lock() = JobPlace::Refused;
+                continue;
+            };
+            *job.place.lock() = JobPlace::Pool;
+            match poll_on(threads, permit, work).await {
+                (Poll::Ready(done), _) => return done,
+                (Poll::Pending, rest) => work = rest,
+            }
+            *job.place.lock() = JobPlace::Worker;
+        }
+    }
+
+    /// Waits for the turn of `user`. Work that needs a thread of its own, as a script does, calls this directly.
+    ///
+    /// # Errors
+    ///
+    /// [`OverBudget::Busy`] after ten seconds.
+    pub async fn admit(&self, user: &str) -> Result<ComputePermit, OverBudget> {
+        let waiting = async {
+            // In this order, so that no user has more than its share in the common queue.
+            let of_user = self.share_of(user).acquire_owned().await.ok()?;
+            Some(ComputePermit { _of_user: of_user, _of_all: self.all.clone().acquire_owned().await.ok()? })
+        };
+        tokio::time::timeout(LONGEST_WAIT, waiting).await.ok().flatten().ok_or(OverBudget::Busy)
+    }
+
+    fn share_of(&self, user: &str) -> Arc<Semaphore> {
+        let mut users = self.users.lock();
+        if let Some(share) = users.get(user) {
+            return share.clone();
+        }
+        // Work that runs or waits holds the semaphore of its user.
+        users.retain(|_, share| Arc::strong_count(share) > 1);
+        users.entry(user.to_owned()).or_insert_with(|| Arc::new(Semaphore::new(self.share))).clone()
+    }
+}
+
+/// Polls `work` once on one of `threads`. If it is pending, the caller must poll it again to get wake-ups.
+async fn poll_on<T: Send + 'static>(
+    threads: &Runtime,
+    permit: ComputePermit,
+    mut work: BoxFuture<'static, T>,
+) -> (Poll<T>, BoxFuture<'static, T>) {
+    let (sender, result) = oneshot::channel();
+    let workers = Handle::current();
+    let span = tracing::Span::current();
+    threads.spawn_blocking(move || {
+        // Timers, sockets and tasks of the work belong to the node's runtime.
+        let _entered = (workers.enter(), span.enter());
+        let polled = catch_unwind(AssertUnwindSafe(|| work.as_mut().poll(&mut Context::from_waker(Waker::noop()))));
+        // If the caller has left, this drops the work.
+        let _ = sender.send(polled.map(|polled| (polled, work)));
+        drop(permit);
+    });
+    // A panic ends the caller's task, as it would without the pool.
+    result.await.expect("the threads of the pool never shut down").unwrap_or_else(|panic| resume_unwind(panic))
+}
+
+/// What a piece of work and its caller share.
+#[derive(Debug, Default)]
+struct ComputeJob {
+    place: Mutex<JobPlace>,
+    is_cancelled: AtomicBool,
+    memory: HeldMemory,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum JobPlace {
+    #[default]
+    Worker,
+    Queue,
+    Pool,
+    /// It has waited too long. It does not wait a second time.
+    Refused,
+}
+
+/// Cancels the job when it is dropped.
+struct JobCaller<'a>(&'a ComputeJob);
+
+impl Drop for JobCaller<'_> {
+    fn drop(&mut self) {
+        self.0.is_cancelled.store(true, Ordering::Relaxed);
+    }
+}
+
+impl WorkHost for ComputeJob {
+    fn is_cancelled(&self) -> bool {
+        self.is_cancelled.load(Ordering::Relaxed)
+    }
+
+    fn reserve(&self, bytes: u64) -> Result<(), OverBudget> {
+        let total = self.memory.bytes().saturating_add(bytes);
+        if total > self.memory.limit() {
+            return Err(OverBudget::TooLarge);
+        }
+        self.memory.grow_by(bytes).map_err(|_full| OverBudget::NoMemory)
+    }
+
+    fn release(&self, bytes: u64) {
+        self.memory.shrink_by(bytes);
+    }
+
+    fn poll_offload(&self) -> Poll<Result<(), OverBudget>> {
+        // The simulation has one thread.
+        if simulated::machine().is_some() {
+            return Poll::Ready(Ok(()));
+        }
+        let mut place = self.place.lock();
+        match *place {
+            JobPlace::Pool => Poll::Ready(Ok(())),
+            JobPlace::Refused => Poll::Ready(Err(OverBudget::Busy)),
+            JobPlace::Worker | JobPlace::Queue => {
+                *place = JobPlace::Queue;
+                Poll::Pending
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::poll;
+
+    use super::*;
+
+    fn is_in_pool() -> bool {
+        std::thread::current().name() == Some("compute")
+    }
+
+    #[tokio::test]
+    async fn work_is_in_the_pool_from_an_offload_until_it_waits() {
+        let pool = ComputePool::with_share(1);
+        let places = pool.drive("a", 0, |budget| {
+            Box::pin(async move {
+                let at_start = is_in_pool();
+                budget.offload().await.unwrap();
+                let after_offload = is_in_pool();
+                tokio::task::yield_now().await;
+                let after_wait = is_in_pool();
+                budget.offload().await.unwrap();
+                [at_start, after_offload, after_wait, is_in_pool()]
+            })
+        });
+        assert_eq!(places.await, [false, true, false, true]);
+    }
+
+    #[tokio::test]
+    async fn endless_work_delays_no_other_user_and_ends_with_its_caller() {
+        let pool = ComputePool::with_share(1);
+        let endless = || Box::pin(pool.run("greedy", u64::MAX, |budget| while budget.spend(1).is_ok() {}));
+        let mut backlog: Vec<_> = (0..20).map(|_| endless()).collect();
+        for work in &mut backlog {
+            assert!(poll!(work).is_pending());
+        }
+        assert_eq!(pool.run("modest", 0, |_| 1).await, Ok(1));
+        drop(backlog);
+        assert_eq!(pool.run("greedy", 0, |_| 2).await, Ok(2));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn work_that_gets_no_thread_is_refused() {
+        let pool = ComputePool::with_share(1);
+        let _running = pool.admit("a").await.unwrap();
+        assert_eq!(pool.run("a", 0, |_| ()).await, Err(OverBudget::Busy));
+    }
+}

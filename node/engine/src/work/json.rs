@@ -1,0 +1,82 @@
+//! Measures a JSON text (RFC 8259) without building its tree. A tree can be a hundred times larger than its text.
+
+use super::OverBudget;
+
+const MAX_VALUES: u64 = 1_000_000;
+/// serde_json refuses one level more, but as a syntax error.
+const MAX_DEPTH: u64 = 127;
+/// Bytes of a `serde_json::Value` in a vector that has just doubled its capacity.
+const VALUE_BYTES: u64 = 144;
+/// What a member of an object needs in addition: name, hash and index.
+const MEMBER_BYTES: u64 = 96;
+/// An array or an object begins with room for four values.
+const CONTAINER_BYTES: u64 = 160;
+
+/// The size of a JSON document.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct JsonShape {
+    /// Scalars, arrays and objects. An empty array or object counts twice.
+    pub values: u64,
+    /// The most bytes that its `serde_json::Value` needs.
+    pub tree_bytes: u64,
+}
+
+impl JsonShape {
+    /// Reads the first value of `text`. It does not check the syntax: the result covers what a parser builds before it
+    /// finds a mistake.
+    ///
+    /// # Errors
+    ///
+    /// [`OverBudget::Shape`] above a million values or 127 levels of nesting.
+    pub fn of(text: &[u8]) -> Result<Self, OverBudget> {
+        let mut shape = Self { values: 1, tree_bytes: text.len() as u64 };
+        let mut depth = 0;
+        let mut bytes = text.trim_ascii_start().iter();
+        while let Some(byte) = bytes.next() {
+            match byte {
+                b'[' | b'{' => {
+                    depth += 1;
+                    OverBudget::at_most(depth, MAX_DEPTH, "levels of nesting")?;
+                    shape.values += 1;
+                    shape.tree_bytes += CONTAINER_BYTES;
+                }
+                _ if depth == 0 => break,
+                b']' | b'}' if depth == 1 => break,
+                b']' | b'}' => depth -= 1,
+                b',' => shape.values += 1,
+                b':' => shape.tree_bytes += MEMBER_BYTES,
+                b'"' => {
+                    while bytes.find(|byte| matches!(byte, b'"' | b'\\')) == Some(&b'\\') {
+                        bytes.next();
+                    }
+                }
+                _ => {}
+            }
+        }
+        OverBudget::at_most(shape.values, MAX_VALUES, "JSON values")?;
+        shape.tree_bytes += shape.values * VALUE_BYTES;
+        Ok(shape)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_are_counted_outside_of_strings() {
+        let nested = |depth: usize| format!("{}0{}", "[".repeat(depth), "]".repeat(depth));
+        for (text, values) in [
+            ("7", Some(1)),
+            (r#" {"a":[1,2],"b":null}"#, Some(5)),
+            (r#"["[,\",\\",1]"#, Some(3)),
+            ("a,b,c", Some(1)),
+            ("]]", Some(1)),
+            (&nested(127), Some(128)),
+            (&nested(128), None),
+            (&format!("[{}0]", "0,".repeat(1_000_000)), None),
+        ] {
+            assert_eq!(JsonShape::of(text.as_bytes()).ok().map(|shape| shape.values), values, "{text:.40}");
+        }
+    }
+}
