@@ -10,6 +10,7 @@
 
 pub mod app;
 pub mod binary;
+pub mod chart;
 pub mod cluster;
 pub mod docs;
 pub mod events;

@@ -1,0 +1,48 @@
+//! Nodes with the flags and the tokens that the Helm chart gives, on loopback.
+
+use std::process::Command;
+
+use crate::binary::callboard;
+use crate::http::Outgoing;
+use crate::node::{Node, Setup};
+
+/// `DAPR_API_TOKEN` of all nodes.
+pub const API_TOKEN: &str = "api-token-of-the-chart";
+
+/// One installation of the chart, with one storage node.
+pub struct ChartRelease {
+    pub storage: Node,
+    join_token: String,
+}
+
+impl ChartRelease {
+    /// Starts the storage node in this namespace.
+    pub async fn install(namespace: &str) -> Self {
+        let generated = Command::new(callboard()).args(["token", "--generate"]).output().expect("run the command");
+        let join_token = String::from_utf8_lossy(&generated.stdout).trim().to_owned();
+        let setup = member("app", namespace, &join_token).args(&["--role=storage", "--partitions=2"]);
+        let storage = setup.ready().await;
+        Self { storage, join_token }
+    }
+
+    /// A gateway, as the injector adds it to a pod. Its `APP_API_TOKEN` is `token-of-` and the app id.
+    pub fn sidecar(&self, namespace: &str, app_id: &str) -> Setup {
+        member(app_id, namespace, &self.join_token)
+            .args(&["--role=gateway", "--enable-console=false"])
+            .arg(format!("--join={}", self.storage.peer()))
+            .env("APP_API_TOKEN", format!("token-of-{app_id}"))
+    }
+}
+
+/// A request of an app to its sidecar.
+pub fn app_request(sidecar: &Node, method: &str, path: &str) -> Outgoing {
+    crate::http::request(sidecar.http(), method, path).header("dapr-api-token", API_TOKEN)
+}
+
+fn member(app_id: &str, namespace: &str, join_token: &str) -> Setup {
+    Setup::new(app_id)
+        .arg("--enable-mtls")
+        .env("NAMESPACE", namespace)
+        .env("CALLBOARD_JOIN_TOKEN", join_token)
+        .env("DAPR_API_TOKEN", API_TOKEN)
+}
