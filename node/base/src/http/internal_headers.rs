@@ -20,6 +20,9 @@ pub const PROXIED: HeaderName = HeaderName::from_static("callboard-proxied");
 /// The call does not wait for an app that restarts: a policy of the user says how often to try.
 pub const AT_ONCE: HeaderName = HeaderName::from_static("callboard-at-once");
 
+/// The route of the ingress has opened this path of the app, although it may be a callback.
+pub const OPENED: HeaderName = HeaderName::from_static("callboard-opened");
+
 /// The idempotency key of an actor call or a publish. A caller sends it to its node, and no app gets it.
 pub const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("callboard-idempotency-key");
 
@@ -52,7 +55,7 @@ pub fn method(headers: &HeaderMap, uri: &Uri) -> Result<Vec<u8>, UnescapeError> 
 
 /// Removes all of these headers.
 pub fn strip(headers: &mut HeaderMap) {
-    for name in [METHOD, TYPE_URL, STATUS, PROXIED, AT_ONCE, IDEMPOTENCY_KEY] {
+    for name in [METHOD, TYPE_URL, STATUS, PROXIED, AT_ONCE, OPENED, IDEMPOTENCY_KEY] {
         headers.remove(name);
     }
 }

@@ -80,6 +80,8 @@ kinds! {
     ResourceInvalid = "resource-invalid", critical: false;
     /// A subscription of an app gets no events.
     SubscriptionRefused = "subscription-refused", critical: false;
+    /// An app does not name its subscriptions, so only the routes last known are closed to the ingress.
+    SubscriptionsUnknown = "subscriptions-unknown", critical: false;
     /// Events were removed before every consumer group had handled them.
     EventsDropped = "events-dropped", critical: false;
     /// Events wait for a consumer group that has no subscriber. They are deleted with the group after seven days.

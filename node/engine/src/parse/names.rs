@@ -79,6 +79,9 @@ pub enum Error {
         /// `.` or `..`.
         name: String,
     },
+    /// An app may take this id from outside for another one.
+    #[error("invalid actorId: apps may read it as another id: it has an escape such as %61, a ; or a blank at one end")]
+    Ambiguous,
     /// The text has more than [`MAX_NAME`] characters.
     #[error("{} is longer than {MAX_NAME} characters", .0.prefix())]
     TooLong(NameKind),

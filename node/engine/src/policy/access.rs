@@ -10,7 +10,8 @@
 //! For an app that speaks HTTP, letter case does not matter and an operation counts for the verbs that it lists; for
 //! one that speaks gRPC, names are exact and there are no verbs.
 //!
-//! Unlike in Dapr, an operation that denies counts for all verbs if it lists none, and for its verbs in any case.
+//! Unlike in Dapr, an operation that denies counts for all verbs if it lists none, and for its verbs in any case. One that
+//! denies `GET` denies `HEAD`, too, unless `HEAD` has an action of its own.
 //!
 //! The format is that of Dapr's manual, "How-To: Apply access control list configuration for service invocation".
 
@@ -269,7 +270,9 @@ impl AppPolicy {
                 let verbs = &find(&self.operations, &names, LetterCase::Folded)?.verbs;
                 // Some apps read `post` as `POST`.
                 let denied = verbs.get(&verb.to_ascii_uppercase()).filter(|action| **action == AccessAction::Deny);
-                denied.or_else(|| verbs.get(verb)).or_else(|| verbs.get("*")).copied()
+                // Apps run the handler of `GET` for `HEAD`.
+                let as_get = verbs.get("GET").filter(|action| verb == "HEAD" && **action == AccessAction::Deny);
+                denied.or_else(|| verbs.get(verb)).or(as_get).or_else(|| verbs.get("*")).copied()
             }
             CalledOperation::Grpc { method } => {
                 let names: Vec<&str> = method.split('/').collect();

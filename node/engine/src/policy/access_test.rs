@@ -91,7 +91,9 @@ fn an_operation_that_denies_always_has_an_effect() {
     let policy = |operation: Value| json!({"appId": "shop", "namespace": "default", "trustDomain": "public", "operations": [operation]});
     let denying = |verbs: Value| policy(json!({"name": "/x", "httpVerb": verbs, "action": "deny"}));
     let caller = identity("shop");
-    for (verbs, verb) in [(json!(["post"]), "POST"), (json!(["POST"]), "post"), (json!([]), "PUT")] {
+    for (verbs, verb) in
+        [(json!(["post"]), "POST"), (json!(["POST"]), "post"), (json!([]), "PUT"), (json!(["GET"]), "HEAD")]
+    {
         let list = read(json!({"defaultAction": "allow", "policies": [denying(verbs)]})).unwrap().unwrap();
         assert!(!list.allows(Some(&caller), CalledOperation::Http { path: "x", verb }), "{verb}");
     }

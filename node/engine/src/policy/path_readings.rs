@@ -14,11 +14,16 @@
 //! The node does not know the server. So it decides on all [`readings`], and refuses a path if they lead to different
 //! decisions ([`agreed`]). A path with `..` in any reading ([`climbs`]) is refused whatever the rules are.
 //!
+//! Express and ASP.NET also ignore the case of letters, and a slash at the end. These are no further readings of the
+//! path, because they change how a rule is read, too. A rule that guards a path compares both sides [`folded`].
+//!
 //! Source: RFC 3986, sections 3.3 and 7.3; CWE-436, "Interpretation Conflict".
 
 use std::borrow::Cow;
 
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
+
+use crate::parse::names;
 
 /// What a client must escape in a path.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'#').add(b'<').add(b'>').add(b'?').add(b'{').add(b'}');
@@ -70,6 +75,23 @@ pub fn agreed(path: &str, rule: impl Fn(&str) -> bool) -> Result<bool, Ambiguous
     let same_names = decode_names(path);
     let agrees = |reading: &Cow<'_, str>| (as_sent && *reading == same_names) || holds(reading) == as_sent;
     if readings(path).iter().all(agrees) { Ok(as_sent) } else { Err(AmbiguousPath) }
+}
+
+/// Checks the id of an actor that a client of the ingress or an event has chosen. It must have only one reading: Dapr's
+/// Python package puts ids into URLs unescaped, so the actor `%61nn` would use the state of `ann`.
+///
+/// # Errors
+///
+/// As [`names::check_id`], or [`names::Error::Ambiguous`].
+pub fn check_outside_id(id: &str) -> Result<(), names::Error> {
+    names::check_id(id)?;
+    if readings(id) == [id] { Ok(()) } else { Err(names::Error::Ambiguous) }
+}
+
+/// The text as a server that ignores case compares it. Some servers compare capital letters, so `ſ` counts as `s`.
+pub fn folded(text: &str) -> Cow<'_, str> {
+    let is_folded = text.bytes().all(|byte| byte.is_ascii() && !byte.is_ascii_uppercase());
+    if is_folded { Cow::Borrowed(text) } else { Cow::Owned(text.to_uppercase().to_lowercase()) }
 }
 
 /// Decodes `%XX` until no escape is left. Malformed escapes stay.
@@ -186,6 +208,16 @@ mod tests {
             ("/caf%C3%A9/", "/café/x", Err(AmbiguousPath)),
         ] {
             assert_eq!(agreed(path, |path| path.starts_with(prefix)), expected, "{prefix} {path}");
+        }
+    }
+
+    #[test]
+    fn an_id_from_outside_has_one_reading() {
+        for id in ["ann@example.com", "auth0|7", "a b", "a+b", "Zoë", "100%", "a..b"] {
+            assert_eq!(check_outside_id(id), Ok(()), "{id}");
+        }
+        for id in ["%61nn", "%2561nn", "%2e%2e", "x%2Fann", "ann;x", "ann ", " ann", "a/b", "a\\b", "a?", "a#", ".."] {
+            assert!(check_outside_id(id).is_err(), "{id}");
         }
     }
 

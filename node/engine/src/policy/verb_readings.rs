@@ -1,0 +1,77 @@
+//! The verbs that a server may read in a request. Every rule that decides by a verb asks here.
+//!
+//! | a server may | as does |
+//! |---|---|
+//! | take `post` for `POST` | Flask, Django, ASP.NET |
+//! | take the verb from a header such as `X-HTTP-Method-Override` | Rails, Symfony, grpc-gateway |
+//! | take it from the parameter `_method` | Laravel, Express with `method-override` |
+//!
+//! Nearly all servers also run the handler of `GET` for `HEAD` (RFC 9110, section 9.3.2). Honest clients rely on that, so
+//! rules treat it apart, and do not refuse it.
+//!
+//! *Deliberately absent:* `_method` in a body. Most bodies stream, and no rule sees them.
+
+use std::collections::BTreeSet;
+
+use super::path_readings::decode_fully;
+
+/// A rule refuses a request that has more other verbs, so that a client cannot multiply its work.
+pub const MAX_OTHER_VERBS: usize = 2;
+
+const OVERRIDES: [&str; 3] = ["x-http-method-override", "x-http-method", "x-method-override"];
+
+/// The verbs besides `verb` that a server may read, in capital letters. Usually there are none. The names of `headers`
+/// are in small letters. `query` has no `?`.
+pub fn other_verbs<N: AsRef<str>, V: AsRef<[u8]>>(
+    verb: &str,
+    headers: impl IntoIterator<Item = (N, V)>,
+    query: &str,
+) -> BTreeSet<String> {
+    let mut verbs = BTreeSet::new();
+    let mut add = |list: &str| verbs.extend(list.split(',').map(|named| named.trim().to_uppercase()));
+    if verb.bytes().any(|letter| letter.is_ascii_lowercase()) {
+        add(verb);
+    }
+    for (_, value) in headers.into_iter().filter(|(name, _)| is_override(name.as_ref())) {
+        add(&String::from_utf8_lossy(value.as_ref()));
+    }
+    for (name, value) in query.split(['&', ';']).filter_map(|pair| pair.split_once('=')) {
+        // PHP drops blanks in front of a name, and takes a dot in it for `_`.
+        if matches!(decode_fully(name).trim_start_matches([' ', '+']), "_method" | ".method") {
+            add(&decode_fully(value));
+        }
+    }
+    verbs.retain(|other| !other.is_empty() && other != verb);
+    if verbs.contains("HEAD") && verb != "GET" {
+        verbs.insert("GET".to_owned());
+    }
+    verbs
+}
+
+/// CGI and WSGI servers take `_` in the name of a header for `-`.
+fn is_override(header: &str) -> bool {
+    let letters = || header.bytes().map(|letter| if letter == b'_' { b'-' } else { letter });
+    OVERRIDES.iter().any(|name| letters().eq(name.bytes()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_has_the_verbs_of_all_servers() {
+        let plain = ("accept", "PUT");
+        for (verb, header, query, expected) in [
+            ("POST", plain, "method=PUT", &[][..]),
+            ("HEAD", plain, "", &[]),
+            ("POST", ("x-http-method", "POST"), "_method=", &[]),
+            ("post", plain, "", &["POST"]),
+            ("head", plain, "", &["GET", "HEAD"]),
+            ("POST", ("x-http-method-override", "delete, PUT"), "", &["DELETE", "PUT"]),
+            ("GET", ("x_method_override", "POST"), "", &["POST"]),
+            ("POST", plain, "a=1&%5Fmethod=%50ut", &["PUT"]),
+        ] {
+            assert_eq!(Vec::from_iter(other_verbs(verb, [header], query)), expected, "{verb} {header:?} {query}");
+        }
+    }
+}
