@@ -15,6 +15,7 @@
 //!     capture         cuts, rows and changes for backups
 //!     gossip_sync     what this node publishes by gossip, and what follows from what others publish
 //!     subscribers     which nodes serve which subscriptions to topics
+//!     known_routes    keeps the routes of the app's subscriptions across a restart
 //!     registration    keeps this node's row in the registry of the cluster
 //!     second_cluster  stops a sole member whose address belongs to another cluster
 //!     departure       takes this node out, or a dead one
@@ -71,6 +72,7 @@ pub mod join;
 pub mod joined_node;
 mod key_rotation;
 pub mod keyring;
+mod known_routes;
 pub mod local_node;
 mod member;
 mod meta_records;

@@ -67,7 +67,7 @@ use crate::status::{
     ProblemsFirstSeen,
 };
 use crate::subscribers::{self, PublishedOffers, SubscriberSync};
-use crate::{clocks, handlers, key_rotation, keyring, second_cluster, statistics};
+use crate::{clocks, handlers, key_rotation, keyring, known_routes, second_cluster, statistics};
 
 /// What a node publishes by gossip has reached the others by then.
 const HEARD_WITHIN: Duration = Duration::from_millis(250);
@@ -505,9 +505,14 @@ fn start_app(joined: &JoinedNode) -> AppChannel {
     let config = &joined.local.config;
     let limits = ChannelLimits::of(config);
     let (token, counted) = (config.app_token.clone(), AppCalls::new(&config.metrics));
-    AppChannel::start(config.app.clone(), &config.app_id, token, joined.tasks(), limits, counted)
+    let app = AppChannel::start(config.app.clone(), &config.app_id, token, joined.tasks(), limits, counted)
         .with_commit_at_turn_end(config.commit_at_turn_end.clone())
-        .with_pipeline_of(joined.local.process.resources.clone())
+        .with_pipeline_of(joined.local.process.resources.clone());
+    if config.app.as_ref().is_some_and(|app| app.read_subscriptions && !app.protocol.is_grpc()) {
+        let dir = joined.local.process.app_dir.as_ref().unwrap_or(&joined.local.dir);
+        known_routes::keep(app.callback_routes(), &config.app_id, dir, joined.tasks());
+    }
+    app
 }
 
 fn start_host(joined: &JoinedNode, app: AppChannel, left: LeftActors) -> ActorHost {

@@ -1,45 +1,45 @@
 //! Protects the paths of an app that only the app's own node may call. The node uses them to run turns, to end actors,
 //! to run jobs, to report changes of configuration items, and to read the app's settings.
 //! Another caller could run an actor's code during one of its turns.
+//!
+//! These paths are the same for all apps, and are closed to all callers. The routes of subscriptions and bindings are
+//! closed only to callers from outside the cluster: see [`callboard_sidecar::app::callback_routes`].
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::http::internal_headers;
 use callboard_engine::actor::actor_config::HostedTypes;
-use callboard_engine::policy::path_readings;
+use callboard_engine::policy::path_readings::{self, folded};
+use callboard_engine::policy::verb_readings::other_verbs;
 use callboard_sidecar::app::{AppChannel, Error as AppError, STARTS_WITHIN};
-use http::{HeaderMap, Method};
+use http::request::Parts;
+use http::{HeaderMap, Method, Uri};
 
 use super::failure::LocalError;
 
-/// Refuses calls that only the node may make. An app without actors may use these paths for itself. Until the app
+/// In the extensions of a request of the ingress: its route has opened this path by name. That never opens the paths of
+/// actors and of `/dapr`.
+#[derive(Debug, Clone, Copy)]
+pub struct OpenedCallback;
+
+/// Refuses calls that only the node may make. An app without actors may use the paths of actors for itself. Until the app
 /// has named its types, it may host any type, so such a call waits.
-pub(super) async fn refuse_callback(
-    channel: &AppChannel,
-    method: &Method,
-    path: &str,
-    headers: &HeaderMap,
-) -> Result<(), LocalError> {
-    if is_grpc_job(path) {
+pub(super) async fn refuse_callback(channel: &AppChannel, request: &Parts) -> Result<(), LocalError> {
+    let Parts { method, uri, headers, .. } = request;
+    let path = uri.path();
+    let closes_notices = !channel.speaks_grpc() && !headers.contains_key(internal_headers::OPENED);
+    if is_grpc_job(path) || (closes_notices && is_notice(method, uri, headers)) {
         return Err(refusal(path));
     }
-    let named = {
-        let app = channel.watch();
-        let view = app.borrow();
-        view.config_read.then(|| view.hosted.clone())
-    };
-    let hosted = match named {
-        Some(hosted) => hosted,
-        None if !is_callback(method.as_str(), path, |_| true) => return Ok(()),
-        // Boxed, because it is rare.
-        None => Box::pin(types_named(channel, headers)).await?,
-    };
-    let Some(hosted) = hosted.filter(|hosted| !hosted.types.is_empty()) else { return Ok(()) };
-    match is_callback(method.as_str(), path, |kind| hosted.types.contains_key(kind)) {
-        true => Err(refusal(path)),
-        false => Ok(()),
+    if !is_reserved(path, |_| true) {
+        return Ok(());
     }
+    // Boxed, because it is rare.
+    let hosted = Box::pin(types_named(channel, headers)).await?;
+    let Some(hosted) = hosted.filter(|hosted| !hosted.types.is_empty()) else { return Ok(()) };
+    let hosts = |kind: &str| hosted.types.keys().any(|known| folded(known) == kind);
+    if is_reserved(path, hosts) { Err(refusal(path)) } else { Ok(()) }
 }
 
 pub(super) fn refusal(path: &str) -> LocalError {
@@ -56,37 +56,45 @@ async fn types_named(channel: &AppChannel, headers: &HeaderMap) -> Result<Option
     Err(AppError::NotSent(channel.absence().unwrap_or_default()).into())
 }
 
-/// Whether a node uses this path for a job, a tick or an event of an app that speaks gRPC. Paths of gRPC have no
-/// escapes. The other callbacks are harmless: `OnInvoke` is an invocation.
+/// Whether a node uses this path for a job, a tick or an event of an app that speaks gRPC. The other callbacks are
+/// harmless: `OnInvoke` is an invocation.
 fn is_grpc_job(path: &str) -> bool {
-    let method = path.strip_prefix("/dapr.proto.runtime.v1.AppCallback").and_then(|rest| rest.split_once('/'));
-    let own = ["OnJobEvent", "OnBindingEvent", "OnTopicEvent", "OnBulkTopicEvent"];
-    method.is_some_and(|(_, method)| own.iter().any(|name| method.starts_with(name)))
+    let own = ["onjobevent", "onbindingevent", "ontopicevent", "onbulktopicevent"];
+    path_readings::readings(path).iter().any(|reading| {
+        let reading = folded(reading);
+        let rest = reading.split_once("/dapr.proto.runtime.v1.appcallback").map(|(_, rest)| rest);
+        rest.is_some_and(|rest| own.iter().any(|method| rest.contains(method)))
+    })
 }
 
-/// Whether an app could read the request as a call of its node. This is the list of all such calls over HTTP, as
-/// [`callboard_sidecar::app::path`] makes them. `hosts`: whether the app hosts an actor type.
-pub fn is_callback(verb: &str, path: &str, hosts: impl Fn(&str) -> bool) -> bool {
-    let is_post = verb.eq_ignore_ascii_case("POST");
-    some_reading(path, |first, rest| match rest {
-        [kind, ..] if first.eq_ignore_ascii_case("actors") => hosts(kind),
-        [_name] if first.eq_ignore_ascii_case("job") => is_post,
-        [_store, ..] if first.eq_ignore_ascii_case("configuration") => is_post,
-        _ => first.eq_ignore_ascii_case("dapr"),
+/// Whether an app could read the path as one of an actor, or as a question for its settings. `hosts`: whether the app
+/// hosts an actor type, which it gets in small letters.
+pub fn is_reserved(path: &str, hosts: impl Fn(&str) -> bool) -> bool {
+    some_reading(path, |first, rest| match (first, rest) {
+        ("actors", [kind, ..]) => hosts(kind),
+        _ => first == "dapr",
     })
+}
+
+/// Whether an app could read the request as the run of a job, or as the change of a configuration item.
+pub fn is_notice(verb: &Method, uri: &Uri, headers: &HeaderMap) -> bool {
+    let has_path =
+        some_reading(uri.path(), |first, rest| matches!((first, rest), ("job", [_]) | ("configuration", [_, ..])));
+    let query = uri.query().unwrap_or_default();
+    has_path && (verb == Method::POST || other_verbs(verb.as_str(), headers, query).contains("POST"))
 }
 
 /// Whether this method of an actor is the one by which its node fires a reminder or a timer. The body of a timer names
 /// the method to run, so its caller could run any.
 pub fn fires(method: &str) -> bool {
-    some_reading(method, |first, rest| {
-        !rest.is_empty() && ["remind", "timer"].iter().any(|own| first.eq_ignore_ascii_case(own))
-    })
+    some_reading(method, |first, rest| !rest.is_empty() && ["remind", "timer"].contains(&first))
 }
 
-/// Whether this is true of the first name and the other names in any reading. A path with `..` may lead anywhere.
+/// Whether this is true of the first name and the other names in any reading, all in small letters. A path with `..` may
+/// lead anywhere.
 fn some_reading(path: &str, is_true: impl Fn(&str, &[&str]) -> bool) -> bool {
     path_readings::readings(path).iter().any(|reading| {
+        let reading = folded(reading);
         let names: Vec<&str> = reading.split('/').filter(|name| !name.is_empty()).collect();
         names.contains(&"..") || names.split_first().is_some_and(|(first, rest)| is_true(first, rest))
     })
@@ -96,11 +104,16 @@ fn some_reading(path: &str, is_true: impl Fn(&str, &[&str]) -> bool) -> bool {
 mod tests {
     use super::*;
 
+    fn is_callback(verb: Method, path: &str) -> bool {
+        is_reserved(path, |kind| kind == "cart") || is_notice(&verb, &path.parse().unwrap(), &HeaderMap::new())
+    }
+
     #[test]
     fn calls_of_a_node_are_known_in_every_spelling() {
         for path in [
             "/actors/Cart/a",
-            "/Actors/Cart",
+            "/Actors/CART",
+            "/JOB/backup/",
             "/%61ctors/Cart/x",
             "//actors/Cart",
             "/a/../dapr/config",
@@ -116,7 +129,7 @@ mod tests {
             "/%61ctors/Cart/100%",
             "/x/%25252e%25252e/dapr/config",
         ] {
-            assert!(is_callback("POST", path, |kind| kind == "Cart"), "{path}");
+            assert!(is_callback(Method::POST, path), "{path}");
         }
         for path in [
             "/",
@@ -129,16 +142,18 @@ mod tests {
             "/job",
             "/job/a/b",
         ] {
-            assert!(!is_callback("POST", path, |kind| kind == "Cart"), "{path}");
+            assert!(!is_callback(Method::POST, path), "{path}");
         }
         for path in ["/job/backup", "/configuration/store/key"] {
-            assert!(!is_callback("GET", path, |_| false), "{path}");
+            assert!(!is_callback(Method::GET, path), "{path}");
+            assert!(is_callback(Method::GET, &format!("{path}?_method=post")), "{path}");
         }
         for service in [
             "AppCallback/OnJobEvent",
             "AppCallbackAlpha/OnJobEventAlpha1",
             "AppCallback/OnBindingEvent",
             "AppCallback/OnTopicEvent",
+            "appcallback/%4Fntopicevent",
             "AppCallbackAlpha/OnBulkTopicEventAlpha1",
         ] {
             assert!(is_grpc_job(&format!("/dapr.proto.runtime.v1.{service}")), "{service}");

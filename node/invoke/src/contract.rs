@@ -6,6 +6,7 @@ use callboard_base::http::body::Body;
 use callboard_base::http::error::{json, text};
 use callboard_registry_core::contract::ContractDocument;
 use callboard_registry_server::{OwnAppCall, ServiceRegistry};
+use callboard_sidecar::app::RouteAccess;
 use futures_util::FutureExt;
 use http::{Method, Request, Response, StatusCode, Uri};
 
@@ -38,7 +39,7 @@ async fn ask_app(app: &LocalApp, request: Request<Body>) -> Option<Response<Body
     if app.speaks_grpc || app.denied(&request).is_some() {
         return Some(text(StatusCode::FORBIDDEN, "the registry may not call the app"));
     }
-    app.receive(request).await.ok()
+    app.receive(RouteAccess::All, request).await.ok()
 }
 
 /// Answers the requests with which Java Chassis 3 prepares its calls of an instance. `None`: this is another request.

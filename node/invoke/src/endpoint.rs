@@ -1,6 +1,7 @@
 //! Calls of this node's app by clients that found it in the registry: every path is a method of the app.
 //!
-//! Nothing proves who these clients are. So the access list sees a caller without a name.
+//! Nothing proves who these clients are. So the access list sees a caller without a name, and the routes of the app's
+//! subscriptions and bindings are closed.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use callboard_base::http::server::{RequestHandler, ServedAnswer};
 use callboard_base::http::sites::{LinkUse, SiteRules};
 use callboard_base::shares::client_network;
 use callboard_registry_server::ServiceRegistry;
+use callboard_sidecar::app::RouteAccess;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 
@@ -77,14 +79,15 @@ impl AppEndpoint {
         }
         let (asked, path) = (request.method().clone(), request.uri().path());
         // These are closed to strangers even if the app hosts no actors.
-        if callbacks::is_callback(asked.as_str(), path, |_| false) {
+        if callbacks::is_reserved(path, |_| false) {
             return Err(call.failure(&callbacks::refusal(path)).into());
         }
         let uri = request.uri().clone();
         if let Some(answer) = answer_chassis(&self.registry, app, &asked, &uri).await {
             return Ok(answer);
         }
-        let mut response = app.receive(request).await.map_err(|error| call.failure(&error))?;
+        let mut response =
+            app.receive(RouteAccess::WithoutCallbacks, request).await.map_err(|error| call.failure(&error))?;
         internal_headers::show_type(response.headers_mut());
         headers::answer_to(&asked, response.headers_mut());
         *response.version_mut() = http::Version::HTTP_11;

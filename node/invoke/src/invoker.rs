@@ -23,6 +23,7 @@ use callboard_sidecar::policy::resources::{HttpEndpoint, LiveResources, Resource
 use http::header::HeaderValue;
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 
+use super::callbacks::OpenedCallback;
 use super::external::{self, ExternalClient};
 use super::failure::{LocalError, UnansweredCall, answer_of_app, invalid_method, no_method, no_target};
 use super::local::LocalApp;
@@ -190,6 +191,7 @@ impl ServiceInvoker {
             key: request.headers_mut().remove(&HASH_KEY),
             timeout,
             until: None,
+            is_opened: request.extensions().get::<OpenedCallback>().is_some(),
         };
         headers::towards_app(request.headers_mut());
         let asked = request.method().clone();
@@ -239,6 +241,9 @@ impl ServiceInvoker {
         let destination = self.search(call).find(lookup_retry).await?;
         if let CalleeLocation::Local | CalleeLocation::Node(_) = destination {
             internal_headers::add(&mut request, call.name);
+            if call.is_opened {
+                request.headers_mut().insert(internal_headers::OPENED, HeaderValue::from_static("1"));
+            }
             if call.timeout.is_none() {
                 request.headers_mut().insert(internal_headers::AT_ONCE, HeaderValue::from_static("1"));
             }

@@ -10,14 +10,15 @@ use callboard_base::metrics::invocations::InvocationCalls;
 use callboard_base::stats::status_of;
 use callboard_base::telemetry::span::{self, Span};
 use callboard_engine::policy::access::{CalledOperation, CallerIdentity, DEFAULT_TRUST_DOMAIN};
-use callboard_sidecar::app::{AppChannel, Error as AppError};
+use callboard_engine::policy::verb_readings::{MAX_OTHER_VERBS, other_verbs};
+use callboard_sidecar::app::{AppChannel, Error as AppError, RouteAccess};
 use callboard_sidecar::config::Config;
-use callboard_sidecar::policy::middleware::through;
+use callboard_sidecar::policy::middleware::{PipelineRun, through};
 use callboard_sidecar::policy::resources::{LiveResources, ResourcePart};
 use http::header::HeaderValue;
 use http::{HeaderMap, Request, Response};
 
-use super::callbacks::refuse_callback;
+use super::callbacks::{refusal, refuse_callback};
 use super::failure::LocalError;
 use super::headers::{self, CallParties};
 use super::request::CallOrigin;
@@ -73,18 +74,12 @@ impl LocalApp {
         } else {
             headers::name_parties(request.headers_mut(), &self.parties);
         }
-        refuse_callback(&self.channel, request.method(), request.uri().path(), request.headers()).await?;
-        Ok(self.forward_to_app(self.in_one_message(request).await?).await?)
-    }
-
-    /// Passes a gRPC call of a caller on this node to the app.
-    pub async fn pass(&self, request: Request<Body>) -> Result<Response<Body>, LocalError> {
-        refuse_callback(&self.channel, request.method(), request.uri().path(), request.headers()).await?;
-        Ok(self.pass_to_app(request).await?)
+        let access = access_of(request.headers());
+        self.forward_to_app(access, self.in_one_message(request).await?).await
     }
 
     /// Passes a call from outside this node to the app. The caller of this function has asked the access list.
-    pub async fn receive(&self, mut request: Request<Body>) -> Result<Response<Body>, LocalError> {
+    pub async fn receive(&self, access: RouteAccess, mut request: Request<Body>) -> Result<Response<Body>, LocalError> {
         if !self.channel.is_initialized() {
             return Err(LocalError::NoApp);
         }
@@ -94,11 +89,10 @@ impl LocalApp {
             return Err(AppError::Invalid(BodyError::TooLarge.to_string()).into());
         }
         let is_proxied = request.headers_mut().remove(internal_headers::PROXIED).is_some();
-        refuse_callback(&self.channel, request.method(), request.uri().path(), request.headers()).await?;
         if is_proxied {
-            return Ok(self.pass_to_app(request).await?);
+            return self.pass(request).await;
         }
-        Ok(self.forward_to_app(self.in_one_message(request).await?).await?)
+        self.forward_to_app(access, self.in_one_message(request).await?).await
     }
 
     /// Why the access list denies the request. `None` if it is allowed. An app may always call its own instances.
@@ -119,7 +113,16 @@ impl LocalApp {
         let allows = |operation: CalledOperation<'_>| list.allows(caller.as_ref(), operation);
         let is_allowed = match self.speaks_grpc {
             true => (!is_proxied || access::is_service(path)) && access::allows_grpc(method, allows),
-            false => access::allows_http(request.method().as_str(), path, allows),
+            false => {
+                let verb = request.method().as_str();
+                let others = other_verbs(verb, request.headers(), request.uri().query().unwrap_or_default());
+                others.len() <= MAX_OTHER_VERBS
+                    && others
+                        .iter()
+                        .map(String::as_str)
+                        .chain([verb])
+                        .all(|verb| access::allows_http(verb, path, allows))
+            }
         };
         self.counted.decided(caller.as_ref(), list.names(caller.as_ref()), is_allowed);
         if is_allowed {
@@ -163,28 +166,40 @@ impl LocalApp {
         }
     }
 
-    async fn forward_to_app(&self, mut request: Request<Body>) -> Result<Response<Body>, AppError> {
+    /// Begins the app's pipeline, and then refuses callbacks: an alias of the pipeline may change the path.
+    async fn admit(&self, mut request: Request<Body>) -> Result<(Option<PipelineRun>, Request<Body>), LocalError> {
+        let run = self.channel.pipeline(&mut request);
+        let (head, body) = request.into_parts();
+        refuse_callback(&self.channel, &head).await?;
+        Ok((run, Request::from_parts(head, body)))
+    }
+
+    async fn forward_to_app(&self, access: RouteAccess, request: Request<Body>) -> Result<Response<Body>, LocalError> {
+        let asked = request.uri().clone();
+        let (run, mut request) = self.admit(request).await?;
         let app_id = &self.app_id;
         let name = |path: &str| format!("CallLocal/{app_id}/{}", path.trim_start_matches('/'));
         let mut span = self.span(&mut request, name);
         let watch = self.channel.stats().invoked(app_id, request.uri().path(), request.headers());
-        let run = self.channel.pipeline(&mut request);
-        let answer = through(run, request, Body::full, |request| self.channel.forward(request)).await;
+        let answer = through(run, request, Body::full, |request| self.channel.forward_with(access, request)).await;
         span.set_outcome(&answer);
         watch.end(status_of(&answer));
-        answer
+        match answer {
+            Err(AppError::Forbidden) => Err(refusal(asked.path())),
+            answer => Ok(answer?),
+        }
     }
 
     /// Passes a gRPC call of any service to this node's app.
-    async fn pass_to_app(&self, mut request: Request<Body>) -> Result<Response<Body>, AppError> {
+    pub async fn pass(&self, request: Request<Body>) -> Result<Response<Body>, LocalError> {
+        // An app that speaks h2c gets such calls, too.
+        let (run, mut request) = self.admit(request).await?;
         let span = self.span(&mut request, str::to_owned);
         let watch = self.channel.stats().invoked(&self.app_id, request.uri().path(), request.headers());
         write_trace(request.headers_mut());
-        // An app that speaks h2c gets such calls, too.
-        let run = self.channel.pipeline(&mut request);
         let answer = through(run, request, Body::full, |request| self.channel.proxy(request, span)).await;
         watch.end(status_of(&answer));
-        answer
+        Ok(answer?)
     }
 
     /// The span of a call of this node's app. `name` makes its name from the path.
@@ -198,5 +213,15 @@ impl LocalApp {
         span.set_attribute("http.request.method", request.method());
         span.set_attribute("url.path", request.uri().path());
         span
+    }
+}
+
+/// What the caller of a request may reach. The caller's node has written these headers.
+pub fn access_of(headers: &HeaderMap) -> RouteAccess {
+    let is_ingress = headers.get(headers::CALLER_APP_ID) == Some(&identity::INGRESS);
+    if is_ingress && !headers.contains_key(internal_headers::OPENED) {
+        RouteAccess::WithoutCallbacks
+    } else {
+        RouteAccess::All
     }
 }

@@ -62,6 +62,7 @@ impl ServiceInvoker {
             key,
             timeout,
             until: None,
+            is_opened: false,
         };
         let place = self.calls().of_target(Version::HTTP_2, &target);
         let place = place.map_err(|overloaded| GrpcStatus::new(Code::Unavailable, overloaded.message))?;

@@ -40,6 +40,7 @@ use tokio::sync::watch;
 
 use super::ejection::CALLEE_EJECTION;
 use super::headers::{CALLER_APP_ID, CallerMachine, forwarded_by};
+use super::local::access_of;
 use super::restarting::RestartingSet;
 use super::{ServiceInvoker, identity};
 
@@ -373,7 +374,7 @@ impl PeerRequests for AppService {
             app.counted.receive(caller, kind);
             identity::strip(request.headers_mut());
             let is_head = request.method() == http::Method::HEAD;
-            match app.receive(request).await {
+            match app.receive(access_of(request.headers()), request).await {
                 Ok(mut response) => {
                     app.counted.reply(caller, kind, response.status());
                     // Only nodes may set this header, not apps.

@@ -27,6 +27,8 @@ pub struct InvokeRequest<'a> {
     pub timeout: StartTimeout,
     /// When the user's policy cuts this attempt off.
     pub until: Option<tokio::time::Instant>,
+    /// A route of the ingress has opened this method, although it may be a callback.
+    pub is_opened: bool,
 }
 
 impl<'a> InvokeRequest<'a> {
@@ -40,6 +42,7 @@ impl<'a> InvokeRequest<'a> {
             key: None,
             timeout: StartTimeout::NONE,
             until: None,
+            is_opened: false,
         }
     }
 }

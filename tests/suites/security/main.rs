@@ -1,6 +1,7 @@
 //! Who may do what: the outside, an app, an operator. Each test attacks real nodes.
 
 mod bundles;
+mod callbacks;
 mod console;
 mod egress;
 mod floods;

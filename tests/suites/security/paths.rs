@@ -1,9 +1,10 @@
-//! No spelling of a path leads around a rule of the ingress. nginx is the server behind it.
+//! No spelling of a path, a host, a verb or an id leads around a rule of the ingress.
 
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 
+use callboard_tests::app::App;
 use callboard_tests::http::request;
 use callboard_tests::ingress::{IngressNode, write_proxy};
 use callboard_tests::process::Process;
@@ -103,4 +104,35 @@ async fn no_spelling_of_a_path_reaches_what_a_rule_closes() {
         assert_eq!(edge.get(path).send().await.expect(200).text(), seen, "{path}");
     }
     assert_eq!(edge.get("/api/admin/users").header("key", "abc").send().await.text(), "secret");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hosts_verbs_and_ids_have_one_reading() {
+    let app = App::hosting(&["Cart"]).await;
+    app.answers("/hello", 200, "");
+    let routes =
+        json!({ "/": "app:edge", "admin.example": { "to": "app:edge", "apiKey": true }, "/cart": "actor:Cart" });
+    let denied = json!([{ "name": "/hello", "httpVerb": ["GET"], "action": "deny" }]);
+    let policy = json!({ "appId": "ingress", "namespace": "default", "trustDomain": "public", "operations": denied });
+    let access = json!({ "accessControl": { "defaultAction": "allow", "policies": [policy] } });
+    let edge =
+        IngressNode::start(&json!({ "routes": routes }), |setup| setup.app(&app).configuration("edge", access)).await;
+
+    for (host, status) in [
+        ("shop.example", 200),
+        ("ADMIN.example.:80", 401),
+        ("admin.example:", 401),
+        ("admin.example:99999", 400),
+        ("admin.example, x", 400),
+        ("x@admin.example", 400),
+    ] {
+        assert_eq!(edge.post("/hello").header("host", host).send().await.status, status, "{host}");
+    }
+    request(edge.address(), "HEAD", "/hello").send().await.expect(403);
+    edge.post("/hello").header("x-http-method-override", "GET").send().await.expect(403);
+    for id in ["%2561nn@example.com", "ann;x", "ann%20", "x%2Fann", "ann%3F", "ann%23", "%252e", "%252e%252e"] {
+        assert_eq!(edge.post(&format!("/cart/{id}/list")).send().await.status, 400, "{id}");
+    }
+    assert_eq!(app.count("/actors/"), 0);
+    edge.post("/cart/ann%40example.com/list").send().await.expect(200);
 }

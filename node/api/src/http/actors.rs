@@ -10,6 +10,7 @@ use callboard_actors::WriteSource;
 use callboard_base::http::body::{self, Body};
 use callboard_base::http::error::{ApiError, no_content};
 use callboard_engine::parse::json;
+use callboard_engine::policy::path_readings;
 use callboard_engine::reminder::ReminderRequest;
 use callboard_engine::reminder::timer::TimerRequest;
 use callboard_ingress_server::ActorCaller;
@@ -83,6 +84,9 @@ pub fn actor_caller(node: &Arc<NodeContext>) -> ActorCaller {
             let Some(node) = node else { return ApiError::bad_request("the node has stopped").into_response() };
             let method = request.uri().path().trim_matches('/').to_owned();
             // A client may have chosen the id.
+            if let Err(refused) = path_readings::check_outside_id(&id) {
+                return ApiError::bad_request(refused).into_response();
+            }
             let answer = match api::actor(&node, kind.into(), id.into()) {
                 Ok(actor) => invoke(&node, INGRESS_APP, &actor, &method, request).await,
                 Err(refused) => Err(refused),

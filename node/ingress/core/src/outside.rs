@@ -122,6 +122,8 @@ pub struct OutboundCall {
     /// The bundle or the environment names the destination. Otherwise a client may have chosen it, and private
     /// addresses are refused.
     pub is_trusted: bool,
+    /// The route or the connection names this path as open, although it may be a callback of the app.
+    pub opens_callback: bool,
     /// Its path and query are those of the request line.
     pub message: HttpMessage,
     /// The longest wait for a new connection.

@@ -34,6 +34,9 @@ pub struct RouteSettings {
     pub https_only: bool,
     /// The header `Idempotency-Key` of a request is the idempotency key of the actor's call.
     pub idempotency_key: bool,
+    /// Callbacks of the app that clients may call, such as `/paid` or `GET /orders`. The paths are those of the app.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub open_callbacks: Vec<String>,
     /// Texts are sent in gzip to clients that accept it.
     pub compress: bool,
     /// How many calls of the target may run at the same time on one node.

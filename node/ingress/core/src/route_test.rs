@@ -64,6 +64,25 @@ fn methods_name_verbs_and_the_methods_of_the_actor() {
 }
 
 #[test]
+fn a_route_opens_only_the_callbacks_that_it_names() {
+    let proxy = try_route("{to: 'app:shop/in', openCallbacks: [/in/paid, GET /in/orders]}").unwrap();
+    let ingress = TestIngress::default();
+    for (verb, path, is_open) in [
+        ("POST", "/cart/paid", true),
+        ("POST", "/cart/paid/x", false),
+        ("HEAD", "/cart/orders", true),
+        ("POST", "/cart/orders", false),
+        ("GET", "/cart/orders?_method=POST", false),
+    ] {
+        ingress.send(&proxy, verb, path, &[], None);
+        assert_eq!(ingress.last().opens_callback, is_open, "{verb} {path}");
+    }
+    for (to, open) in [("app:shop", "paid"), ("app:shop", "/*"), ("app:shop", "get /a"), ("actor:Cart", "/a")] {
+        assert!(try_route(&format!("{{to: '{to}', openCallbacks: ['{open}']}}")).is_err(), "{to} {open}");
+    }
+}
+
+#[test]
 fn each_key_has_its_own_limit_and_a_page_can_read_the_refusal() {
     let proxy = route("apiKey: true, cors: ['https://shop.example'], rateLimit: 1/minute");
     let (ingress, origin) = (TestIngress::default(), ("origin", "https://shop.example"));
@@ -97,6 +116,8 @@ fn a_token_opens_only_the_actor_of_its_claim() {
         let answer = ingress.get(&proxy, &format!("/cart/{id}/list"), &[("authorization", &bearer(&claims))]);
         assert_eq!(answer.status, status, "{claims} {id}");
     }
+    let as_host = [("authorization", &*bearer(&json!({ "user": "ann" }))), ("host", "ann")];
+    assert_eq!(ingress.get(&proxy, "/cart/Ann/list", &as_host).status, 403, "an id is no host, so its case counts");
     assert_eq!(header(&ingress.get(&proxy, "/cart/ann/list", &[]), "www-authenticate"), "Bearer");
 }
 

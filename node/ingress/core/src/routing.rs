@@ -12,8 +12,10 @@ use crate::concurrency::ConcurrencyCap;
 use crate::environment::IngressEnvironment;
 use crate::flow::endpoint::{BasePath, EndpointFlows, ProxyEndpoint, RouteDestination, RouteRule, TargetEndpoint};
 use crate::flow::{CompiledProxy, ProxySource, compile};
+use crate::message::host::{host_name, normalized_host};
 use crate::route_policies::{KEY_PROPERTY, bundle_of};
 use crate::route_settings::{RouteSettings, ShortOrFull};
+use crate::target::open_callbacks::OpenCallbacks;
 use crate::target::{HttpConnection, TargetConnection, TargetUrl};
 
 /// An endpoint of a proxy that is deployed.
@@ -64,9 +66,9 @@ impl RoutedEndpoint {
     }
 }
 
-/// The first segment of the path: the key of `by_part`.
-fn first_part(path: &str) -> &str {
-    path.trim_start_matches('/').split('/').next().unwrap_or_default()
+/// The first segment of the path, in small letters: the key of `by_part`.
+fn first_part(path: &str) -> Cow<'_, str> {
+    path_readings::folded(path.trim_start_matches('/').split('/').next().unwrap_or_default())
 }
 
 impl ProxyTable {
@@ -100,7 +102,7 @@ impl ProxyTable {
 
     fn add(&mut self, added: RoutedEndpoint) -> Result<(), PathConflict> {
         let ProxyEndpoint { identity, host, base_path, .. } = added.entry();
-        let part = first_part(&identity.base_path).to_owned();
+        let part = first_part(&identity.base_path).into_owned();
         let known = self.by_part.entry(part).or_default();
         let same = known.iter().find(|one| one.entry().base_path == *base_path && one.entry().host == *host);
         if let Some(same) = same {
@@ -114,7 +116,7 @@ impl ProxyTable {
         Ok(())
     }
 
-    /// The endpoint for a request, and the rest of the path behind the base path.
+    /// The endpoint for a request, and the rest of the path behind the base path. `host` is [normalized](normalized_host).
     ///
     /// # Errors
     ///
@@ -124,32 +126,31 @@ impl ProxyTable {
             return Err(AmbiguousPath);
         }
         let Some((chosen, suffix)) = self.most_exact(host, path) else { return Ok(None) };
-        for closed in self.closed.iter().filter(|closed| closed.exactness() > chosen.entry().base_path.exactness()) {
+        let closed = self.closed.iter().filter(|closed| closed.exactness() > chosen.entry().base_path.exactness());
+        for closed in closed.clone() {
             if path_readings::agreed(path, |reading| closed.suffix_of(reading).is_some())? {
                 return Ok(None);
             }
         }
-        if !path_readings::is_plain(path) {
-            let is_better = |(other, _): (&RoutedEndpoint, &str)| other.rank() > chosen.rank();
-            path_readings::agreed(path, |reading| chosen.entry().base_path.suffix_of(reading).is_some())?;
-            path_readings::agreed(path, |reading| self.most_exact(host, reading).is_some_and(is_better))?;
-        }
-        Ok(Some((chosen, suffix)))
+        path_readings::agreed(path, |reading| chosen.entry().base_path.suffix_of(reading).is_some())?;
+        let has_better = |reading: &str| {
+            let better = self.candidates(host, reading).filter(|other| other.rank() > chosen.rank());
+            let mut base_paths = better.map(|other| &other.entry().base_path).chain(closed.clone());
+            base_paths.any(|base_path| base_path.covers_in_any_case(reading))
+        };
+        if path_readings::agreed(path, has_better)? { Err(AmbiguousPath) } else { Ok(Some((chosen, suffix))) }
     }
 
     fn most_exact<'a>(&self, host: &str, path: &'a str) -> Option<(&RoutedEndpoint, &'a str)> {
-        let host = host.rsplit_once(':').map_or(host, |(name, port)| match port.parse::<u16>() {
-            Ok(_) => name,
-            Err(_) => host,
-        });
+        self.candidates(host, path).find_map(|one| Some((one, one.entry().base_path.suffix_of(path)?)))
+    }
+
+    /// The endpoints of the host that may have the path, the most exact ones first.
+    fn candidates(&self, host: &str, path: &str) -> impl Iterator<Item = &RoutedEndpoint> {
+        let name = host_name(host);
         // An endpoint at `/` gets the requests that match no other one.
-        [first_part(path), ""].iter().find_map(|part| {
-            self.by_part.get(*part)?.iter().find_map(|one| {
-                let entry = one.entry();
-                let is_for_host = entry.host.as_ref().is_none_or(|wanted| wanted.eq_ignore_ascii_case(host));
-                Some((one, entry.base_path.suffix_of(path).filter(|_| is_for_host)?))
-            })
-        })
+        let endpoints = [self.by_part.get(&*first_part(path)), self.by_part.get("")].into_iter().flatten().flatten();
+        endpoints.filter(move |one| one.entry().host.as_ref().is_none_or(|wanted| wanted == name))
     }
 
     /// By the name under which it is deployed.
@@ -197,6 +198,8 @@ pub fn compile_route(
         ShortOrFull::Full(route) => route.clone(),
     };
     let (host, base) = path.find('/').map_or((path, "/"), |slash| path.split_at(slash));
+    let host = normalized_host(host.as_bytes()).filter(|host| host_name(host) == host);
+    let host = host.ok_or_else(|| format!("{path}: it must begin with a slash, or with a host name without a port"))?;
     BasePath::parse(base).map_err(|why| format!("{path}: {why}"))?;
     let target = route_target(&route, environment).map_err(|why| format!("{path}: {why}"))?;
     let files = Arc::new(bundle_of(base, &route).map_err(|why| format!("{path}: {why}"))?);
@@ -221,7 +224,7 @@ pub fn compile_route(
     proxy.name = format!("route {path}");
     let target = RouteDestination::Endpoint(Arc::new(target));
     for endpoint in &mut proxy.endpoints {
-        endpoint.host = (!host.is_empty()).then(|| host.to_owned());
+        endpoint.host = (!host.is_empty()).then(|| host.clone());
         endpoint.routes = vec![RouteRule { name: String::new(), condition: None, target: target.clone() }];
         endpoint.flows.faults.is_plain = true;
         (endpoint.needs_tls, endpoint.compresses) = (route.https_only, route.compress);
@@ -238,6 +241,11 @@ fn route_target(route: &RouteSettings, environment: &IngressEnvironment) -> Resu
     // The error does not show the URL, because that may have a key.
     TargetUrl::parse(&url, true, None).map_err(|error| format!("its target is not valid: {}", error.1))?;
     let mut connection = HttpConnection::to(&url);
+    if !route.open_callbacks.is_empty() && !matches!(route.to.split_once(':'), Some(("app" | "service", _))) {
+        return Err("openCallbacks needs a route to an app or a service".to_owned());
+    }
+    let open = OpenCallbacks::parse(route.open_callbacks.iter().map(String::as_str));
+    connection.properties.open_callbacks = open.ok_or("openCallbacks: name each path, as in /paid or GET /orders")?;
     if let Some(seconds) = environment.route_seconds {
         connection.properties.idle_timeout = Duration::from_secs(seconds.get().into());
     }
@@ -288,6 +296,19 @@ mod tests {
         {
             assert_eq!(table.find("", path).unwrap().unwrap().0.proxy.name, name, "{path}");
         }
+    }
+
+    #[test]
+    fn another_case_does_not_lead_around_a_route() {
+        let table =
+            table(&[("/", "app:a"), ("/a", "app:a"), ("/a/myAdmin", "app:a"), ("H.Example./b", "app:a")]).unwrap();
+        for path in ["/A", "/a/myadmin", "/a/MYADMIN/x", "/a/MYADMIN%2Fx", "/B"] {
+            assert_eq!(table.find("h.example:1", path).err(), Some(AmbiguousPath), "{path}");
+        }
+        for (path, name) in [("/a/X", "route /a"), ("/a/myAdmin/", "route /a/myAdmin"), ("/B", "route /")] {
+            assert_eq!(table.find("other", path).unwrap().unwrap().0.proxy.name, name, "{path}");
+        }
+        assert!(plain_route("h.example:8000/a", "app:a").is_err(), "no request would take this route");
     }
 
     #[test]

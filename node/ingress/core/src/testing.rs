@@ -167,7 +167,8 @@ impl TestIngress {
         if let Some(body) = body {
             message.set_content(body.to_owned());
         }
-        let client = ClientFacts { ip: "127.0.0.1".to_owned(), ..ClientFacts::default() };
+        let host = message.header_values(&http::header::HOST).collect();
+        let client = ClientFacts { ip: "127.0.0.1".to_owned(), host, ..ClientFacts::default() };
         let request = ClientRequest { message, client, path_suffix: suffix, is_traced };
         let flow = run(proxy, 0, request, self.clock.clone(), self);
         flow.now_or_never().expect("nothing waits in tests")

@@ -69,6 +69,9 @@ impl IngressPeer {
             // HTTP/2 has no `Host` header. Flows must see the host by which the proxy was chosen.
             headers.insert(HOST, host.clone());
             headers.entry(FORWARDED_HOST).or_insert(host);
+        } else {
+            // A second `Host` may follow an empty one.
+            headers.remove(HOST);
         }
         let outer = headers.get(FORWARDED_PREFIX).and_then(|outer| outer.to_str().ok()).unwrap_or_default();
         if prefix != "/"

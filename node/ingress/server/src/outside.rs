@@ -233,20 +233,10 @@ impl RequestOutside {
     /// Sends the request, and waits for the head of the answer.
     async fn exchange(&self, call: &mut OutboundCall) -> Result<Response<Body>, CallError> {
         self.check_choice(call)?;
-        let closed = || {
-            let text = "this path of an app is only for its node";
-            Ok(answer_of(&FlowFault::new(StatusCode::FORBIDDEN, "ingress.PathClosed", text).in_plain_words()))
-        };
         match &call.destination {
             CallDestination::Http { .. } => self.to_server(call).await,
-            // The name of a service may be that of an app.
-            CallDestination::App(_) | CallDestination::Service(_) => {
-                if callbacks::is_callback(&call.message.verb, &call.message.path, |_| true) {
-                    return closed();
-                }
-                self.to_cluster(call).await
-            }
-            CallDestination::Actor { .. } if callbacks::fires(&call.message.path) => closed(),
+            CallDestination::App(_) | CallDestination::Service(_) => self.to_cluster(call).await,
+            CallDestination::Actor { .. } if callbacks::fires(&call.message.path) => Ok(closed_path()),
             CallDestination::Actor { kind, id } => {
                 let (kind, id, actors) = (kind.clone(), id.clone(), &self.ingress.context.actors);
                 let mut request = self.request(&mut call.message)?;
@@ -313,6 +303,14 @@ impl RequestOutside {
     /// Calls an app or a service of the registry.
     async fn to_cluster(&self, call: &mut OutboundCall) -> Result<Response<Body>, CallError> {
         let mut request = self.request(&mut call.message)?;
+        // An app that no node serves may have these paths, too. The node of an app knows its other callbacks.
+        let is_notice = callbacks::is_notice(request.method(), request.uri(), request.headers());
+        if callbacks::is_reserved(&call.message.path, |_| true) || (is_notice && !call.opens_callback) {
+            return Ok(closed_path());
+        }
+        if call.opens_callback {
+            request.extensions_mut().insert(callbacks::OpenedCallback);
+        }
         internal_headers::strip(request.headers_mut());
         request.headers_mut().insert(HOPS, self.ingress.write_hops(self.hops + 1));
         let (CallDestination::App(name) | CallDestination::Service(name)) = &call.destination else {
@@ -328,7 +326,7 @@ impl RequestOutside {
                     None => response,
                 })
             }
-            // An access list denies the call. This is an answer, and no failed call.
+            // An access list denies the call, or it is a callback. This is an answer, and no failed call.
             Err(error) if error.status == StatusCode::FORBIDDEN => Ok(error.into_response()),
             Err(ApiError { message, is_unsent: true, .. }) => Err(CallError::Unreachable(message.into_owned())),
             Err(ApiError { message, .. }) => Err(CallError::Broken(message.into_owned())),
@@ -487,6 +485,11 @@ impl RequestOutside {
         }
         response
     }
+}
+
+fn closed_path() -> Response<Body> {
+    let text = "this path of an app is only for its node";
+    answer_of(&FlowFault::new(StatusCode::FORBIDDEN, "ingress.PathClosed", text).in_plain_words())
 }
 
 pub fn too_deep() -> FlowFault {

@@ -11,6 +11,7 @@ use callboard_base::http::tunnel;
 use callboard_base::shares::{RequestShares, client_network};
 use callboard_ingress_core::fault::FlowFault;
 use callboard_ingress_core::flow::ClientRequest;
+use callboard_ingress_core::message::host::normalized_host;
 use callboard_ingress_core::message::{HttpMessage, PathSuffix, normalized_path, strip_named};
 use callboard_ingress_core::variable::context::ClientFacts;
 use http::header::{COOKIE, HOST, HeaderValue};
@@ -82,7 +83,11 @@ impl IngressServer {
         if !self.ingress.deployments.wait_until_complete().await {
             return overloaded("the node does not know all proxies yet");
         }
-        let (host, path) = (host_of(&request), normalized_path(request.uri().path()).into_owned());
+        let Some(host) = normalized_host(host_of(&request)) else {
+            let text = "Servers may read this host in different ways";
+            return answer_of(&FlowFault::new(StatusCode::BAD_REQUEST, "protocol.http.InvalidHost", text));
+        };
+        let path = normalized_path(request.uri().path()).into_owned();
         let served = self.ingress.served();
         let found = match served.table.find(&host, &path) {
             Ok(found) => found,
@@ -173,8 +178,8 @@ fn join_cookies(headers: &mut HeaderMap) {
     }
 }
 
-fn host_of(request: &Request<Incoming>) -> String {
-    let authority = request.uri().authority().map(|authority| authority.as_str());
-    let named = || request.headers().get(HOST).and_then(|host| host.to_str().ok());
-    authority.or_else(named).unwrap_or_default().to_owned()
+fn host_of(request: &Request<Incoming>) -> &[u8] {
+    let authority = request.uri().authority().map(|authority| authority.as_str().as_bytes());
+    let named = || request.headers().get(HOST).map(HeaderValue::as_bytes);
+    authority.or_else(named).unwrap_or_default()
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use callboard_engine::parse::json::{self, JsonFields};
 use callboard_engine::parse::names;
+use callboard_engine::policy::path_readings;
 use serde_json::Value;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -170,6 +171,8 @@ pub struct RefusedSubscription {
     pub pubsub: String,
     /// Empty if it cannot be read.
     pub topic: String,
+    /// Its routes, as far as they can be read. The app has handlers there, although they get no events.
+    pub paths: Vec<String>,
     /// The mistake.
     pub why: Error,
 }
@@ -189,10 +192,17 @@ pub fn read_list(body: &[u8]) -> Result<Vec<Result<TopicSubscription, RefusedSub
         let spec = SubscriptionSpec::from_json(entry.to_string().as_bytes());
         spec.and_then(|spec| spec.compile(SubscriptionKind::Programmatic)).map_err(|why| {
             let text = |name: &str| entry[name].as_str().unwrap_or_default().to_owned();
-            RefusedSubscription { pubsub: text("pubsubname"), topic: text("topic"), why }
+            RefusedSubscription { pubsub: text("pubsubname"), topic: text("topic"), paths: paths_of(&entry), why }
         })
     };
     Ok(entries.into_iter().flatten().map(read).collect())
+}
+
+/// The routes in an entry of an app's list, whatever mistakes the entry has.
+fn paths_of(entry: &Value) -> Vec<String> {
+    let rules = entry["routes"]["rules"].as_array().into_iter().flatten().map(|rule| &rule["path"]);
+    let paths = rules.chain([&entry["routes"]["default"], &entry["route"]]);
+    paths.filter_map(Value::as_str).filter(|path| !path.is_empty()).map(str::to_owned).collect()
 }
 
 /// One subscription for each component, topic and group: the last one of the app, or else the first one of the files.
@@ -309,7 +319,7 @@ impl ActorTarget {
     /// The expression fails for this event, or its result is no valid id.
     pub fn id(&self, event: &ReceivedEvent) -> Result<String, Error> {
         let id = self.id.text(event).map_err(|why| failed(self.id.as_str(), why))?;
-        names::check_id(&id)?;
+        path_readings::check_outside_id(&id)?;
         Ok(id)
     }
 

@@ -90,7 +90,7 @@ fn an_event_chooses_its_actor_but_no_other_path() {
     let actor = of_app(json!({"metadata": metadata})).unwrap().actor.unwrap();
     assert!(actor.is_transactional);
     assert_eq!(actor.id(&event(json!({"subject": "7"}))), Ok("7".to_owned()));
-    for subject in ["", "..", "7/method/pay"] {
+    for subject in ["", "..", "7/method/pay", "%37"] {
         assert!(matches!(actor.id(&event(json!({"subject": subject}))), Err(Error::ActorName(_))), "{subject}");
     }
     for (name, value) in [("actorId", ""), ("actorMethod", "remind/x"), ("actorMethod", ".."), ("transactional", "no")]

@@ -16,6 +16,7 @@ pub mod answer;
 mod app_state;
 pub mod bindings;
 pub mod call;
+pub mod callback_routes;
 mod counted;
 pub mod events;
 mod grpc;
@@ -35,6 +36,7 @@ use answer::AppAnswer;
 use app_state::{AppEvent, AppNews, AppState, ObservationPlan};
 use bindings::TickReceiver;
 use bytes::Bytes;
+use callback_routes::CallbackRoutes;
 use callboard_base::clock;
 use callboard_base::http::body::Body;
 use callboard_base::http::client::http1::{OPEN, SendError, WriteGate};
@@ -114,7 +116,8 @@ pub enum Error {
     /// No byte of the request was written.
     #[error("error invoking app channel: {0}")]
     NotSent(String),
-    /// No byte of the request was written, because its gate was closed; see [`AppChannel::call_if`].
+    /// No byte of the request was written, because its gate or its route was closed; see [`AppChannel::call_if`] and
+    /// [`AppChannel::forward_with`].
     #[error("the request is not allowed any more")]
     Forbidden,
     /// The request was sent at least in part, and no complete answer came. The app may have run it.
@@ -146,6 +149,15 @@ impl Error {
             Error::Invalid(_) => ErrorClass::Rejected,
         }
     }
+}
+
+/// Which routes of the app an invocation may reach.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RouteAccess {
+    /// The caller is an app, or the operator has opened this route to it.
+    All,
+    /// The caller is outside the cluster, so the [`CallbackRoutes`] are closed.
+    WithoutCallbacks,
 }
 
 /// One request that the app is handling. Held until its answer has ended.
@@ -197,6 +209,9 @@ pub(crate) struct AppChannelInner {
     commit_at_turn_end: OnceLock<Vec<String>>,
     /// Takes the ticks of cron bindings. It holds this channel, so the channel does not hold it.
     ticks: OnceLock<Weak<dyn TickReceiver>>,
+    callback_routes: CallbackRoutes,
+    /// Whether the node asks the app for its subscriptions.
+    lists_routes: bool,
 }
 
 impl AppChannel {
@@ -240,6 +255,8 @@ impl AppChannel {
             missed_type: AtomicU64::new(0),
             commit_at_turn_end: OnceLock::new(),
             ticks: OnceLock::new(),
+            callback_routes: CallbackRoutes::default(),
+            lists_routes: config.as_ref().is_some_and(|app| app.read_subscriptions),
         });
         if let Some(app) = config.filter(|_| inner.transport.is_some()) {
             tasks.spawn(TaskKind::Service, "app", supervise::run(inner.clone(), tasks.clone(), plan, app));
@@ -349,12 +366,25 @@ impl AppChannel {
     /// [`Error::NotInitialized`], [`Error::Unhealthy`] or [`Error::NotSent`] if nothing was sent. [`Error::Lost`] if no
     /// head came within [`ChannelLimits::answer`]. [`Error::Invalid`] if the request's body fails or the app's protocol
     /// cannot carry the request, and [`Error::TooLarge`] for too large an answer of a gRPC app.
-    pub async fn forward(&self, mut request: Request<Body>) -> Result<Response<Body>, Error> {
+    pub fn forward(&self, request: Request<Body>) -> impl Future<Output = Result<Response<Body>, Error>> {
+        self.forward_with(RouteAccess::All, request)
+    }
+
+    /// As [`forward`](Self::forward), for a caller that may not have access to all routes.
+    ///
+    /// # Errors
+    ///
+    /// Also [`Error::Forbidden`] for a closed route, and [`Error::NotSent`] while the app has not listed its routes.
+    pub async fn forward_with(&self, access: RouteAccess, mut request: Request<Body>) -> Result<Response<Body>, Error> {
         let inner = &self.inner;
         let waits = !request.headers().contains_key(internal_headers::AT_ONCE);
         let user = user_of_invocation(request.headers());
         let begun = self.begin(waits, user).await.inspect_err(|error| inner.count_unsent(&request, error));
         let (slot, transport) = begun?;
+        // After `begin`, which may have waited for another process of the app. A gRPC app takes no events at routes.
+        if access == RouteAccess::WithoutCallbacks && inner.speaks_http() {
+            self.refuse_callback_route(request.uri().path()).await?;
+        }
         let late = |_elapsed| Error::Lost(format!("no answer within {} s", inner.limits.answer.as_secs()));
         if tunnel::is_tunnel(&request) {
             internal_headers::strip(request.headers_mut());
@@ -371,6 +401,36 @@ impl AppChannel {
         let (head, body) = answer.into_parts();
         let body = answer::streamed_from_app(body, Some(inner.clone()), Some(slot)).await;
         Ok(Response::from_parts(head, body))
+    }
+
+    async fn refuse_callback_route(&self, path: &str) -> Result<(), Error> {
+        let routes = self.callback_routes();
+        if !self.knows_routes() {
+            // Boxed, because it is rare.
+            Box::pin(self.wait_for_routes()).await?;
+        }
+        let resources = self.resources.as_ref().map(|resources| resources.now());
+        if routes.contains(path, resources.as_ref()) { Err(Error::Forbidden) } else { Ok(()) }
+    }
+
+    fn knows_routes(&self) -> bool {
+        let view = self.inner.view.borrow();
+        !self.inner.lists_routes || (view.config_read && self.callback_routes().is_settled(view.app_process))
+    }
+
+    async fn wait_for_routes(&self) -> Result<(), Error> {
+        let mut views = self.watch();
+        let started = views.wait_for(|view| view.config_read).map_ok(|view| view.app_process);
+        if let Ok(Ok(app_process)) = tokio::time::timeout(STARTS_WITHIN, started).await {
+            self.callback_routes().wait_for_list(app_process).await;
+        }
+        let unknown = || Error::NotSent("the app has not answered GET /dapr/subscribe".to_owned());
+        self.knows_routes().then_some(()).ok_or_else(unknown)
+    }
+
+    /// The routes at which the app takes events.
+    pub fn callback_routes(&self) -> &CallbackRoutes {
+        &self.inner.callback_routes
     }
 
     /// The metrics of the requests to the app.

@@ -31,9 +31,9 @@ pub enum ListedSubscriptions {
     Json(Bytes),
     /// The answer of `ListTopicSubscriptions`.
     Grpc(ListTopicSubscriptionsResponse),
-    /// The app has answered with this error.
+    /// The app has answered with a redirect, or with a gRPC error that will not pass.
     Refused(String),
-    /// The app has answered with an error that may pass: a status from 500, or `Unavailable`.
+    /// The app has answered with an error that may pass: a status from 400, or `Unavailable`.
     Failed(String),
 }
 
@@ -63,10 +63,12 @@ impl AppChannel {
         request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         let (head, body) = inner.send(transport, request, OPEN).await?.into_parts();
         Ok(match head.status {
-            StatusCode::NOT_FOUND => ListedSubscriptions::Absent,
+            StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED | StatusCode::NOT_IMPLEMENTED => {
+                ListedSubscriptions::Absent
+            }
             status if status.is_success() => ListedSubscriptions::Json(answer::whole(body, inner, LIST_BYTES).await?),
-            status if status.is_server_error() => ListedSubscriptions::Failed(format!("status {status}")),
-            status => ListedSubscriptions::Refused(format!("status {status}")),
+            status if status.is_redirection() => ListedSubscriptions::Refused(format!("status {status}")),
+            status => ListedSubscriptions::Failed(format!("status {status}")),
         })
     }
 

@@ -1,15 +1,20 @@
 //! Conditions of steps, flows, routes and fault rules, as in `(request.verb = "GET") and (proxy.pathsuffix ~/ "/a/*")`.
 //!
-//! The operators are those of Apigee's "Conditions reference".
+//! The operators are those of Apigee's "Conditions reference". Unlike there, a condition decides on all `readings` of a
+//! request.
 
+mod comparison;
 mod lexer;
 mod matcher;
 mod parse;
+mod readings;
 
 use callboard_engine::policy::path_readings::AmbiguousPath;
+use comparison::ValueComparison;
 use http::StatusCode;
 pub(crate) use matcher::ValueMatcher;
 pub use parse::{ConditionPrecedence, ParsedCondition, parse};
+pub(crate) use readings::{RequestName, RequestReadings};
 
 use crate::extract::java_regex::TooManySteps;
 use crate::fault::FlowFault;
@@ -22,12 +27,17 @@ pub(crate) enum UndecidedCondition {
     Path(#[from] AmbiguousPath),
     #[error(transparent)]
     Steps(#[from] TooManySteps),
+    #[error("Servers may read the path, the verb or the host of this request in different ways")]
+    Readings,
 }
 
 impl From<UndecidedCondition> for FlowFault {
     fn from(undecided: UndecidedCondition) -> Self {
         match undecided {
             UndecidedCondition::Path(ambiguous) => ambiguous.into(),
+            UndecidedCondition::Readings => {
+                Self::new(StatusCode::BAD_REQUEST, "protocol.http.AmbiguousRequest", undecided.to_string())
+            }
             UndecidedCondition::Steps(error) => {
                 Self::new(StatusCode::INTERNAL_SERVER_ERROR, "messaging.runtime.ConditionFailed", error.to_string())
             }
@@ -67,20 +77,14 @@ pub(crate) enum FlowCondition {
     Not(Box<FlowCondition>),
     /// The value is `true`.
     Holds(ConditionOperand),
-    Compare {
-        left: ConditionOperand,
-        operator: CompareOperator,
-        right: ConditionOperand,
-        /// The compiled pattern, if the right side is known when the proxy is deployed.
-        matcher: Option<ValueMatcher>,
-    },
+    Compare(Box<ValueComparison>),
 }
 
 impl ConditionOperand {
-    /// The `value` of this operand, if it is a text that the client may have chosen.
-    fn variable_text<'a>(&self, value: Option<&'a FlowValue>) -> Option<&'a str> {
-        if let (Self::Variable(_) | Self::Word(..), Some(FlowValue::Text(text))) = (self, value) {
-            Some(text)
+    /// The variable of this operand and its `value`, if that is a text that the client may have chosen.
+    fn variable_text<'a>(&self, value: Option<&'a FlowValue>) -> Option<(VariableId, &'a str)> {
+        if let (Self::Variable(variable) | Self::Word(variable, _), Some(FlowValue::Text(text))) = (self, value) {
+            Some((*variable, text))
         } else {
             None
         }
@@ -103,123 +107,91 @@ impl FlowCondition {
     ///
     /// # Errors
     ///
-    /// The result depends on how a server reads the client's path, or a regular expression reaches its limit.
+    /// The result depends on how a server reads the request, or a regular expression reaches its limit.
     pub(crate) fn holds(&self, state: &FlowState) -> Result<bool, UndecidedCondition> {
+        match self.readings(state)? {
+            RequestReadings::ALL => Ok(true),
+            RequestReadings::NONE => Ok(false),
+            _ => Err(UndecidedCondition::Readings),
+        }
+    }
+
+    /// Whether it holds in any reading of the request.
+    pub(crate) fn may_hold(&self, state: &FlowState) -> Result<bool, UndecidedCondition> {
+        Ok(self.readings(state)? != RequestReadings::NONE)
+    }
+
+    /// The readings of the request in which it holds.
+    fn readings(&self, state: &FlowState) -> Result<RequestReadings, UndecidedCondition> {
         match self {
-            Self::All(parts) => Ok(!any_is(false, parts, state)?),
-            Self::Any(parts) => any_is(true, parts, state),
-            Self::Not(part) => Ok(!part.holds(state)?),
-            Self::Holds(operand) => Ok(operand.read(state).is_some_and(|value| value.is_true())),
-            Self::Compare { left, operator, right, matcher } => {
-                let (one, other) = (left.read(state), right.read(state));
-                if let Some(path) = &state.facts.unclear_path {
-                    // Any spelling of a reading may be the one that is equal.
-                    let operator =
-                        if *operator == CompareOperator::NotEqual { CompareOperator::Equal } else { *operator };
-                    let (matcher, given) = (matcher.as_ref(), |text: &str| Some(FlowValue::from(text)));
-                    if let Some(text) = left.variable_text(one.as_ref()) {
-                        path.check(text, |text| compare(operator, given(text), other.clone(), matcher) == Ok(true))?;
-                    }
-                    if let Some(text) = right.variable_text(other.as_ref()) {
-                        path.check(text, |text| compare(operator, one.clone(), given(text), matcher) == Ok(true))?;
-                    }
-                }
-                Ok(compare(*operator, one, other, matcher.as_ref())?)
+            Self::All(parts) => Ok(!union(parts.iter().map(|part| Ok(!part.readings(state)?)))?),
+            Self::Any(parts) => union(parts.iter().map(|part| part.readings(state))),
+            Self::Not(part) => Ok(!part.readings(state)?),
+            Self::Holds(operand) => {
+                Ok(RequestReadings::ALL.when(operand.read(state).is_some_and(|value| value.is_true())))
             }
+            Self::Compare(comparison) => comparison.readings(state),
         }
     }
 }
 
-/// Whether a step, a flow or a route with this condition applies.
+/// Whether a step with this condition runs: it does if the condition holds in a usual reading of the request.
 ///
 /// # Errors
 ///
-/// As [`FlowCondition::holds`].
+/// It holds only in other readings, or it cannot decide.
 pub(crate) fn applies(condition: Option<&FlowCondition>, state: &FlowState) -> Result<bool, UndecidedCondition> {
-    condition.map_or(Ok(true), |condition| condition.holds(state))
+    let Some(condition) = condition else { return Ok(true) };
+    match condition.readings(state)? {
+        RequestReadings::NONE => Ok(false),
+        readings if readings.has_usual() => Ok(true),
+        _ => Err(UndecidedCondition::Readings),
+    }
 }
 
-/// The first of the flows or routes that applies.
+/// For each reading of the request, the first of the flows or routes that applies. Usually all have the same one. That
+/// of the request as it was sent comes first.
 ///
 /// # Errors
 ///
-/// As [`FlowCondition::holds`].
+/// A condition cannot decide.
 pub(crate) fn first_applying<'a, T>(
     choices: &'a [T],
     condition: impl Fn(&T) -> Option<&FlowCondition>,
     state: &FlowState,
-) -> Result<Option<&'a T>, UndecidedCondition> {
+) -> Result<Vec<(&'a T, RequestReadings)>, UndecidedCondition> {
+    let mut found = Vec::new();
+    let mut left = RequestReadings::ALL;
     for choice in choices {
-        if applies(condition(choice), state)? {
-            return Ok(Some(choice));
+        let taken = left & condition(choice).map_or(Ok(left), |condition| condition.readings(state))?;
+        if taken != RequestReadings::NONE {
+            found.push((choice, taken));
+        }
+        left = left & !taken;
+        if left == RequestReadings::NONE {
+            break;
         }
     }
-    Ok(None)
+    found.sort_by_key(|(_, readings)| !readings.has_sent());
+    Ok(found)
 }
 
-/// Whether one of the parts has this result. If so, it does not matter that others are ambiguous.
-fn any_is(wanted: bool, parts: &[FlowCondition], state: &FlowState) -> Result<bool, UndecidedCondition> {
-    let mut found = Ok(false);
+/// The readings that any part has. If these are all, it does not matter that another part cannot decide.
+fn union(
+    parts: impl Iterator<Item = Result<RequestReadings, UndecidedCondition>>,
+) -> Result<RequestReadings, UndecidedCondition> {
+    let mut all = RequestReadings::NONE;
+    let mut undecided = None;
     for part in parts {
-        match part.holds(state) {
-            Ok(holds) if holds == wanted => return Ok(true),
-            Ok(_) => {}
-            Err(ambiguous) => found = Err(ambiguous),
+        match part {
+            Ok(readings) => all = all | readings,
+            Err(why) => undecided = Some(why),
+        }
+        if all == RequestReadings::ALL {
+            return Ok(all);
         }
     }
-    found
-}
-
-fn compare(
-    operator: CompareOperator,
-    left: Option<FlowValue>,
-    right: Option<FlowValue>,
-    matcher: Option<&ValueMatcher>,
-) -> Result<bool, TooManySteps> {
-    use CompareOperator as Is;
-    let (left, right) = match (left, right) {
-        (Some(left), Some(right)) => (left, right),
-        // The vendor's published rules for null. By these rules `null > 1` is true.
-        (None, None) => {
-            return Ok(matches!(operator, Is::Equal | Is::EqualIgnoringCase | Is::GreaterOrEqual | Is::LessOrEqual));
-        }
-        (None, Some(_)) => return Ok(matches!(operator, Is::NotEqual | Is::Greater | Is::Less)),
-        (Some(_), None) => return Ok(matches!(operator, Is::NotEqual | Is::GreaterOrEqual | Is::LessOrEqual)),
-    };
-    Ok(match operator {
-        Is::Equal => is_equal(&left, &right),
-        Is::NotEqual => !is_equal(&left, &right),
-        Is::EqualIgnoringCase => left.to_text().to_lowercase() == right.to_text().to_lowercase(),
-        Is::StartsWith => left.to_text().starts_with(&right.to_text()),
-        Is::Greater => order(&left, &right).is_gt(),
-        Is::GreaterOrEqual => order(&left, &right).is_ge(),
-        Is::Less => order(&left, &right).is_lt(),
-        Is::LessOrEqual => order(&left, &right).is_le(),
-        Is::Matches | Is::JavaRegex | Is::MatchesPath => match matcher {
-            Some(matcher) => matcher.matches(&left.to_text())?,
-            None => match ValueMatcher::new(operator, &right.to_text()) {
-                Ok(matcher) => matcher.matches(&left.to_text())?,
-                Err(_) => false,
-            },
-        },
-    })
-}
-
-/// A text equals a number if it is that number.
-fn is_equal(left: &FlowValue, right: &FlowValue) -> bool {
-    let is_number = |value: &FlowValue| matches!(value, FlowValue::Integer(_) | FlowValue::Float(_));
-    match (left.to_number(), right.to_number()) {
-        (Some(left_number), Some(right_number)) if is_number(left) || is_number(right) => left_number == right_number,
-        _ => left.to_text() == right.to_text(),
-    }
-}
-
-/// By number if both are numbers, else by text.
-fn order(left: &FlowValue, right: &FlowValue) -> std::cmp::Ordering {
-    match (left.to_number(), right.to_number()) {
-        (Some(left), Some(right)) => left.total_cmp(&right),
-        _ => left.to_text().cmp(&right.to_text()),
-    }
+    undecided.map_or(Ok(all), Err)
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Reads a condition when a proxy is deployed.
 
 use super::lexer::{ConditionToken, tokens};
-use super::{CompareOperator, ConditionOperand, FlowCondition, ValueMatcher};
+use super::{ConditionOperand, FlowCondition, ValueComparison};
 use crate::variable::{FlowValue, VariableNames};
 
 /// The deepest nesting of parentheses and negations.
@@ -141,15 +141,7 @@ impl ConditionParser<'_> {
             }
             (operand, _) => operand,
         };
-        let is_pattern =
-            matches!(operator, CompareOperator::Matches | CompareOperator::JavaRegex | CompareOperator::MatchesPath);
-        let matcher = match &right {
-            ConditionOperand::Literal(Some(value)) if is_pattern => {
-                Some(ValueMatcher::new(operator, &value.to_text())?)
-            }
-            ConditionOperand::Literal(_) | ConditionOperand::Variable(_) | ConditionOperand::Word(..) => None,
-        };
-        let compared = FlowCondition::Compare { left, operator, right, matcher };
+        let compared = FlowCondition::Compare(Box::new(ValueComparison::new(left, operator, right)?));
         Ok(if is_negated { FlowCondition::Not(Box::new(compared)) } else { compared })
     }
 

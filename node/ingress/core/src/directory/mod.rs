@@ -9,6 +9,7 @@ mod variables;
 use std::collections::{BTreeMap, HashMap};
 
 use callboard_engine::policy::path_readings::{self, AmbiguousPath};
+use callboard_engine::policy::verb_readings::MAX_OTHER_VERBS;
 use sha2::{Digest, Sha256};
 
 use crate::entity::{
@@ -16,6 +17,7 @@ use crate::entity::{
     ProductOperations,
 };
 use crate::extract::pattern::TextPattern;
+use crate::message::HttpMessage;
 use crate::secret::EnvironmentValue;
 use crate::variable::{FlowState, VariableId};
 
@@ -188,7 +190,7 @@ impl<'a> KnownClient<'a> {
         all
     }
 
-    /// The first usable product that allows the environment, the proxy, the path and the verb of the request.
+    /// The first usable product that allows the environment, the proxy, the path and all verbs of the request.
     ///
     /// # Errors
     ///
@@ -200,14 +202,19 @@ impl<'a> KnownClient<'a> {
     ) -> Result<Option<ProductGrant<'a>>, AmbiguousPath> {
         let (proxy, path) = (&state.facts.proxy, state.facts.path_suffix.as_str());
         let verb = state.message(VariableId::REQUEST).map_or("", |request| request.verb.as_str());
+        let other_verbs = state.message(VariableId::REQUEST).map(HttpMessage::other_verbs).unwrap_or_default();
+        let has_other_verbs = |product| {
+            let has_verb = |verb: &String| matches!(grant_of(product, &proxy.proxy, verb, path), Ok(Some(_)));
+            other_verbs.len() <= MAX_OTHER_VERBS && other_verbs.iter().all(has_verb)
+        };
         let mut ambiguous = None;
         for product in self.products() {
             if !usable(product) || !is_listed(&product.environments, &proxy.environment) {
                 continue;
             }
             match grant_of(product, &proxy.proxy, verb, path) {
-                Ok(Some(grant)) => return Ok(Some(grant)),
-                Ok(None) => {}
+                Ok(Some(grant)) if has_other_verbs(product) => return Ok(Some(grant)),
+                Ok(_) => {}
                 Err(error) => ambiguous = Some(error),
             }
         }

@@ -88,6 +88,16 @@ impl TextPattern {
         }
     }
 
+    /// The variables for a server that ignores the case of a path, and its final slash.
+    pub fn loose_captures(&self, path: &str) -> Option<Captures> {
+        let loose = Self { ignores_case: true, ..self.clone() };
+        let bare = path.trim_end_matches('/');
+        let names_slash =
+            matches!(&self.shape, PatternShape::Path(all) if all.last() == Some(&PathSegment::One(Vec::new())));
+        let other = if names_slash { &format!("{bare}/") } else { bare };
+        loose.captures(path).or_else(|| loose.captures(other))
+    }
+
     /// Compares the segments from left to right. After a mismatch, the last `**` takes one more segment.
     fn captures_of_path(&self, segments: &[PathSegment], given: &[&str]) -> Option<Captures> {
         let (mut at, mut next, mut found) = (0, 0, Captures::new());

@@ -1,6 +1,6 @@
 //! Reads the endpoints of a bundle.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use super::compile::FlowCompiler;
 use super::endpoint::{BasePath, EndpointFlows, ProxyEndpoint, RouteDestination, RouteRule, TargetEndpoint};
 use super::faults::{FaultRule, FaultRules};
 use super::segment::{ConditionalFlow, FlowSegment};
+use super::steps::step_elements;
 use crate::bundle::XmlElement;
 use crate::target::connection::parse_limit;
 use crate::target::{HttpConnection, TargetConnection};
@@ -177,6 +178,7 @@ impl FlowCompiler<'_> {
                 description: flow.text_of("Description").unwrap_or_default().to_owned(),
                 condition,
                 steps,
+                written_steps: written_steps(flow),
             });
         }
         self.base.names.end_flow(message);
@@ -206,6 +208,18 @@ impl FlowCompiler<'_> {
         self.base.names.end_flow(VariableId::ERROR);
         FaultRule { condition, steps }
     }
+}
+
+/// See [`ConditionalFlow::written_steps`].
+fn written_steps(flow: &XmlElement) -> BTreeSet<[String; 3]> {
+    let mut written = BTreeSet::new();
+    for direction in ["Request", "Response"] {
+        for step in flow.child(direction).into_iter().flat_map(step_elements) {
+            let name = step.text_of("Name").unwrap_or(step.trimmed());
+            written.insert([direction, name, step.text_of("Condition").unwrap_or_default()].map(str::to_owned));
+        }
+    }
+    written
 }
 
 /// Apigee's virtual host `default` speaks plain HTTP, and `secure` TLS. Any other one may have been secure as well.

@@ -3,13 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_engine::policy::path_readings::folded;
+
 use super::faults::FaultRules;
 use super::segment::FlowSegment;
 use super::steps::FlowStep;
 use crate::concurrency::ConcurrencyCap;
-use crate::condition::FlowCondition;
+use crate::condition::{FlowCondition, UndecidedCondition, first_applying};
 use crate::fault::FlowFault;
 use crate::target::TargetConnection;
+use crate::variable::FlowState;
 use crate::variable::context::ProxyIdentity;
 
 /// A path whose segments may be `*`.
@@ -37,11 +40,20 @@ impl BasePath {
 
     /// The rest of the path behind the base path. `None`: the path does not begin with the base path.
     pub fn suffix_of<'a>(&self, path: &'a str) -> Option<&'a str> {
+        self.suffix_if(path, |segment, part| segment == part)
+    }
+
+    /// Whether the path begins with the base path for a server that ignores case.
+    pub fn covers_in_any_case(&self, path: &str) -> bool {
+        self.suffix_if(path, |segment, part| folded(segment) == folded(part)).is_some()
+    }
+
+    fn suffix_if<'a>(&self, path: &'a str, is_same: impl Fn(&str, &str) -> bool) -> Option<&'a str> {
         let mut rest = path;
         for segment in &self.segments {
             let inner = rest.strip_prefix('/')?;
             let (part, behind) = inner.split_at(inner.find('/').unwrap_or(inner.len()));
-            if part.is_empty() || segment.as_ref().is_some_and(|segment| segment != part) {
+            if part.is_empty() || segment.as_ref().is_some_and(|segment| !is_same(segment, part)) {
                 return None;
             }
             rest = behind;
@@ -104,6 +116,36 @@ pub struct RouteRule {
     pub name: String,
     pub condition: Option<FlowCondition>,
     pub target: RouteDestination,
+}
+
+impl RouteRule {
+    /// The first rule that applies. If `HEAD` or the port of the host leads to a further one, that with checks is taken.
+    ///
+    /// # Errors
+    ///
+    /// Another reading of the request leads to checks that the chosen rule lacks, or a condition cannot decide.
+    pub(crate) fn choose<'a>(rules: &'a [Self], state: &FlowState) -> Result<Option<&'a Self>, UndecidedCondition> {
+        let found = first_applying(rules, |rule| rule.condition.as_ref(), state)?;
+        let usual = || found.iter().filter(|(_, readings)| readings.has_usual()).map(|(rule, _)| *rule);
+        let covers_all = |rule: &&Self| found.iter().all(|(other, _)| rule.covers(other));
+        match usual().find(covers_all) {
+            None if usual().next().is_some() => Err(UndecidedCondition::Readings),
+            chosen => Ok(chosen),
+        }
+    }
+
+    /// Whether a request that takes this rule skips no check of the other one. A rule without a target keeps requests
+    /// from all servers, and another proxy may have any check.
+    fn covers(&self, other: &Self) -> bool {
+        match (&self.target, &other.target) {
+            (RouteDestination::None { .. }, _) => true,
+            (RouteDestination::Endpoint(_), RouteDestination::None { .. }) => false,
+            (RouteDestination::Endpoint(own), RouteDestination::Endpoint(other)) => {
+                let has_steps = other.flows.request.has_steps() || other.flows.response.has_steps();
+                Arc::ptr_eq(own, other) || (!has_steps && matches!(other.connection, TargetConnection::Http(_)))
+            }
+        }
+    }
 }
 
 #[derive(Debug, Clone)]

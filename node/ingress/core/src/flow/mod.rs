@@ -30,6 +30,8 @@ mod callout_test;
 #[cfg(test)]
 mod pipeline_test;
 #[cfg(test)]
+mod readings_test;
+#[cfg(test)]
 mod rules_test;
 #[cfg(test)]
 mod safety_test;

@@ -7,11 +7,10 @@ use http::StatusCode;
 use http::header::{ACCEPT_ENCODING, AUTHORIZATION, CONTENT_ENCODING, CONTENT_LENGTH, COOKIE};
 
 use super::compile::CompiledProxy;
-use super::endpoint::{ProxyEndpoint, RouteDestination, TargetEndpoint};
+use super::endpoint::{ProxyEndpoint, RouteDestination, RouteRule, TargetEndpoint};
 use super::steps::run_steps;
 use super::trace::FlowTrace;
 use crate::concurrency::CallPlace;
-use crate::condition::first_applying;
 use crate::fault::FlowFault;
 use crate::message::unclear_path::UnclearPath;
 use crate::message::{HttpMessage, MessageContent};
@@ -109,7 +108,7 @@ async fn to_answer(
     }
     entry.flows.request.run(state, outside, trace).await?;
     end_request_flow(state);
-    let route = first_applying(&entry.routes, |route| route.condition.as_ref(), state)?;
+    let route = RouteRule::choose(&entry.routes, state)?;
     let has_response = state.facts.shortcut.is_some();
     match route.map(|route| (&route.name, &route.target)) {
         None | Some((_, RouteDestination::None { .. })) if has_response => {}

@@ -1,8 +1,10 @@
 //! The steps of one direction of an endpoint.
 
+use std::collections::BTreeSet;
+
 use super::steps::{FlowStep, run_steps};
 use super::trace::FlowTrace;
-use crate::condition::{FlowCondition, first_applying};
+use crate::condition::{FlowCondition, UndecidedCondition, first_applying};
 use crate::fault::FlowFault;
 use crate::outside::Outside;
 use crate::variable::FlowState;
@@ -13,6 +15,9 @@ pub struct ConditionalFlow {
     pub description: String,
     pub condition: Option<FlowCondition>,
     pub steps: Vec<FlowStep>,
+    /// The direction, name and condition of each step, as the bundle has them. With those of the response, so that a
+    /// request is refused before it has an effect.
+    pub written_steps: BTreeSet<[String; 3]>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -32,7 +37,7 @@ impl FlowSegment {
     ) -> Result<(), FlowFault> {
         "PreFlow".clone_into(&mut state.facts.flow_name);
         run_steps(&self.pre, state, outside, trace).await?;
-        if let Some(flow) = first_applying(&self.flows, |flow| flow.condition.as_ref(), state)? {
+        for flow in self.choose(state)? {
             flow.name.clone_into(&mut state.facts.flow_name);
             flow.description.clone_into(&mut state.facts.flow_description);
             run_steps(&flow.steps, state, outside, trace).await?;
@@ -40,5 +45,29 @@ impl FlowSegment {
         }
         "PostFlow".clone_into(&mut state.facts.flow_name);
         run_steps(&self.post, state, outside, trace).await
+    }
+
+    pub fn has_steps(&self) -> bool {
+        !self.pre.is_empty() || !self.post.is_empty() || self.flows.iter().any(|flow| !flow.steps.is_empty())
+    }
+
+    /// The first flow that applies. If `HEAD` or the port of the host leads to a flow with further steps, that runs, too.
+    /// If an unusual reading does, the request is refused.
+    fn choose(&self, state: &FlowState) -> Result<Vec<&ConditionalFlow>, UndecidedCondition> {
+        let mut found = first_applying(&self.flows, |flow| flow.condition.as_ref(), state)?;
+        found.sort_by_key(|(_, readings)| !readings.has_usual());
+        let mut chosen: Vec<&ConditionalFlow> = Vec::new();
+        for (flow, readings) in found {
+            let is_run = |step| chosen.iter().any(|chosen| chosen.written_steps.contains(step));
+            if !readings.has_sent() && flow.written_steps.iter().all(is_run) {
+                continue;
+            }
+            if !readings.has_usual() {
+                return Err(UndecidedCondition::Readings);
+            }
+            chosen.retain(|earlier| !earlier.written_steps.is_subset(&flow.written_steps));
+            chosen.push(flow);
+        }
+        Ok(chosen)
     }
 }

@@ -1,11 +1,14 @@
 //! HTTP messages, as flows read and change them.
 
+pub mod host;
 pub mod pairs;
 pub(crate) mod unclear_path;
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use callboard_engine::policy::verb_readings;
 use http::StatusCode;
 use http::header::{
     CONNECTION, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, TE, TRAILER,
@@ -181,6 +184,11 @@ impl HttpMessage {
         change(&mut form);
         self.set_content(form);
         self.headers.insert(CONTENT_TYPE, HeaderValue::from_static(FORM));
+    }
+
+    /// The verbs that a server may read in this request, besides its own.
+    pub(crate) fn other_verbs(&self) -> BTreeSet<String> {
+        verb_readings::other_verbs(&self.verb, &self.headers, &self.query)
     }
 
     /// The values of a header. A list with commas has several.

@@ -5,6 +5,7 @@ use http::header::HeaderName;
 
 use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
+use crate::condition::RequestName;
 use crate::extract::json::JsonQuery;
 use crate::extract::pattern::TextPattern;
 use crate::extract::xml::{self, XmlQuery, XpathType};
@@ -202,7 +203,22 @@ impl TextPatterns {
             };
             path.check(&text, |reading| self.captures(reading).iter().all(is_known))?;
         }
+        if self.source.is_path(&text, state) && !state.facts.is_error {
+            if self.misses_variable(&text, &found) {
+                return Err(AmbiguousPath);
+            }
+            if let Some(path) = &state.facts.unclear_path {
+                path.check(&text, |reading| self.misses_variable(reading, &found))?;
+            }
+        }
         Ok(found)
+    }
+
+    /// Whether only the case of the path or its final slash keeps a variable from being set. A check may depend on it.
+    fn misses_variable(&self, path: &str, found: &[(VariableId, String)]) -> bool {
+        let missed = self.patterns.iter().filter(|pattern| pattern.captures(path).is_none());
+        let mut loose = missed.filter_map(|pattern| pattern.loose_captures(path)).flatten();
+        loose.any(|(variable, _)| found.iter().all(|(known, _)| *known != variable))
     }
 
     /// Of several patterns for a path, the one with most segments is used.
@@ -224,6 +240,14 @@ impl TextPatterns {
 }
 
 impl TextSource {
+    fn is_path(&self, text: &str, state: &FlowState) -> bool {
+        match self {
+            Self::Path => true,
+            Self::Variable(variable) => RequestName::Path.is(*variable, text, state),
+            Self::Header(..) | Self::HeaderValues(_) | Self::Query(..) | Self::Form(..) => false,
+        }
+    }
+
     fn text(&self, message: VariableId, state: &FlowState) -> Option<String> {
         let message = || state.message(message);
         let nth = |nth: &Option<usize>| nth.unwrap_or(1) - 1;

@@ -46,6 +46,7 @@ fn a_key_opens_only_what_its_products_have() {
         ("apiResources: ['/a/*']", "GET", "/p/b/1", CLOSED),
         ("apiResources: ['/a/*']", "GET", "/p/a/1%2Fadmin", "InvalidPath"),
         (reads, "GET", "/p/a", "ok"),
+        (reads, "GET", "/p/a?_method=DELETE", CLOSED),
         (reads, "DELETE", "/p/a", CLOSED),
         ("operationGroup: {operationConfigs: [{apiSource: other}]}", "GET", "/p/a", CLOSED),
     ] {

@@ -84,7 +84,7 @@ impl ResponseCache {
         let is_request = state.resolve(VariableId::MESSAGE) == VariableId::REQUEST;
         let skips = if is_request { &self.skips_lookup } else { &self.skips_population };
         let is_skipped = match skips {
-            Some(condition) => condition.holds(state)?,
+            Some(condition) => condition.may_hold(state)?,
             None => false,
         };
         let key = self.key_of(state);

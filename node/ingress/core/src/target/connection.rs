@@ -9,6 +9,7 @@ use http::HeaderMap;
 use super::TargetUrl;
 use super::authentication::CallAuthentication;
 use super::balancer::{BalancedServer, BalancerAlgorithm, LoadBalancer};
+use super::open_callbacks::OpenCallbacks;
 use super::tls::TlsSettings;
 use super::url_template::UrlTemplate;
 use crate::bundle::XmlElement;
@@ -104,6 +105,7 @@ pub struct ConnectionProperties {
     pub request_headers: RetainedNames,
     pub query: RetainedNames,
     pub answer_headers: RetainedNames,
+    pub open_callbacks: OpenCallbacks,
 }
 
 impl Default for ConnectionProperties {
@@ -117,6 +119,7 @@ impl Default for ConnectionProperties {
             request_headers: RetainedNames::default(),
             query: RetainedNames::default(),
             answer_headers: RetainedNames::default(),
+            open_callbacks: OpenCallbacks::default(),
         }
     }
 }
@@ -291,6 +294,7 @@ fn properties(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Connec
             "request.retain.headers" | "request.retain.headers.enabled" => properties.request_headers.set(name, value),
             "response.retain.headers" | "response.retain.headers.enabled" => properties.answer_headers.set(name, value),
             "retain.queryparams" | "retain.queryparams.enabled" => properties.query.set(name, value),
+            "open.callbacks" => OpenCallbacks::parse(value.split(',')).map(|open| properties.open_callbacks = open),
             "" => None,
             _ => {
                 compiler.problems.warn(format!("line {}: the property {name} has no effect", property.line));

@@ -8,6 +8,7 @@ use http::header::{ACCEPT_ENCODING, EXPECT, HOST, HeaderValue};
 use super::authentication::CallAuthentication;
 use super::balancer::BalancedServer;
 use super::connection::RetainedNames;
+use super::open_callbacks::OpenCallbacks;
 use super::url_template::UrlError;
 use super::{ConnectionAddress, ConnectionProperties, HttpConnection, LoadBalancer, TargetUrl};
 use crate::message::{HttpMessage, MessageContent, id_and_method, strip_connection};
@@ -41,6 +42,7 @@ pub struct PreparedCall<'a> {
     pub timeout: Duration,
     pub answer: AnswerUse,
     answer_headers: RetainedNames,
+    open_callbacks: Option<&'a OpenCallbacks>,
     /// The tokens of the connection, and the name of their header.
     authentication: Option<(&'a CallAuthentication, String)>,
 }
@@ -145,6 +147,7 @@ impl HttpConnection {
             timeout: LONGEST,
             answer: AnswerUse::Whole(self.properties.answer_bytes),
             answer_headers: self.properties.answer_headers.clone(),
+            open_callbacks: Some(&self.properties.open_callbacks),
             authentication: self.authentication.as_ref().map(|tokens| (tokens, tokens.header(state))),
         })
     }
@@ -185,6 +188,7 @@ impl PreparedCall<'_> {
             timeout: LONGEST,
             answer,
             answer_headers: RetainedNames::default(),
+            open_callbacks: None,
             authentication: None,
         }
     }
@@ -349,6 +353,7 @@ impl PreparedCall<'_> {
         OutboundCall {
             destination: url.destination.clone(),
             is_trusted: url.is_trusted,
+            opens_callback: self.open_callbacks.is_some_and(|open| open.contains(&message)),
             message,
             connect_timeout: self.connect_timeout,
             timeout,

@@ -5,6 +5,7 @@ pub(crate) mod balancer;
 pub(crate) mod connection;
 pub(crate) mod destination;
 pub(crate) mod exchange;
+pub(crate) mod open_callbacks;
 pub(crate) mod tls;
 pub(crate) mod url;
 pub(crate) mod url_template;

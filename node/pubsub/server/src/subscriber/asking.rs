@@ -1,7 +1,11 @@
 //! Asks the app for its subscriptions: once for each of its processes, as soon as that is healthy.
+//!
+//! The answer also says which routes are closed to the ingress. If the app keeps failing, the routes last known count.
 
 use std::time::Duration;
 
+use callboard_base::clock;
+use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 use callboard_proto::dapr::runtime as wire;
 use callboard_pubsub_core::subscription::{
     BulkWindow, RefusedSubscription, SubscriptionKind, SubscriptionSpec, TopicSubscription, read_list,
@@ -13,55 +17,95 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(30);
 /// The pause after a request without an answer. It doubles with each further one.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
-/// How often an app that has answered with a server error is asked again. Some apps answer so to each unknown path.
-const RETRIES_AFTER_ERROR: u32 = 5;
+/// An app keeps failing if it has given no list for this time. With quick errors, that is its third one.
+const FAILING_AFTER: Duration = Duration::from_millis(2_500);
 
 /// The entries of an app's list.
 pub type ListedEntries = Vec<Result<TopicSubscription, RefusedSubscription>>;
 
 /// Calls `take` after each request: with the list, or with `None` if the app has given none. It never ends, because
 /// `app` keeps its own view open.
-pub async fn follow(app: &AppChannel, take: impl Fn(Option<ListedEntries>)) {
-    let (mut views, mut pause, mut retries) = (app.watch(), FIRST_PAUSE, 0);
+pub async fn follow(app: &AppChannel, problems: &NodeProblems, take: impl Fn(Option<ListedEntries>)) {
+    let mut views = app.watch();
     loop {
-        let is_up = |view: &AppView| view.healthy && view.config_read;
         let Ok(process) = views.wait_for(is_up).await.map(|view| view.app_process) else { return };
-        let answer = match tokio::time::timeout(ANSWERS_WITHIN, app.list_subscriptions()).await {
-            Ok(answer) => answer.map_err(|error| error.to_string()),
-            Err(_elapsed) => Err("no answer in time".to_owned()),
+        let asking = async {
+            ask_process(app, process, problems, &take).await;
+            std::future::pending().await
         };
-        let is_replaced = move |view: &AppView| view.app_process != process;
-        let why = match answer {
-            Ok(ListedSubscriptions::Failed(why)) if retries < RETRIES_AFTER_ERROR => {
-                retries += 1;
-                why
-            }
-            Ok(answer) => {
-                take(read(answer));
-                (pause, retries) = (FIRST_PAUSE, 0);
-                let _ = views.wait_for(is_replaced).await;
-                continue;
-            }
+        tokio::select! {
+            biased;
+            _ = views.wait_for(|view| view.app_process != process) => {}
+            () = asking => {}
+        }
+    }
+}
+
+fn is_up(view: &AppView) -> bool {
+    view.healthy && view.config_read
+}
+
+/// Asks one process of the app until it answers.
+async fn ask_process(app: &AppChannel, process: u64, problems: &NodeProblems, take: &impl Fn(Option<ListedEntries>)) {
+    let routes = app.callback_routes();
+    let begun = clock::monotonic();
+    let mut pause = FIRST_PAUSE;
+    let list = loop {
+        let why = match ask(app).await {
+            Ok(list) => break list,
             Err(why) => why,
         };
         if pause == FIRST_PAUSE {
             tracing::info!(why, "the app has not named its subscriptions: the node asks again");
         }
+        if clock::monotonic().saturating_since(begun) >= FAILING_AFTER {
+            problems.raise(keeps_failing());
+            routes.settle(process);
+        }
         take(None);
-        let _ = tokio::time::timeout(pause, views.wait_for(is_replaced)).await;
+        tokio::time::sleep(pause).await;
         pause = (pause * 2).min(LONGEST_PAUSE);
+        let _ = app.watch().wait_for(is_up).await;
+    };
+    if let Some(list) = &list {
+        let rules = list.iter().flatten().flat_map(|subscription| &subscription.rules);
+        let of_refused = list.iter().filter_map(|entry| entry.as_ref().err()).flat_map(|refused| &refused.paths);
+        routes.set_listed(rules.map(|rule| &rule.path).chain(of_refused).map(String::as_str));
     }
+    routes.settle(process);
+    problems.clear(ProblemKind::SubscriptionsUnknown, "");
+    take(list);
 }
 
-/// An answer that is no list is only logged: many apps without subscriptions answer so to each unknown path.
-fn read(answer: ListedSubscriptions) -> Option<ListedEntries> {
-    let entries = match answer {
-        ListedSubscriptions::Absent => Ok(Vec::new()),
-        ListedSubscriptions::Json(body) => read_list(&body).map_err(|error| error.to_string()),
-        ListedSubscriptions::Grpc(list) => Ok(list.subscriptions.into_iter().map(of_grpc).collect()),
-        ListedSubscriptions::Refused(why) | ListedSubscriptions::Failed(why) => Err(why),
+/// `None`: the app answers with something else than a list, as many apps without subscriptions do for each unknown path.
+/// That is a failure only if the app has had routes before. The error is a text for the log.
+async fn ask(app: &AppChannel) -> Result<Option<ListedEntries>, String> {
+    let answer = tokio::time::timeout(ANSWERS_WITHIN, app.list_subscriptions()).await;
+    let why = match answer.map_err(|_elapsed| "no answer in time")?.map_err(|error| error.to_string())? {
+        ListedSubscriptions::Absent => return Ok(Some(Vec::new())),
+        ListedSubscriptions::Grpc(list) => return Ok(Some(list.subscriptions.into_iter().map(of_grpc).collect())),
+        ListedSubscriptions::Json(body) => match read_list(&body) {
+            Ok(list) => return Ok(Some(list)),
+            Err(error) if body.trim_ascii().starts_with(b"[") => return Err(error.to_string()),
+            Err(error) => error.to_string(),
+        },
+        ListedSubscriptions::Failed(why) => return Err(why),
+        ListedSubscriptions::Refused(why) => why,
     };
-    entries.inspect_err(|why| tracing::warn!("cannot read the app's list of subscriptions: {why}")).ok()
+    if !app.callback_routes().listed().borrow().is_empty() {
+        return Err(why);
+    }
+    tracing::warn!("cannot read the app's list of subscriptions: {why}");
+    Ok(None)
+}
+
+fn keeps_failing() -> Problem {
+    Problem::new(
+        ProblemKind::SubscriptionsUnknown,
+        "the app keeps failing to name its subscriptions, so only the routes last known are closed to the ingress",
+        "let it answer GET /dapr/subscribe with a list or with 404; if it has no subscriptions in its code, start its \
+         node with --disable-init-endpoints subscribe",
+    )
 }
 
 fn of_grpc(entry: wire::TopicSubscription) -> Result<TopicSubscription, RefusedSubscription> {
@@ -79,5 +123,10 @@ fn of_grpc(entry: wire::TopicSubscription) -> Result<TopicSubscription, RefusedS
         bulk: bulk.map(|bulk| BulkWindow::new(bulk.max_messages_count.into(), bulk.max_await_duration_ms.into())),
     };
     let (pubsub, topic) = (entry.pubsub_name, entry.topic);
-    spec.compile(SubscriptionKind::Programmatic).map_err(|why| RefusedSubscription { pubsub, topic, why })
+    spec.compile(SubscriptionKind::Programmatic).map_err(|why| RefusedSubscription {
+        pubsub,
+        topic,
+        paths: Vec::new(),
+        why,
+    })
 }

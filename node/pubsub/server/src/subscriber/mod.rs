@@ -330,7 +330,7 @@ impl Subscriber {
             biased;
             () = self.0.tasks.stopping() => {}
             () = changes => {}
-            () = asking::follow(&parts.app, |list| self.take_list(list)), if asks => {}
+            () = asking::follow(&parts.app, &parts.problems, |list| self.take_list(list)), if asks => {}
         }
     }
 

@@ -183,6 +183,12 @@ impl BindingComponent {
     }
 }
 
+/// Where Dapr would send the events of a binding. `None`: its `direction` says that it has none.
+pub(super) fn input_route(document: &ResourceDocument) -> Option<String> {
+    let is_input = document.plain_setting("direction").is_none_or(|text| text.to_ascii_lowercase().contains("input"));
+    is_input.then(|| document.plain_setting("route").unwrap_or(&document.metadata.name).to_owned())
+}
+
 fn cron(name: &str, is_declared: bool, settings: &mut UnusedSettings) -> Result<CronBinding, String> {
     let schedule = settings.needed("schedule")?.replace("@midnight", "@daily");
     JobSchedule::new("", &schedule, None, "", clock::wall()).map_err(|why| why.to_string())?;

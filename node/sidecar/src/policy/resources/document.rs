@@ -318,6 +318,14 @@ impl ResourceDocument {
         self.spec.get("type")?.as_str()
     }
 
+    /// A setting of a component, if the file itself has a text for it.
+    pub(super) fn plain_setting(&self, name: &str) -> Option<&str> {
+        let mut settings = self.spec.get("metadata")?.as_sequence()?.iter();
+        let found =
+            settings.find(|item| item["name"].as_str().is_some_and(|given| given.eq_ignore_ascii_case(name)))?;
+        found["value"].as_str().filter(|text| !text.trim().is_empty())
+    }
+
     /// `spec.version` of a component.
     pub(super) fn spec_version(&self) -> &str {
         self.spec.get("version").and_then(|version| version.as_str()).unwrap_or("v1")

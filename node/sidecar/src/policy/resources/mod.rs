@@ -104,6 +104,8 @@ pub struct Resources {
     pub bindings: Vec<BindingComponent>,
     /// The types of all other bindings, by name. The error of a call names the type.
     pub unsupported_bindings: BTreeMap<String, String>,
+    /// The routes of those of them that may be input bindings. They get no events, but the app has handlers there.
+    pub unsupported_routes: Vec<String>,
     /// The names and namespaces of the Resiliency resources.
     pub resiliencies: Vec<ResourceMetadata>,
     /// The executors of their policies. `None` without a Resiliency.
@@ -507,6 +509,7 @@ impl Resources {
         }
         if let Some(kind) = document.spec_type().filter(|kind| kind.starts_with(binding::TYPE)) {
             self.unsupported_bindings.insert(document.metadata.name.clone(), kind.to_owned());
+            self.unsupported_routes.extend(binding::input_route(&document));
         }
         if pipelines::is_middleware(&document) {
             let name = document.metadata.name.clone();

@@ -124,7 +124,11 @@ impl OpenApiCheck {
             path_readings::agreed(path, |reading| found.pattern.is_match(reading))?;
         }
         let found = found.ok_or_else(|| format!("No API path found that matches request '{path}'"));
-        let Err(why) = found.and_then(|found| self.check(found, path, &request.verb, message)) else { return Ok(()) };
+        let check = |found| {
+            self.check(found, path, &request.verb, message)?;
+            request.other_verbs().iter().try_for_each(|verb| self.check(found, path, verb, message))
+        };
+        let Err(why) = found.and_then(check) else { return Ok(()) };
         let (resource, reason) = (&self.resource, format!("[ERROR - {why}.: []]"));
         let text = format!("OASValidation {step} with resource \"{resource}\": failed with reason: \"{reason}\"");
         state.set(self.shown[0], text.as_str());

@@ -1,0 +1,50 @@
+//! Keeps the routes of the app's subscriptions across a restart of the node. They stay closed to the ingress if the app
+//! then fails to name them.
+//!
+//! The node runs on if it cannot read or write the file, because a sound app names its routes again.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use callboard_base::tasks::{TaskKind, Tasks};
+use callboard_sidecar::app::callback_routes::{CallbackRoutes, RouteSet};
+use tokio::sync::watch;
+
+use crate::disk::{read_line, write_line};
+
+/// The file in the folder of the notes about the app: its id and its routes. It exists only if the app has had routes.
+const KNOWN_ROUTES: &str = "callback-routes";
+
+/// Restores the routes from `dir`, and saves each change. Call it before the app is asked.
+pub fn keep(routes: &CallbackRoutes, app_id: &str, dir: &Path, tasks: &Tasks) {
+    let path = dir.join(KNOWN_ROUTES);
+    match read(&path, app_id) {
+        Ok(known) => routes.set_listed(known.iter().map(String::as_str)),
+        Err(error) => tracing::warn!(file = %path.display(), %error, "the app's earlier routes are not known"),
+    }
+    tasks.spawn(TaskKind::Service, "known-routes", follow(routes.listed(), app_id.to_owned(), path, tasks.clone()));
+}
+
+/// Another app may have had the same address, and so the same folder.
+fn read(path: &Path, app_id: &str) -> io::Result<RouteSet> {
+    let Some(line) = read_line(path)? else { return Ok(RouteSet::new()) };
+    let (of_app, routes): (String, RouteSet) = serde_json::from_str(&line)?;
+    Ok(if of_app == app_id { routes } else { RouteSet::new() })
+}
+
+async fn follow(mut listed: watch::Receiver<Arc<RouteSet>>, app_id: String, path: PathBuf, tasks: Tasks) {
+    loop {
+        tokio::select! {
+            biased;
+            () = tasks.stopping() => return,
+            Ok(()) = listed.changed() => {}
+        }
+        let line = serde_json::to_string(&(&app_id, &**listed.borrow_and_update()));
+        let file = path.clone();
+        let written = tokio::task::spawn_blocking(move || write_line(&file, &line?)).await;
+        if let Err(error) = written.unwrap_or_else(|ended| Err(ended.into())) {
+            tracing::warn!(file = %path.display(), %error, "a restart would forget the app's routes");
+        }
+    }
+}

@@ -1,0 +1,270 @@
+//! One comparison of a condition, in all readings of the request.
+
+use callboard_engine::policy::path_readings::folded;
+
+use super::readings::{RequestName, RequestReadings};
+use super::{CompareOperator, ConditionOperand, UndecidedCondition, ValueMatcher};
+use crate::extract::java_regex::TooManySteps;
+use crate::message::HttpMessage;
+use crate::message::host::host_name;
+use crate::variable::{FlowState, FlowValue, VariableId};
+
+#[derive(Debug, Clone)]
+pub(crate) struct ValueComparison {
+    left: ConditionOperand,
+    operator: CompareOperator,
+    right: ConditionOperand,
+    /// The compiled pattern, if the right side is known when the proxy is deployed.
+    matcher: Option<ValueMatcher>,
+    /// The same for a server that ignores case.
+    folded_matcher: Option<ValueMatcher>,
+}
+
+/// A comparison as a rule about the text on one of its sides.
+struct TextRule<'a> {
+    comparison: &'a ValueComparison,
+    /// `Equal` in the place of `NotEqual`, because any spelling of the text may be the one that is equal.
+    operator: CompareOperator,
+    is_left: bool,
+    other: &'a FlowValue,
+}
+
+impl ValueComparison {
+    /// # Errors
+    ///
+    /// The right side is no pattern for this operator.
+    pub fn new(left: ConditionOperand, operator: CompareOperator, right: ConditionOperand) -> Result<Self, String> {
+        let mut comparison = Self { left, operator, right, matcher: None, folded_matcher: None };
+        if let ConditionOperand::Literal(Some(pattern)) = &comparison.right
+            && matches!(operator, CompareOperator::Matches | CompareOperator::JavaRegex | CompareOperator::MatchesPath)
+        {
+            let pattern = pattern.to_text();
+            comparison.matcher = Some(ValueMatcher::new(operator, &pattern)?);
+            comparison.folded_matcher = Some(ValueMatcher::new(operator, &folded_pattern(operator, &pattern))?);
+        }
+        Ok(comparison)
+    }
+
+    /// The readings in which it holds.
+    ///
+    /// # Errors
+    ///
+    /// The result depends on escapes in the client's path, the request names too many verbs, or a regular expression
+    /// reaches its limit.
+    pub fn readings(&self, state: &FlowState) -> Result<RequestReadings, UndecidedCondition> {
+        let left = self.left.read(state);
+        let right = self.right.read(state);
+        let is_negated = self.operator == CompareOperator::NotEqual;
+        let operator = if is_negated { CompareOperator::Equal } else { self.operator };
+        // After a fault or after the answer, no step guards a server.
+        let guards = !state.facts.is_error && state.facts.sent_at == 0 && !is_order(operator);
+        let mut of_name = None;
+        for (is_left, operand, value, other) in [(true, &self.left, &left, &right), (false, &self.right, &right, &left)]
+        {
+            let (Some((variable, text)), Some(other)) = (operand.variable_text(value.as_ref()), other) else {
+                continue;
+            };
+            let rule = TextRule { comparison: self, operator, is_left, other };
+            if let Some(path) = &state.facts.unclear_path {
+                path.check(text, |text| rule.holds(text) == Ok(true))?;
+            }
+            for name in RequestName::ALL.into_iter().filter(|name| guards && name.is(variable, text, state)) {
+                let found = rule.readings(name, text, state)?;
+                let known = of_name.unwrap_or(found);
+                // Each reading counts that changes the result.
+                of_name = Some(if found.has_sent() { known & found } else { known | found });
+            }
+        }
+        Ok(match of_name {
+            Some(readings) if is_negated => !readings,
+            Some(readings) => readings,
+            None => RequestReadings::ALL.when(compare(self.operator, left, right, self.matcher.as_ref())?),
+        })
+    }
+}
+
+impl TextRule<'_> {
+    fn readings(
+        &self,
+        name: RequestName,
+        text: &str,
+        state: &FlowState,
+    ) -> Result<RequestReadings, UndecidedCondition> {
+        match name {
+            RequestName::Verb => self.of_verb(text, state),
+            RequestName::Host => Ok(self.of_host(text)?),
+            RequestName::HostCopy => {
+                let as_host = self.of_host(text)?;
+                Ok(RequestReadings::ALL.when(as_host.has_sent()) | (as_host & RequestReadings::ANY_PORT))
+            }
+            RequestName::Path => {
+                let readings = self.of_path(text)?;
+                if let Some(path) = &state.facts.unclear_path {
+                    path.check(text, |text| self.of_path(text) != Ok(RequestReadings::NONE))?;
+                }
+                Ok(readings)
+            }
+        }
+    }
+
+    fn of_verb(&self, verb: &str, state: &FlowState) -> Result<RequestReadings, UndecidedCondition> {
+        let as_sent = self.holds(verb)?;
+        // Steps for the answer to GET expect a body. They could put an empty one into a cache.
+        let is_like_get = verb == "HEAD" && state.resolve(VariableId::MESSAGE) == VariableId::REQUEST;
+        let as_get = as_sent || (is_like_get && self.holds("GET")?);
+        let mut readings = RequestReadings::SENT_VERB.when(as_sent) | RequestReadings::HEAD_AS_GET.when(as_get);
+        let mut others = state.message(VariableId::REQUEST).into_iter().flat_map(HttpMessage::other_verbs);
+        for of_other in RequestReadings::OTHER_VERBS {
+            readings = readings | of_other.when(others.next().map_or(Ok(as_sent), |other| self.holds(&other))?);
+        }
+        if others.next().is_some() { Err(UndecidedCondition::Readings) } else { Ok(readings) }
+    }
+
+    fn of_host(&self, host: &str) -> Result<RequestReadings, TooManySteps> {
+        let name = host_name(host);
+        // The client chooses the port in its header, so it may have left out the one that the rule names.
+        let rule = self.other.to_text();
+        let with_port_of_rule = format!("{name}{}", &rule[host_name(&rule).len()..]);
+        Ok(RequestReadings::ALL.when(self.holds(host)?)
+            | RequestReadings::WITHOUT_PORT.when(self.holds_in_any_case(name)? || self.holds_in_any_case(host)?)
+            | RequestReadings::ANY_PORT.when(self.holds_in_any_case(&with_port_of_rule)?))
+    }
+
+    fn of_path(&self, text: &str) -> Result<RequestReadings, TooManySteps> {
+        let by_case = |text: &str| -> Result<_, TooManySteps> {
+            let exact = (!RequestReadings::ANY_CASE).when(self.holds(text)?);
+            Ok(exact | RequestReadings::ANY_CASE.when(self.holds_in_any_case(text)?))
+        };
+        let as_sent = by_case(text)?;
+        let (path, query) = text.split_at(text.find('?').unwrap_or(text.len()));
+        let bare = path.trim_end_matches('/');
+        let mut any_slash = if bare == path { as_sent } else { by_case(&format!("{bare}{query}"))? };
+        if bare.is_empty() || self.names_final_slash() {
+            any_slash = any_slash | by_case(&format!("{bare}/{query}"))?;
+        }
+        Ok((as_sent & !RequestReadings::ANY_FINAL_SLASH) | (any_slash & RequestReadings::ANY_FINAL_SLASH))
+    }
+
+    /// A rule for `/admin/` is one for `/admin`, too. One for all below `/admin/`, or for each final slash, is not.
+    fn names_final_slash(&self) -> bool {
+        let FlowValue::Text(rule) = self.other else { return false };
+        let Some(before) = rule.trim_end_matches('$').strip_suffix('/') else { return false };
+        let names_path = before.contains(char::is_alphanumeric);
+        names_path && self.operator != CompareOperator::StartsWith
+    }
+
+    fn holds(&self, text: &str) -> Result<bool, TooManySteps> {
+        self.compare_with(text, self.other.clone(), self.comparison.matcher.as_ref())
+    }
+
+    fn holds_in_any_case(&self, text: &str) -> Result<bool, TooManySteps> {
+        let matcher = self.comparison.folded_matcher.as_ref();
+        let other = if let (FlowValue::Text(other), None) = (self.other, matcher) {
+            FlowValue::Text(folded_pattern(self.operator, other))
+        } else {
+            self.other.clone()
+        };
+        let small = folded(text);
+        // The classes of a regular expression may ask for capital letters.
+        let keeps_case = self.operator == CompareOperator::JavaRegex && small != text;
+        Ok((keeps_case && self.compare_with(text, other.clone(), matcher)?)
+            || self.compare_with(&small, other, matcher)?)
+    }
+
+    fn compare_with(&self, text: &str, other: FlowValue, matcher: Option<&ValueMatcher>) -> Result<bool, TooManySteps> {
+        if self.is_left {
+            compare(self.operator, Some(text.into()), Some(other), matcher)
+        } else {
+            compare(self.operator, Some(other), Some(text.into()), matcher)
+        }
+    }
+}
+
+fn is_order(operator: CompareOperator) -> bool {
+    use CompareOperator as Is;
+    matches!(operator, Is::Greater | Is::GreaterOrEqual | Is::Less | Is::LessOrEqual)
+}
+
+/// The right side of a comparison for a server that ignores case. The classes of a regular expression stay as they are:
+/// `[A-Z]` is about the case itself.
+fn folded_pattern(operator: CompareOperator, pattern: &str) -> String {
+    if operator != CompareOperator::JavaRegex {
+        return folded(pattern).into_owned();
+    }
+    let mut written = "(?i)".to_owned();
+    let mut depth = 0_usize;
+    let mut letters = pattern.chars().peekable();
+    while let Some(letter) = letters.next() {
+        if letter == '[' && depth == 0 {
+            written.push_str("(?-i:");
+        }
+        written.push(letter);
+        match letter {
+            '\\' => written.extend(letters.next()),
+            '[' => {
+                depth += 1;
+                // A bracket at the beginning of a class does not end it.
+                written.extend(letters.next_if_eq(&'^'));
+                written.extend(letters.next_if_eq(&']'));
+            }
+            ']' if depth > 0 => {
+                depth -= 1;
+                written.extend((depth == 0).then_some(')'));
+            }
+            _ => {}
+        }
+    }
+    written
+}
+
+fn compare(
+    operator: CompareOperator,
+    left: Option<FlowValue>,
+    right: Option<FlowValue>,
+    matcher: Option<&ValueMatcher>,
+) -> Result<bool, TooManySteps> {
+    use CompareOperator as Is;
+    let (left, right) = match (left, right) {
+        (Some(left), Some(right)) => (left, right),
+        // The vendor's published rules for null. By these rules `null > 1` is true.
+        (None, None) => {
+            return Ok(matches!(operator, Is::Equal | Is::EqualIgnoringCase | Is::GreaterOrEqual | Is::LessOrEqual));
+        }
+        (None, Some(_)) => return Ok(matches!(operator, Is::NotEqual | Is::Greater | Is::Less)),
+        (Some(_), None) => return Ok(matches!(operator, Is::NotEqual | Is::GreaterOrEqual | Is::LessOrEqual)),
+    };
+    Ok(match operator {
+        Is::Equal => is_equal(&left, &right),
+        Is::NotEqual => !is_equal(&left, &right),
+        Is::EqualIgnoringCase => left.to_text().to_lowercase() == right.to_text().to_lowercase(),
+        Is::StartsWith => left.to_text().starts_with(&right.to_text()),
+        Is::Greater => order(&left, &right).is_gt(),
+        Is::GreaterOrEqual => order(&left, &right).is_ge(),
+        Is::Less => order(&left, &right).is_lt(),
+        Is::LessOrEqual => order(&left, &right).is_le(),
+        Is::Matches | Is::JavaRegex | Is::MatchesPath => match matcher {
+            Some(matcher) => matcher.matches(&left.to_text())?,
+            None => match ValueMatcher::new(operator, &right.to_text()) {
+                Ok(matcher) => matcher.matches(&left.to_text())?,
+                Err(_) => false,
+            },
+        },
+    })
+}
+
+/// A text equals a number if it is that number.
+fn is_equal(left: &FlowValue, right: &FlowValue) -> bool {
+    let is_number = |value: &FlowValue| matches!(value, FlowValue::Integer(_) | FlowValue::Float(_));
+    match (left.to_number(), right.to_number()) {
+        (Some(left_number), Some(right_number)) if is_number(left) || is_number(right) => left_number == right_number,
+        _ => left.to_text() == right.to_text(),
+    }
+}
+
+/// By number if both are numbers, else by text.
+fn order(left: &FlowValue, right: &FlowValue) -> std::cmp::Ordering {
+    match (left.to_number(), right.to_number()) {
+        (Some(left), Some(right)) => left.total_cmp(&right),
+        _ => left.to_text().cmp(&right.to_text()),
+    }
+}

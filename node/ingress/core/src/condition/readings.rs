@@ -1,0 +1,123 @@
+//! The ways in which a server may read the verb, the host and the path that a condition compares.
+//!
+//! A condition has one result for each reading of the request. A request must not skip a step that one of its readings
+//! would run. There are two kinds of readings:
+//!
+//! - **Usual** ones are those of all servers: the request as it was sent, `HEAD` as `GET`, the host without its port.
+//!   Honest clients rely on them, so their steps run.
+//! - The others are those of some servers: the path in another case or without its final slash, another verb that the
+//!   request names. Their steps may grant something, too, and so they do not run. The request is refused instead.
+//!
+//! Escapes in a path are checked apart from this: see `UnclearPath`.
+
+use std::ops::{BitAnd, BitOr, Not};
+
+use callboard_engine::policy::verb_readings::MAX_OTHER_VERBS;
+
+use crate::variable::part::MessagePart;
+use crate::variable::{FlowState, VariableId};
+
+/// A set of readings, one in each bit. A reading is one choice for the verb, one for the host, and one for the path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct RequestReadings(u64);
+
+impl RequestReadings {
+    pub const ALL: Self = Self(u64::MAX);
+    pub const NONE: Self = Self(0);
+
+    /// Each verb has 16 bits.
+    pub const SENT_VERB: Self = Self(0xffff);
+    pub const HEAD_AS_GET: Self = Self(0xffff << 16);
+    pub const OTHER_VERBS: [Self; MAX_OTHER_VERBS] = [Self(0xffff << 32), Self(0xffff << 48)];
+    /// Each of these four choices divides the bits of a verb in another way.
+    pub const WITHOUT_PORT: Self = Self(0xff00_ff00_ff00_ff00);
+    pub const ANY_PORT: Self = Self(0xf0f0_f0f0_f0f0_f0f0);
+    pub const ANY_CASE: Self = Self(0xcccc_cccc_cccc_cccc);
+    pub const ANY_FINAL_SLASH: Self = Self(0xaaaa_aaaa_aaaa_aaaa);
+
+    /// These readings if a comparison `holds` in them, and otherwise none.
+    pub fn when(self, holds: bool) -> Self {
+        if holds { self } else { Self::NONE }
+    }
+
+    /// Whether the request as it was sent is among them.
+    pub fn has_sent(self) -> bool {
+        self.0 & 1 != 0
+    }
+
+    pub fn has_usual(self) -> bool {
+        let unusual = Self::ANY_PORT | Self::ANY_CASE | Self::ANY_FINAL_SLASH;
+        self & (Self::SENT_VERB | Self::HEAD_AS_GET) & !unusual != Self::NONE
+    }
+}
+
+impl BitAnd for RequestReadings {
+    type Output = Self;
+
+    fn bitand(self, other: Self) -> Self {
+        Self(self.0 & other.0)
+    }
+}
+
+impl BitOr for RequestReadings {
+    type Output = Self;
+
+    fn bitor(self, other: Self) -> Self {
+        Self(self.0 | other.0)
+    }
+}
+
+impl Not for RequestReadings {
+    type Output = Self;
+
+    fn not(self) -> Self {
+        Self(!self.0)
+    }
+}
+
+/// A part of the client's request that has several readings.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RequestName {
+    Verb,
+    Host,
+    /// A text that equals the host. A client can make its host equal a claim, so no other reading of it is usual.
+    HostCopy,
+    /// The path, some of its names, or a text that contains it.
+    Path,
+}
+
+impl RequestName {
+    pub const ALL: [Self; 4] = [Self::Verb, Self::Host, Self::HostCopy, Self::Path];
+
+    /// Whether a variable with this value is this part. Policies copy and cut the parts, so the variables of policies are
+    /// known by their text. Such a variable may look like several parts.
+    pub fn is(self, variable: VariableId, value: &str, state: &FlowState) -> bool {
+        let entry = state.names().entry(variable);
+        let part = entry.part.as_ref().filter(|(message, _)| state.message(*message).is_some()).map(|(_, part)| part);
+        let is_of_policy = part.is_none() && entry.context.is_none() && entry.constant.is_none();
+        match self {
+            Self::Verb => {
+                (is_of_policy || part == Some(&MessagePart::Verb))
+                    && state.message(VariableId::REQUEST).is_some_and(|request| request.verb == value)
+            }
+            Self::Host => {
+                matches!(part, Some(MessagePart::Header(name, _)) if name == "host" || name == "x-forwarded-host")
+                    || &*entry.name == "client.host"
+            }
+            Self::HostCopy => is_of_policy && !value.is_empty() && value == state.facts.client.host,
+            Self::Path => {
+                matches!(part, Some(MessagePart::Path | MessagePart::Uri))
+                    || ["proxy.pathsuffix", "proxy.url", "request.url", "ingress.actor.method"].contains(&&*entry.name)
+                    || (is_of_policy && is_of_path(value, &state.facts.path_suffix))
+            }
+        }
+    }
+}
+
+fn is_of_path(value: &str, path_suffix: &str) -> bool {
+    // A policy may have changed the case.
+    let names = |text: &str| format!("/{}/", text.trim_matches('/').to_ascii_lowercase());
+    let value = names(value.split('?').next().unwrap_or_default());
+    let path = names(path_suffix);
+    path != "//" && (path.contains(&value) || value.contains(&path))
+}

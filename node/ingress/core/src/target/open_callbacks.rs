@@ -1,0 +1,41 @@
+//! The callbacks of an app that a route or a connection opens by name. The node of the app refuses all others.
+
+use crate::message::HttpMessage;
+
+/// Each is open only as it is written: another spelling could be another callback.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct OpenCallbacks(Vec<NamedCallback>);
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct NamedCallback {
+    /// `None`: all verbs. `GET` includes `HEAD`.
+    verb: Option<String>,
+    /// As the app gets it.
+    path: String,
+}
+
+impl OpenCallbacks {
+    /// Reads entries such as `/paid` or `GET /orders`. `None`: one has another form.
+    pub fn parse<'a>(entries: impl IntoIterator<Item = &'a str>) -> Option<Self> {
+        entries.into_iter().map(NamedCallback::parse).collect::<Option<_>>().map(Self)
+    }
+
+    /// Whether the path of the request is open for each verb that a server may read in it.
+    pub fn contains(&self, request: &HttpMessage) -> bool {
+        let is_open = |verb: &String| self.0.iter().any(|named| named.path == request.path && named.has_verb(verb));
+        is_open(&request.verb) && request.other_verbs().iter().all(is_open)
+    }
+}
+
+impl NamedCallback {
+    fn parse(entry: &str) -> Option<Self> {
+        let (verb, path) = entry.trim().rsplit_once(' ').unwrap_or(("", entry.trim()));
+        let is_path = path.starts_with('/') && !path.contains(['*', '?']);
+        let is_valid = is_path && verb.bytes().all(|letter| letter.is_ascii_uppercase());
+        is_valid.then(|| Self { verb: (!verb.is_empty()).then(|| verb.to_owned()), path: path.to_owned() })
+    }
+
+    fn has_verb(&self, verb: &str) -> bool {
+        self.verb.as_deref().is_none_or(|own| own == verb || (own == "GET" && verb == "HEAD"))
+    }
+}
