@@ -5,7 +5,7 @@
 //!
 //! An eighth of the limit is for the store. Three sixteenths are for what no client controls or what lasts only for a
 //! moment: listeners, logs, links to other nodes, name look-ups, refusals, and the nearly empty store of a node beside
-//! a shared one. The few connections of the console are there, too.
+//! a shared one. The few connections of the console and those to script processes are there, too.
 //! The rest is divided by weights among the parts that the node has.
 
 use std::sync::{Arc, LazyLock, OnceLock};
@@ -71,6 +71,8 @@ pub struct DescriptorBudget {
     pub to_targets: usize,
     /// Websockets that pass through the node. Each has a connection to its server.
     pub websockets: usize,
+    /// Connections to the processes that run scripts.
+    pub scripts: usize,
     /// Files of the store. `None`: it needs no limit.
     pub store: Option<usize>,
 }
@@ -97,6 +99,7 @@ impl DescriptorBudget {
             to_services: share(2),
             to_targets: share(6),
             websockets: share(2).min(2_000),
+            scripts: (limit / 32).min(512),
             store: Some(limit / 8).filter(|files| *files < ALL_FILES),
         }
     }

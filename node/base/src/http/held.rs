@@ -19,6 +19,13 @@ const SMALL_ANSWER: usize = 64 << 10;
 /// The bodies of this process.
 static BODIES: BodyMemory = BodyMemory { held: AtomicU64::new(0), limit: AtomicU64::new(u64::MAX) };
 
+/// The large heads of HTTP/2 requests. They have a limit of their own, because a client needs no token to send them.
+static HEADS: BodyMemory = BodyMemory { held: AtomicU64::new(0), limit: AtomicU64::new(64 << 20) };
+/// So many bytes of each head do not count.
+const SMALL_HEAD: usize = 16 << 10;
+/// What a header needs besides its text, in a map that has just doubled its capacity.
+const FIELD_BYTES: usize = 144;
+
 #[derive(Debug)]
 struct BodyMemory {
     held: AtomicU64,
@@ -70,6 +77,14 @@ impl HeldMemory {
         Ok(memory)
     }
 
+    /// For the head of an HTTP/2 request with so many fields and bytes. `None`: it needs more than 16 KiB, and such
+    /// heads hold 64 MiB together.
+    pub fn of_head(fields: usize, bytes: usize) -> Option<Self> {
+        let memory = Self::within(&HEADS);
+        memory.grow_to((fields * FIELD_BYTES + bytes).saturating_sub(SMALL_HEAD) as u64).ok()?;
+        Some(memory)
+    }
+
     /// For an answer, or for a body that the node keeps after its request has ended. It counts even above the limit, so
     /// that new bodies are refused.
     pub fn without_limit(bytes: u64) -> Self {
@@ -95,8 +110,18 @@ impl HeldMemory {
         self.grow_by(bytes.saturating_sub(self.bytes()))
     }
 
+    /// As [`grow_to`](Self::grow_to), for memory that can also shrink.
+    ///
+    /// # Errors
+    ///
+    /// As [`HeldMemory::of_body`].
+    pub fn resize(&self, bytes: u64) -> Result<(), BodyMemoryFull> {
+        self.shrink_by(self.bytes().saturating_sub(bytes));
+        self.grow_to(bytes)
+    }
+
     /// The limit for all bodies, in bytes.
-    pub(crate) fn limit(&self) -> u64 {
+    pub fn limit(&self) -> u64 {
         self.of.limit.load(Ordering::Relaxed)
     }
 

@@ -22,6 +22,7 @@ use tonic::body::Body;
 use tonic::codegen::Service;
 
 use super::handshake::{self, HandshakeError};
+use super::outbox::MAX_MESSAGE;
 use crate::mtls::SecuredLinks;
 
 const STREAM_WINDOW: u32 = 1 << 20;
@@ -32,6 +33,30 @@ const STREAMS: u32 = 2_048;
 /// Longest header list. Invocations carry gRPC metadata and headers that nodes add. A longer list would end the
 /// connection and with it all requests that share it.
 pub const HEADERS: u32 = 16 << 20;
+
+/// What an accepted connection may use. Sizes are bytes.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct DiallerLimits {
+    streams: u32,
+    headers: u32,
+    stream_window: u32,
+    connection_window: u32,
+    /// One message of a link.
+    pub message: usize,
+}
+
+impl DiallerLimits {
+    pub const MEMBER: Self = Self {
+        streams: STREAMS,
+        headers: HEADERS,
+        stream_window: STREAM_WINDOW,
+        connection_window: CONNECTION_WINDOW,
+        message: MAX_MESSAGE,
+    };
+    /// Enough to send a hello or the head of an invocation, and to get the refusal. HTTP/2 begins with these windows.
+    pub const STRANGER: Self =
+        Self { streams: 2, headers: 16 << 10, stream_window: 65_535, connection_window: 65_535, message: 4 << 10 };
+}
 
 /// When to ping a silent peer, and how long to wait for its answer.
 #[derive(Debug, Clone, Copy)]
@@ -92,14 +117,18 @@ pub(super) async fn connect(
 }
 
 /// The settings of the accepting side.
-pub(super) fn server(tasks: &Tasks, keep_alive: KeepAlive) -> hyper::server::conn::http2::Builder<TaskSpawner> {
+pub(super) fn server(
+    tasks: &Tasks,
+    keep_alive: KeepAlive,
+    limits: DiallerLimits,
+) -> hyper::server::conn::http2::Builder<TaskSpawner> {
     let mut builder = hyper::server::conn::http2::Builder::new(TaskSpawner(tasks.clone()));
     builder
         .timer(TokioTimer::new())
-        .max_concurrent_streams(STREAMS)
-        .max_header_list_size(HEADERS)
-        .initial_stream_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW)
+        .max_concurrent_streams(limits.streams)
+        .max_header_list_size(limits.headers)
+        .initial_stream_window_size(limits.stream_window)
+        .initial_connection_window_size(limits.connection_window)
         .max_send_buf_size(SEND_BUFFER)
         .keep_alive_interval(keep_alive.every)
         .keep_alive_timeout(keep_alive.timeout);

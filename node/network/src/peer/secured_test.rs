@@ -7,6 +7,7 @@ use callboard_machine::meta::ClusterSecret;
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::rig_test::*;
 use super::session::{PeerSession, SessionOutbound};
@@ -260,4 +261,49 @@ async fn the_first_invocation_of_an_open_connection_may_be_repeated_if_the_permi
     member.peers.secured().unwrap().end_permissive();
     may_be_repeated(early).await;
     may_be_repeated(connect().await).await;
+}
+
+/// Begins HTTP/2 without TLS. Returns the connection, and the entries of the node's SETTINGS frame.
+async fn plain_http2(node: &PeerNode) -> std::io::Result<(tokio::net::TcpStream, Vec<(u16, u32)>)> {
+    let mut stream = tokio::net::TcpStream::connect(node.address).await?;
+    stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await?;
+    let mut head = [0; 9];
+    stream.read_exact(&mut head).await?;
+    let mut settings = Vec::new();
+    for _ in 0..head[2] / 6 {
+        settings.push((stream.read_u16().await?, stream.read_u32().await?));
+    }
+    Ok((stream, settings))
+}
+
+/// A node that closes no connection because of its age.
+fn patient(secured: Option<SecuredLinks>) -> PeerNode {
+    let config = PeerConfig { hello_timeout: LONG * 10, keep_alive: LONG * 10, ..config() };
+    PeerNode::secured("127.0.0.1:0", identity(2), config, echo(), secured)
+}
+
+#[tokio::test]
+async fn strangers_get_few_connections_with_tiny_limits_and_keep_no_member_out() {
+    let dialled = patient(Some(SecuredLinks::new(material(&[1]))));
+    let mut strangers = Vec::new();
+    for _ in 0..server::REFUSED_CONNECTIONS {
+        strangers.push(plain_http2(&dialled).await.unwrap());
+    }
+    // Streams, window, frame and headers: RFC 9113, 6.5.2.
+    assert_eq!(strangers[0].1, [(3, 2), (4, 65_535), (5, 16_384), (6, 16_384)]);
+    assert!(plain_http2(&dialled).await.is_err());
+    let member = node(1, &[1], echo());
+    member.knows(&dialled);
+    assert_eq!(member.ask(&dialled, "x").await.unwrap(), "x");
+}
+
+#[tokio::test]
+async fn a_header_that_is_repeated_by_its_index_ends_its_connection_also_without_mtls() {
+    for secured in [Some(SecuredLinks::new(material(&[1]))), None] {
+        let dialled = patient(secured);
+        let (mut stream, _) = plain_http2(&dialled).await.unwrap();
+        let unfinished_block = [&[0, 0x40, 0, 1, 0, 0, 0, 0, 1][..], &[0x90; 0x4000]].concat();
+        stream.write_all(&unfinished_block).await.unwrap();
+        assert!(tokio::time::timeout(LONG, stream.read_to_end(&mut Vec::new())).await.is_ok());
+    }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use callboard_base::clock;
 use callboard_base::http::client::egress;
-use callboard_base::http::server::{ConnectionPlace, ConnectionTable};
+use callboard_base::http::server::{ConnectionPlace, ConnectionTable, HeaderGuard};
 use callboard_base::sockets::{BoundTcp, TcpListener, TcpStream};
 use callboard_base::tasks::{self, Tasks};
 use callboard_proto::peer::frame::Content;
@@ -33,8 +33,7 @@ use super::directory::AddressDirectory;
 use super::handlers::PeerHandlers;
 use super::handshake::{self, AcceptedStream, DiallerStanding, RefusedDialler};
 use super::hello::{self, GenerationSeen, HelloRefusal, NodeIdentity, PeerIntroduction};
-use super::http2::{self, KeepAlive};
-use super::outbox::MAX_MESSAGE;
+use super::http2::{self, DiallerLimits, KeepAlive};
 use super::processes::{LinkedProcesses, ProcessLink};
 use super::requests::{INVOKE_PATH, PeerRequests, RequestCaller};
 use super::session::{PeerSession, SessionOutbound};
@@ -49,6 +48,8 @@ const PLAIN_CALLS_END_WITHIN: Duration = Duration::from_secs(10);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Refused peers that are remembered, so that each refusal is logged once.
 const REFUSED_PEERS: usize = 256;
+/// Refused connections that are served at a time, to tell them the reason. Further ones are just closed.
+pub(super) const REFUSED_CONNECTIONS: usize = 128;
 /// How long a dismissed peer has to close the link itself.
 const FAREWELL: Duration = Duration::from_secs(1);
 
@@ -80,6 +81,7 @@ pub(super) struct LinkAcceptor {
     pub foreign: ForeignContacts,
     /// Refused peers, by id or by IP address, with the reason.
     refused_peers: Arc<Mutex<HashSet<(String, String)>>>,
+    refused_connections: Arc<Semaphore>,
     requests: Arc<OnceLock<Arc<dyn PeerRequests>>>,
 }
 
@@ -105,6 +107,7 @@ impl LinkAcceptor {
             other_users: dialler.other_users.clone(),
             foreign: ForeignContacts::default(),
             refused_peers: Arc::default(),
+            refused_connections: Arc::new(Semaphore::new(REFUSED_CONNECTIONS)),
             requests: Arc::default(),
         }
     }
@@ -246,6 +249,11 @@ impl PeerListener {
                        several users need --enable-mtls and the join token: see `callboard help mtls`";
             self.standing = DiallerStanding::Refused(why.into());
         }
+        let is_refused = matches!(self.standing, DiallerStanding::Refused(_));
+        let Ok(_counted) = is_refused.then(|| self.acceptor.refused_connections.try_acquire()).transpose() else {
+            one(&self.acceptor.counting.links_too_many);
+            return;
+        };
         let (ending, has_link) = (self.acceptor.closing.child_token(), Arc::<AtomicBool>::default());
         let distrusted = async {
             match (&secured, &self.standing) {
@@ -295,8 +303,9 @@ impl PeerListener {
             timeout: config.bulk.keep_alive_timeout,
         };
         let traffic = Arc::<RequestTraffic>::default();
-        let peers = PeerServer::new(self.clone()).max_decoding_message_size(MAX_MESSAGE);
         let is_refused = matches!(self.standing, DiallerStanding::Refused(_));
+        let limits = if is_refused { DiallerLimits::STRANGER } else { DiallerLimits::MEMBER };
+        let peers = PeerServer::new(self.clone()).max_decoding_message_size(limits.message);
         let has_switched = self.acceptor.secured.read().iter().flatten().any(SecuredLinks::began_permissive);
         // The dialler may be a node that switches to mTLS a moment later. It must be able to repeat its invocations.
         let is_late = is_refused && has_switched && matches!(stream, Either::Left(_));
@@ -330,8 +339,13 @@ impl PeerListener {
                 }
             })
         };
+        let stream = match self.standing {
+            // Strangers can fill the memory for large heads. That must not end the connection of a proven member.
+            DiallerStanding::Verified { .. } => Either::Left(stream),
+            DiallerStanding::Open | DiallerStanding::Refused(_) => Either::Right(HeaderGuard::new(stream)),
+        };
         let connection =
-            http2::server(&self.acceptor.tasks, keep_alive).serve_connection(TokioIo::new(stream), service);
+            http2::server(&self.acceptor.tasks, keep_alive, limits).serve_connection(TokioIo::new(stream), service);
         let mut connection = std::pin::pin!(connection);
         let (mut asked_to_end, mut seen) = (false, 0);
         let (mut closing, mut is_closing) = (std::pin::pin!(ending.cancelled()), false);

@@ -21,18 +21,27 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use super::activity::{ConnectionActivity, ConnectionVerdict, HeadProgress, RequestInFlight};
 use super::table::ConnectionPlace;
 use super::unread::{RequestTasks, WaitingAnswer};
-use super::{OpenCount, RequestHandler, ServedAnswer, ServerProtocols, ServerShared, ServerStream, upgrade};
+use super::{
+    HeaderGuard, OpenCount, OpenCounter, RequestHandler, ServedAnswer, ServerProtocols, ServerShared, ServerStream,
+    upgrade,
+};
 use crate::clock;
 use crate::http::body;
 use crate::http::client::egress;
 use crate::http::error::text;
+use crate::http::held::HeldMemory;
 use crate::http::{CONNECTION_WINDOW, MAX_HEADERS};
 
 /// The first bytes of an HTTP/2 connection.
 pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// The most concurrent requests of an HTTP/2 connection. An SDK sends all calls of its app over one connection, and one
 /// call may wait until another is answered. So this is more than the requests that the node handles at a time.
-const STREAMS: u32 = 20_000;
+/// All connections of a server share this number: a request costs its client only a few bytes.
+pub(super) const STREAMS: u32 = 20_000;
+/// Each connection can have so many requests besides the shared ones.
+const RESERVED_STREAMS: usize = 8;
+/// The most concurrent requests of a connection to a port for strangers.
+const PUBLISHED_STREAMS: u32 = 256;
 const STREAM_WINDOW: u32 = 256 * 1024;
 /// How many bytes of an answer an HTTP/2 connection buffers for a slow client.
 const SEND_BUFFER: usize = 256 * 1024;
@@ -170,29 +179,37 @@ pub(super) async fn serve_http2<S: ServerStream, H: RequestHandler>(
 ) -> Result<(), BoxError> {
     let activity = stream.activity.clone();
     let service = {
-        let (activity, limit) = (activity.clone(), shared.limits.head);
+        let activity = activity.clone();
+        let reserved = OpenCounter::new(RESERVED_STREAMS);
         service_fn(move |request: Request<Incoming>| {
             let in_flight = activity.on_request();
             let handler = handler.clone();
+            // A refused request is dropped here, and does not wait for its task.
+            let place = reserved.take().or_else(|| shared.streams.take());
+            let admitted = place.zip(HeldMemory::of_head(request.headers().len(), head_size(&request)));
+            let admitted =
+                admitted.map(|held| (held, refuse_head::<H>(&request, shared.limits.head).map_or(Ok(request), Err)));
             async move {
-                let answer = match refuse_head::<H>(&request, limit) {
-                    Some(refusal) => refusal,
-                    None => handler.handle(request).await,
+                // This code says that the request had no effect (RFC 9113, 8.7).
+                let ((place, _memory), head) = admitted.ok_or(h2::Reason::REFUSED_STREAM)?;
+                let answer = match head {
+                    Ok(request) => handler.handle(request).await,
+                    Err(refusal) => refusal,
                 };
-                Ok::<_, Infallible>(serving(answer, in_flight))
+                Ok::<_, h2::Error>(serving(answer, in_flight).map(|body| ServedBody { _stream: Some(place), ..body }))
             }
         })
     };
     let connection = http2::Builder::new(RequestTasks { tasks: shared.tasks.clone(), unread: shared.limits.unread })
         .timer(TokioTimer::new())
-        .max_concurrent_streams(STREAMS)
+        .max_concurrent_streams(if H::IS_PUBLISHED { PUBLISHED_STREAMS } else { STREAMS })
         .max_header_list_size(u32::try_from(shared.limits.head + HEAD_SLACK).unwrap_or(u32::MAX))
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_send_buf_size(SEND_BUFFER)
         .keep_alive_interval(PING_EVERY)
         .keep_alive_timeout(PING_TIMEOUT)
-        .serve_connection(TokioIo::new(stream), service);
+        .serve_connection(TokioIo::new(HeaderGuard::new(stream)), service);
     drive(shared, connection, &activity, HeadProgress::Hidden).await
 }
 
@@ -266,13 +283,21 @@ fn refuse_head<H: RequestHandler>(request: &Request<Incoming>, limit: usize) -> 
         let why = "a node does not call the APIs of a node for its callers";
         return Some(text(StatusCode::FORBIDDEN, why).map(ServedAnswer::from));
     }
-    // As HTTP/1.1 writes it: two bytes after each name, and two after each value.
-    let lines = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + 4);
-    let size = request.uri().path_and_query().map_or(0, |path| path.as_str().len()) + lines.sum::<usize>();
+    if request.headers().len() > MAX_HEADERS {
+        let why = format!("the request has more than {MAX_HEADERS} headers");
+        return Some(text(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, why).map(ServedAnswer::from));
+    }
+    let size = head_size(request);
     (size > limit).then(|| {
         let why = format!("the head of the request has {size} bytes, and {limit} are allowed: see --read-buffer-size");
         text(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, why).map(ServedAnswer::from)
     })
+}
+
+/// Bytes, as HTTP/1.1 writes them: two after each name, and two after each value.
+fn head_size(request: &Request<Incoming>) -> usize {
+    let lines = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + 4);
+    request.uri().path_and_query().map_or(0, |path| path.as_str().len()) + lines.sum::<usize>()
 }
 
 fn serving(response: Response<ServedAnswer>, in_flight: RequestInFlight) -> Response<ServedBody> {
@@ -280,6 +305,7 @@ fn serving(response: Response<ServedAnswer>, in_flight: RequestInFlight) -> Resp
         answer,
         waiting: WaitingAnswer::of_task(),
         in_flight,
+        _stream: None,
         ends_with_connection: false,
     })
 }
@@ -289,6 +315,8 @@ pub(super) struct ServedBody {
     answer: ServedAnswer,
     waiting: Option<Arc<WaitingAnswer>>,
     in_flight: RequestInFlight,
+    /// The place among the requests over HTTP/2.
+    _stream: Option<OpenCount>,
     /// HTTP/1.0 has no chunks. If such an answer breaks off, only a reset of the connection tells the client.
     ends_with_connection: bool,
 }

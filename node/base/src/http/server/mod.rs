@@ -6,7 +6,8 @@
 //! There are limits for the number of connections (503 above it), the size of a request's head (431 above it), the time
 //! in which a head must arrive, and the time that a connection may be idle. The handler decides how long an answer may
 //! take: during a request, a connection is cut only if its client does not read. If an HTTP/2 client does not read one
-//! of its answers, only this one ends (`unread`).
+//! of its answers, only this one ends (`unread`). Compressed headers are measured before they are decoded
+//! (`header_guard`).
 //!
 //! A server that has as many connections as it may closes idle ones before it refuses a client (`table`).
 //!
@@ -17,6 +18,7 @@
 
 mod activity;
 mod connection;
+mod header_guard;
 mod table;
 pub mod tls;
 mod unread;
@@ -28,6 +30,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use activity::{OpenCount, OpenCounter};
+pub use header_guard::HeaderGuard;
 use http::{Request, Response};
 use hyper::body::Incoming;
 pub use table::{ConnectionPlace, ConnectionTable};
@@ -123,6 +126,8 @@ struct ServerShared {
     /// The connections that the server still serves itself. It waits for these when it closes.
     connections: Arc<OpenCounter>,
     refusals: Arc<OpenCounter>,
+    /// The HTTP/2 requests in flight, beyond the first few of each connection.
+    streams: Arc<OpenCounter>,
 }
 
 /// How many connections above the limit are answered with 503 at a time: a sixteenth of the limit, and at most this
@@ -146,7 +151,9 @@ impl HttpServer {
         let (closing, cut) = (CancellationToken::new(), CancellationToken::new());
         let (table, connections) = (ConnectionTable::new(limits.connections), OpenCounter::new(usize::MAX));
         let refusals = OpenCounter::new((limits.connections / 16).clamp(1, REFUSALS));
-        Self { shared: Arc::new(ServerShared { tasks, limits, protocols, closing, cut, table, connections, refusals }) }
+        let streams = OpenCounter::new(connection::STREAMS as usize);
+        let shared = ServerShared { tasks, limits, protocols, closing, cut, table, connections, refusals, streams };
+        Self { shared: Arc::new(shared) }
     }
 
     /// Accepts connections on `listener` until the server closes.

@@ -465,3 +465,55 @@ async fn a_unix_socket_is_served_like_a_port() {
     assert!(text.ends_with("GET /x HTTP/1.1 "), "{text}");
     rig.end().await;
 }
+
+/// A connection on which the windows of all streams are closed, so that no answer can end.
+async fn stalled_http2(rig: &ServerRig) -> TcpStream {
+    let mut stream = rig.connect().await;
+    let settings = [0, 0, 6, SETTINGS, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 0];
+    stream.write_all(&[connection::PREFACE, &settings].concat()).await.unwrap();
+    stream
+}
+
+/// Sends a request, and returns the head of its answer, or its reset.
+async fn reaction(stream: &mut TcpStream, request: &[u8]) -> Frame {
+    stream.write_all(request).await.unwrap();
+    loop {
+        let frame = frame(stream).await;
+        if [HEADERS, RESET].contains(&frame.kind) {
+            return frame;
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_header_that_is_repeated_by_its_index_is_refused_also_below_the_limit_of_bytes() {
+    let rig = ServerRig::new(ServerProtocols::H2c, ServerLimits { head: 4 << 20, ..ServerLimits::default() });
+    let repeating = |number: u32, times: usize| {
+        let mut request = [get(number), vec![0x90; times]].concat();
+        let length = (request.len() - 9) as u16;
+        request[1..3].copy_from_slice(&length.to_be_bytes());
+        request
+    };
+    let mut stream = stalled_http2(&rig).await;
+    assert_eq!(reaction(&mut stream, &repeating(1, 512)).await.payload[0], 0x88, "status 200");
+    assert_ne!(reaction(&mut stream, &repeating(3, 513)).await.payload[0], 0x88);
+    stream.write_all(&repeating(5, 2_000)).await.unwrap();
+    tokio::time::timeout(Duration::from_secs(30), read_to_close(&mut stream)).await.expect("the connection is cut");
+    assert_eq!(rig.echo.count.load(Ordering::SeqCst), 1);
+    rig.end().await;
+}
+
+#[tokio::test]
+async fn http2_connections_share_one_limit_of_requests_and_each_keeps_a_few() {
+    let rig = ServerRig::new(ServerProtocols::H2c, ServerLimits::default());
+    let of_others: Vec<_> = std::iter::from_fn(|| rig.server.shared.streams.take()).collect();
+    let mut stream = stalled_http2(&rig).await;
+    for number in (1..17).step_by(2) {
+        assert_eq!(reaction(&mut stream, &get(number)).await.kind, HEADERS);
+    }
+    assert_eq!(reaction(&mut stream, &get(17)).await.payload, u32::from(h2::Reason::REFUSED_STREAM).to_be_bytes());
+    drop(of_others);
+    assert_eq!(reaction(&mut stream, &get(19)).await.kind, HEADERS);
+    drop(stream);
+    rig.end().await;
+}
