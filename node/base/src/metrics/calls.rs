@@ -11,7 +11,7 @@ use prometheus::proto::MetricType::COUNTER;
 use prometheus::proto::{Counter, Metric, MetricFamily};
 use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounterVec, Opts};
 
-use super::path_labels::{BoundedLabel, OTHER, PathLabels};
+use super::path_labels::{BoundedLabel, LabelEvidence, OTHER, PathLabels};
 use super::spec::MetricsSpec;
 use super::{Metrics, computed_by};
 use crate::http::grpc;
@@ -129,7 +129,10 @@ impl HttpCalls {
     }
 
     pub fn record(&self, call: &HttpCall<'_>) {
-        let (verb, path) = (if self.shows_verbs { verb(call.method) } else { "" }, self.paths.of(call.path));
+        let verb = if self.shows_verbs { verb(call.method) } else { "" };
+        // Many servers answer a CORS preflight for every path.
+        let evidence = LabelEvidence::of_success(call.status.is_success() && call.method != Method::OPTIONS);
+        let path = self.paths.of(call.path, evidence);
         let labels = [verb, &*path, call.status.as_str()];
         self.latency.with_label_values(&labels).observe(milliseconds(call.took));
         self.asked.with_label_values(&labels[..self.names.asked_labels.len()]).observe(call.asked as f64);
@@ -262,7 +265,7 @@ impl GrpcCalls {
     /// `method` is the path of the call. `lengths` are those of the request and of the answer, and `None` if the call
     /// streams.
     pub fn record(&self, method: &str, status: grpc::Code, lengths: Option<[u64; 2]>, took: Duration) {
-        let method = self.methods.bound(Cow::Borrowed(method));
+        let method = self.methods.bound(Cow::Borrowed(method), LabelEvidence::of_success(status == grpc::Code::Ok));
         self.latency.with_label_values(&[&*method, status_name(status)]).observe(milliseconds(took));
         for (recorded, length) in self.lengths.iter().zip(lengths.into_iter().flatten()) {
             recorded.with_label_values(&[&*method]).observe(length as f64);
@@ -402,5 +405,23 @@ mod tests {
         ] {
             assert!(text.lines().any(|other| other == line), "{line}\n{text}");
         }
+    }
+
+    #[test]
+    fn invented_paths_and_methods_leave_the_labels_to_real_ones() {
+        let metrics = Metrics::new("shop", &MetricsSpec::default());
+        let record = |path: &str, status: StatusCode, code: grpc::Code| {
+            let took = Duration::ZERO;
+            metrics.http.record(&HttpCall { method: &Method::GET, path, status, asked: 0, answered: 0, took });
+            metrics.grpc.record(path, code, None, took);
+        };
+        record(&"/long".repeat(1_000), StatusCode::OK, grpc::Code::Ok);
+        (0..1_000).for_each(|n| record(&format!("/junk{n}"), StatusCode::NOT_FOUND, grpc::Code::Unimplemented));
+        record("/real", StatusCode::OK, grpc::Code::Ok);
+        record("/real", StatusCode::BAD_GATEWAY, grpc::Code::Internal);
+        let page = metrics.render();
+        assert!(page.contains(r#"path="/real",status="502""#));
+        assert!(page.contains(r#"grpc_server_method="/real",grpc_server_status="Internal""#));
+        assert!(!page.contains("/long") && !page.contains("/junk100"));
     }
 }

@@ -9,7 +9,7 @@ use prometheus::{HistogramVec, IntCounterVec, Opts};
 
 use super::Metrics;
 use super::calls::{latencies, milliseconds};
-use super::path_labels::BoundedLabel;
+use super::path_labels::{BoundedLabel, LabelEvidence};
 use super::spec::MetricsSpec;
 
 /// How requests and answers are passed on.
@@ -102,7 +102,8 @@ impl InvocationCalls {
         let outcome = if is_allowed { &self.access.allowed } else { &self.access.blocked };
         let counter = if is_named { &outcome.app } else { &outcome.default };
         let origin = caller.map_or(["", ""], |caller| [&*caller.trust_domain, &*caller.namespace]);
-        let [trust_domain, namespace] = origin.map(|name| self.origins.bound(Cow::Borrowed(name)));
+        let [trust_domain, namespace] =
+            origin.map(|name| self.origins.bound(Cow::Borrowed(name), LabelEvidence::of_success(is_allowed)));
         counter.with_label_values(&[&*trust_domain, &*namespace]).inc();
     }
 
@@ -130,7 +131,8 @@ impl InvocationCalls {
         self.replies.with_label_values(&[&*self.app(caller), status.as_str(), kind.label()]).inc();
     }
 
+    /// Only the apps of nodes get here: a call to an invented app id finds no node.
     fn app<'a>(&self, app_id: &'a str) -> Cow<'a, str> {
-        self.apps.bound(Cow::Borrowed(app_id))
+        self.apps.bound(Cow::Borrowed(app_id), LabelEvidence::Confirmed)
     }
 }

@@ -1,7 +1,8 @@
 //! The label `path` of HTTP calls.
 //!
 //! As in Dapr, the labels for the Dapr API contain no ids: `/v1.0/actors/Cat/{id}/method`. Callers choose the paths of
-//! apps, so the number of labels has a limit. All further paths share one label.
+//! apps, so the number of labels has a limit. All further paths share one label. A stranger can invent paths, so
+//! those that have never succeeded have a small limit of their own.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -15,6 +16,10 @@ use super::spec::MetricsSpec;
 
 /// The most values of one label.
 const MAX_VALUES: usize = 500;
+/// The same for values that have had no successful call.
+const MAX_UNCONFIRMED: usize = 100;
+/// Bytes of a value. The page repeats it for each bucket of a histogram.
+const MAX_LENGTH: usize = 512;
 /// The label for all values that have no label of their own.
 pub(super) const OTHER: &str = "_";
 /// The only path with a label if paths that callers choose have none.
@@ -25,6 +30,8 @@ pub(super) struct PathLabels {
     /// Whether a path that matches no pattern has a label of its own.
     shows_others: bool,
     values: BoundedLabel,
+    /// Paths of actors, state and jobs. An app that answers every path does not take their room.
+    without_ids: BoundedLabel,
 }
 
 impl PathLabels {
@@ -35,10 +42,11 @@ impl PathLabels {
             patterns: patterns(&http.path_matching.unwrap_or_default()),
             shows_others: http.increased_cardinality.unwrap_or(true),
             values: BoundedLabel::new(spec, metric, "path"),
+            without_ids: BoundedLabel::new(spec, metric, "path"),
         }
     }
 
-    pub fn of<'a>(&'a self, path: &'a str) -> Cow<'a, str> {
+    pub fn of<'a>(&'a self, path: &'a str, evidence: LabelEvidence) -> Cow<'a, str> {
         if let Some(found) = self.patterns.as_ref().and_then(|patterns| patterns.at(path).ok()) {
             return Cow::Borrowed(found.value);
         }
@@ -49,40 +57,69 @@ impl PathLabels {
                 _ => "",
             });
         }
-        self.values.bound(without_ids(path))
+        match without_ids(path) {
+            whole @ Cow::Borrowed(_) => self.values.bound(whole, evidence),
+            shortened @ Cow::Owned(_) => self.without_ids.bound(shortened, evidence),
+        }
+    }
+}
+
+/// Whether a call has shown that the value of a label names something real.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum LabelEvidence {
+    Confirmed,
+    Unconfirmed,
+}
+
+impl LabelEvidence {
+    pub const fn of_success(is_success: bool) -> Self {
+        if is_success { Self::Confirmed } else { Self::Unconfirmed }
     }
 }
 
 /// A label whose values callers choose.
 #[derive(Default)]
 pub(super) struct BoundedLabel {
-    known: RwLock<HashSet<Box<str>, foldhash::fast::RandomState>>,
+    confirmed: LabelValues,
+    unconfirmed: LabelValues,
     rules: Vec<LabelRewrite>,
 }
 
 impl BoundedLabel {
     /// A label of the metrics whose names begin with `metric`.
     pub fn new(spec: &MetricsSpec, metric: &str, label: &str) -> Self {
-        Self { known: RwLock::default(), rules: rules_for(spec, metric, label) }
+        Self { rules: rules_for(spec, metric, label), ..Self::default() }
     }
 
     /// The value itself. If there are too many, it is what the user's rules make of the value, or else [`OTHER`].
-    pub fn bound<'a>(&self, value: Cow<'a, str>) -> Cow<'a, str> {
-        if self.admits(&value, MAX_VALUES) {
+    pub fn bound<'a>(&self, value: Cow<'a, str>, evidence: LabelEvidence) -> Cow<'a, str> {
+        let (own, other, limit) = match evidence {
+            LabelEvidence::Confirmed => (&self.confirmed, &self.unconfirmed, MAX_VALUES),
+            LabelEvidence::Unconfirmed => (&self.unconfirmed, &self.confirmed, MAX_UNCONFIRMED),
+        };
+        let admits = |value: &str, limit: usize| other.known.read().contains(value) || own.admits(value, limit);
+        if admits(&value, limit) {
             return value;
         }
         let short = rewritten(self.rules.iter(), &value);
         // The rules may keep a part that callers choose.
-        if short != *value && self.admits(&short, 2 * MAX_VALUES) { Cow::Owned(short) } else { Cow::Borrowed(OTHER) }
+        if short != *value && admits(&short, 2 * limit) { Cow::Owned(short) } else { Cow::Borrowed(OTHER) }
     }
+}
 
+#[derive(Default)]
+struct LabelValues {
+    known: RwLock<HashSet<Box<str>, foldhash::fast::RandomState>>,
+}
+
+impl LabelValues {
     /// Whether the value is among the first ones, up to `limit`.
     fn admits(&self, value: &str, limit: usize) -> bool {
         let (is_known, is_full) = {
             let known = self.known.read();
             (known.contains(value), known.len() >= limit)
         };
-        if is_known || is_full {
+        if is_known || is_full || value.len() > MAX_LENGTH {
             return is_known;
         }
         let mut known = self.known.write();
@@ -134,7 +171,7 @@ mod tests {
 
     fn labels(spec: &MetricsSpec) -> impl Fn(&str) -> String + use<> {
         let labels = PathLabels::new(spec, "dapr_http_server");
-        move |path| labels.of(path).into_owned()
+        move |path| labels.of(path, LabelEvidence::Confirmed).into_owned()
     }
 
     fn http(http: HttpMetricsSpec) -> MetricsSpec {

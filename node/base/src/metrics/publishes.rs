@@ -7,7 +7,7 @@ use prometheus::{HistogramVec, IntCounterVec, Opts};
 
 use super::Metrics;
 use super::calls::{latencies, milliseconds, register_counts};
-use super::path_labels::BoundedLabel;
+use super::path_labels::{BoundedLabel, LabelEvidence};
 use super::spec::MetricsSpec;
 
 /// The number and the latency of publishes, by component, topic and result.
@@ -47,14 +47,14 @@ impl PublishCounts {
 
     /// Counts the publish of one event. There must be a component with this name.
     pub fn event<T, E>(&self, (component, topic): (&str, &str), result: &Result<T, E>, took: Duration) {
-        let topic = self.topics.bound(Cow::Borrowed(topic));
+        let topic = self.topics.bound(Cow::Borrowed(topic), LabelEvidence::of_success(result.is_ok()));
         let labels = [component, &*self.namespace, &*topic, if result.is_ok() { "true" } else { "false" }];
         self.events.with_label_values(&labels).observe(milliseconds(took));
     }
 
     /// Counts a bulk publish. It is a success if none of its events has failed.
     pub fn batch(&self, (component, topic): (&str, &str), stored: usize, failed: usize, took: Duration) {
-        let topic = self.topics.bound(Cow::Borrowed(topic));
+        let topic = self.topics.bound(Cow::Borrowed(topic), LabelEvidence::of_success(stored > 0));
         let [good, bad] = ["true", "false"].map(|success| [component, &*self.namespace, &*topic, success]);
         let of_batch = if failed == 0 { good } else { bad };
         self.batches.with_label_values(&of_batch).observe(milliseconds(took));

@@ -3,7 +3,11 @@
 //! Callers choose the names, so the table is limited. A call that finds no room for its method counts under its type,
 //! and one that finds no room for its type counts under [`OTHER`]. So the totals are always right. Names that have had
 //! no call for five minutes make room for others.
+//!
+//! A stranger can invent names, so the first names do not own the room. In a full table a name replaces one whose
+//! calls have all failed. If its own call has succeeded, it can also replace one that is seldom called.
 
+use std::collections::btree_map::Range;
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{BuildHasher, Hash};
 use std::time::Duration;
@@ -20,9 +24,9 @@ pub const SLOTS: usize = 30;
 /// Stands for the names that have found no room.
 pub const OTHER: &str = "(other)";
 
-/// How many series a table may have before it refuses another method, and before it refuses another callee.
+/// How many series of a table have a method of their own, and how many have the method [`OTHER`].
 const ROOM_FOR_METHODS: usize = 96;
-const ROOM_FOR_CALLEES: usize = 128;
+const ROOM_FOR_OVERFLOWS: usize = 32;
 /// How many series one actor type may have.
 const METHODS_OF_TYPE: usize = 48;
 /// Names are cut to this many bytes.
@@ -126,12 +130,27 @@ impl SeriesName<&str> {
         key_of((self.namespace, self.callee))
     }
 
+    /// `callee` is the [`callee_key`](Self::callee_key).
+    fn key(&self, callee: u64) -> SeriesKey {
+        (callee, key_of((self.kind, self.caller, self.method)))
+    }
+
     fn owned(&self) -> SeriesName<String> {
         let [caller, namespace, callee, method] =
             [self.caller, self.namespace, self.callee, self.method].map(|name| cut(name, NAME_BYTES).to_owned());
         SeriesName { kind: self.kind, caller, namespace, callee, method }
     }
 }
+
+impl SeriesName<String> {
+    fn borrowed(&self) -> SeriesName<&str> {
+        let Self { kind, caller, namespace, callee, method } = self;
+        SeriesName { kind: *kind, caller, namespace, callee, method }
+    }
+}
+
+/// The key of the callee, and that of the rest of the name.
+type SeriesKey = (u64, u64);
 
 /// A number that stands for a value in the tables of one node.
 pub(super) fn key_of(value: impl Hash) -> u64 {
@@ -158,10 +177,13 @@ pub(super) struct CallSeries {
     pub total: CallCounts,
     /// The last slots that have calls, with their numbers.
     slots: VecDeque<(u64, CallCounts)>,
+    /// The table's number of the latest call.
+    last_call: u64,
 }
 
 impl CallSeries {
-    fn count(&mut self, call: EndedCall) {
+    fn count(&mut self, call: EndedCall, number: u64) {
+        self.last_call = number;
         if self.slots.back().is_none_or(|(slot, _)| *slot < call.slot) {
             if self.slots.len() >= SLOTS {
                 self.slots.pop_front();
@@ -174,6 +196,18 @@ impl CallSeries {
         self.total.count(call);
     }
 
+    /// Takes over the calls of a series that has lost its place.
+    fn absorb(&mut self, other: &Self) {
+        self.total.add(&other.total);
+        for (slot, counts) in &other.slots {
+            match self.slots.binary_search_by_key(slot, |(own, _)| *own) {
+                Ok(at) => self.slots[at].1.add(counts),
+                Err(at) => self.slots.insert(at, (*slot, counts.clone())),
+            }
+        }
+        self.slots.drain(..self.slots.len().saturating_sub(SLOTS));
+    }
+
     /// The slots of the last five minutes, each with its age: 0 is the slot `now`.
     pub fn recent(&self, now: u64) -> impl Iterator<Item = (usize, &CallCounts)> {
         let aged = self.slots.iter().map(move |(slot, counts)| (now.saturating_sub(*slot) as usize, counts));
@@ -184,8 +218,8 @@ impl CallSeries {
 /// The series of some callees.
 #[derive(Default)]
 pub(super) struct SeriesTable {
-    /// By the key of the callee, then by that of the rest of the name.
-    series: BTreeMap<(u64, u64), CallSeries>,
+    series: BTreeMap<SeriesKey, CallSeries>,
+    calls: u64,
     /// The slot in which idle series were last removed.
     swept: u64,
 }
@@ -193,30 +227,77 @@ pub(super) struct SeriesTable {
 impl SeriesTable {
     /// `callee` is the [`SeriesName::callee_key`] of the name.
     pub fn count(&mut self, callee: u64, name: SeriesName<&str>, call: EndedCall) {
-        let key = |callee: u64, name: &SeriesName<&str>| (callee, key_of((name.kind, name.caller, name.method)));
-        if let Some(series) = self.series.get_mut(&key(callee, &name)) {
-            series.count(call);
+        self.calls += 1;
+        let number = self.calls;
+        if let Some(series) = self.series.get_mut(&name.key(callee)) {
+            series.count(call, number);
             return;
         }
         if !self.has_room(callee) && self.swept != call.slot {
             self.swept = call.slot;
             self.series.retain(|_, series| series.recent(call.slot).next().is_some());
         }
-        let without_method = SeriesName { method: OTHER, ..name };
-        let (callee, name) = if self.has_room(callee) {
-            (callee, name)
-        } else if self.series.len() < ROOM_FOR_CALLEES || self.series.contains_key(&key(callee, &without_method)) {
-            (callee, without_method)
+        if name.method == OTHER {
+            self.overflow(callee, name).count(call, number);
+        } else if self.has_room(callee) {
+            self.named(callee, name).count(call, number);
+        } else if let Some(key) = self.replaceable(callee, call)
+            && let Some(replaced) = self.series.remove(&key)
+        {
+            self.named(callee, name).count(call, number);
+            self.overflow(key.0, replaced.name.borrowed()).absorb(&replaced);
         } else {
-            (0, SeriesName { caller: "", namespace: "", callee: OTHER, ..without_method })
-        };
-        let empty = || CallSeries { name: name.owned(), total: CallCounts::default(), slots: VecDeque::new() };
-        self.series.entry(key(callee, &name)).or_insert_with(empty).count(call);
+            self.overflow(callee, name).count(call, number);
+        }
+    }
+
+    /// The series that makes room for a call of `callee` with another name.
+    fn replaceable(&self, callee: u64, call: EndedCall) -> Option<SeriesKey> {
+        let rivals = if self.has_all_methods(callee) { self.of_callee(callee) } else { self.series.range(..) };
+        let mut ranked: Vec<_> = rivals
+            .filter(|(_, series)| series.name.method != OTHER)
+            .map(|(key, series)| (series.total.calls() - series.total.errors, series.last_call, *key))
+            .collect();
+        ranked.sort_unstable();
+        match ranked.first()? {
+            (0, _, key) => Some(*key),
+            _ if call.is_failed => None,
+            // Some apps answer every name. The busier half stays, and in the other half a name has time to get calls.
+            _ => ranked[..ranked.len() / 2].iter().min_by_key(|(_, last_call, _)| last_call).map(|(.., key)| *key),
+        }
+    }
+
+    /// The series for the calls of a name that has none of its own.
+    fn overflow(&mut self, callee: u64, name: SeriesName<&str>) -> &mut CallSeries {
+        let without_method = SeriesName { method: OTHER, ..name };
+        let has_room = self.overflows() < ROOM_FOR_OVERFLOWS;
+        if has_room || self.series.contains_key(&without_method.key(callee)) {
+            self.named(callee, without_method)
+        } else {
+            self.named(0, SeriesName { caller: "", namespace: "", callee: OTHER, ..without_method })
+        }
+    }
+
+    fn named(&mut self, callee: u64, name: SeriesName<&str>) -> &mut CallSeries {
+        let empty =
+            || CallSeries { name: name.owned(), total: CallCounts::default(), slots: VecDeque::new(), last_call: 0 };
+        self.series.entry(name.key(callee)).or_insert_with(empty)
     }
 
     fn has_room(&self, callee: u64) -> bool {
-        let of_callee = self.series.range((callee, 0)..=(callee, u64::MAX));
-        self.series.len() < ROOM_FOR_METHODS && of_callee.count() < METHODS_OF_TYPE
+        self.series.len() - self.overflows() < ROOM_FOR_METHODS && !self.has_all_methods(callee)
+    }
+
+    fn overflows(&self) -> usize {
+        self.series().filter(|series| series.name.method == OTHER).count()
+    }
+
+    fn has_all_methods(&self, callee: u64) -> bool {
+        self.of_callee(callee).count() >= METHODS_OF_TYPE
+    }
+
+    fn of_callee(&self, callee: u64) -> Range<'_, SeriesKey, CallSeries> {
+        self.series.range((callee, 0)..=(callee, u64::MAX))
     }
 
     pub fn series(&self) -> impl Iterator<Item = &CallSeries> {
@@ -262,7 +343,7 @@ mod tests {
         count(&mut table, "Dog", "bark", 1);
         assert_eq!(calls_of(&table, "Dog", "bark"), 1, "one type does not take all room");
         (0..1_000).for_each(|n| count(&mut table, &format!("{n}{}", "x".repeat(1_000)), "run", 1));
-        assert_eq!(table.series().count(), ROOM_FOR_CALLEES + 1);
+        assert_eq!(table.series().count(), ROOM_FOR_METHODS + ROOM_FOR_OVERFLOWS + 1);
         assert!(table.series().all(|series| series.name.callee.len() <= NAME_BYTES));
         assert_eq!(table.series().map(|series| series.total.calls()).sum::<u64>(), 2_001);
     }
@@ -275,5 +356,29 @@ mod tests {
         let series: Vec<_> = table.series().collect();
         assert_eq!((series.len(), series[0].total.calls(), series[0].slots.len()), (1, 100, SLOTS));
         assert_eq!(series[0].recent(227).map(|(age, _)| age).collect::<Vec<_>>(), [29, 28]);
+    }
+
+    #[test]
+    fn invented_names_push_out_no_real_one_and_keep_out_none() {
+        for (invents_callees, is_failed) in [(false, true), (false, false), (true, true), (true, false)] {
+            let flood = |table: &mut SeriesTable| {
+                for junk in (0..1_000).map(|n| format!("junk-{}", n / 2)) {
+                    let callee = if invents_callees { junk.as_str() } else { "Cat" };
+                    let name =
+                        SeriesName { kind: CalleeKind::Actor, caller: "", namespace: "default", callee, method: &junk };
+                    table.count(name.callee_key(), name, EndedCall { is_failed, ..call(1, 1) });
+                }
+            };
+            let mut table = SeriesTable::default();
+            let calls = if is_failed { 1 } else { 5 };
+            flood(&mut table);
+            for method in ["purr", "eat"].repeat(calls) {
+                count(&mut table, "Cat", method, 2);
+            }
+            flood(&mut table);
+            assert_eq!(["purr", "eat"].map(|method| calls_of(&table, "Cat", method)), [calls as u64; 2]);
+            let recent = table.series().flat_map(|series| series.recent(2)).map(|(_, counts)| counts.calls());
+            assert_eq!(recent.sum::<u64>(), 2_000 + 2 * calls as u64);
+        }
     }
 }
