@@ -71,19 +71,23 @@ def renew():
             eventually(node, token, 200)
     renewed = refresh(nodes[0], tokens[0])
     assert renewed["access_token"] != tokens[0]["access_token"] and status(nodes[1], renewed) == 200
-    assert is_refused(lambda: refresh(nodes[1], tokens[0]))
     requests.post(f"{nodes[0]}/revoke", data={"token": renewed["access_token"]}).raise_for_status()
     assert status(nodes[0], renewed) == 401
     eventually(nodes[1], renewed, 401)
-    kept.write_text(json.dumps([renewed, tokens[1]]))
+    # The second use of a refresh token ends the tokens of the first use, on all nodes.
+    stolen = refresh(nodes[0], tokens[1])
+    assert status(nodes[0], stolen) == 200 and is_refused(lambda: refresh(nodes[1], tokens[1]))
+    eventually(nodes[0], stolen, 401)
+    kept.write_text(json.dumps([renewed, stolen, tokens[2]]))
 
 
 def lost():
-    revoked, other = json.loads(kept.read_text())
+    *revoked, other = json.loads(kept.read_text())
     for node in nodes:
         eventually(node, other, 200)
-        assert status(node, revoked) == 401
-        assert is_refused(lambda: refresh(node, revoked))
+        for token in revoked:
+            assert status(node, token) == 401
+            assert is_refused(lambda: refresh(node, token))
 
 
 {"get": get, "renew": renew, "lost": lost}[stage]()

@@ -2,6 +2,9 @@
 //!
 //! The tokens are stored before the code or the refresh token is marked as used. So a crash between the two writes
 //! loses nothing, and a request that loses the race for the mark never shows its tokens.
+//!
+//! A second use revokes the family of tokens, because the node cannot tell the client from a thief. Only a request that
+//! is right in all else does that. Otherwise a used code from a log would be enough to end the session of a user.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -12,8 +15,8 @@ use serde_json::{Map, Value};
 
 use super::profile::{OAuthFields, attributes_of, field, fields_of, prefix_of, set_fields};
 use super::records::{
-    CodeBinding, OAuthTokenKind, OAuthTokenStatus, TokenRecord, add_record, change_record, digest, find_record,
-    read_marks, write_record,
+    CodeBinding, OAuthTokenKind, OAuthTokenStatus, TokenRecord, add_record, change_record, digest, read_marks,
+    read_stored, revoke_family, write_record,
 };
 use super::refusal::{GrantRefusal, json_answer, oauth_fault};
 use super::settings::{IssueSettings, OAuthParameter};
@@ -190,9 +193,11 @@ impl<O: Outside> GrantRequest<'_, O> {
     async fn code(&mut self) -> Result<HttpMessage, GrantRefusal> {
         let mut binding = self.redirection()?;
         binding.challenge = self.challenge()?;
-        binding.is_checked_by_bundle = self.settings.attributes.iter().any(|one| one.name.contains("challenge"));
         let mut record = self.first_record(OAuthGrant::CodeRequest).await?;
         self.begin(&mut record, OAuthTokenKind::Code, self.settings.code_life(self.state));
+        let is_challenge = |name: &str| name.contains("challenge") && !name.contains("method");
+        binding.is_checked_by_bundle =
+            record.attributes.iter().any(|(name, value)| is_challenge(name) && !value.is_empty());
         record.binding = Some(binding.clone());
         let code = self.text_of(self.settings.external_code.as_ref());
         self.store(&code, &record).await?;
@@ -262,7 +267,7 @@ impl<O: Outside> GrantRequest<'_, O> {
         }
         self.store(&token, &record).await?;
         if let Some(spent) = spent {
-            self.spend(spent).await?;
+            self.spend(spent, &record).await?;
         }
         let fields = self.publish(&record, texts);
         Ok(self.answer(&record, fields))
@@ -317,7 +322,9 @@ impl<O: Outside> GrantRequest<'_, O> {
         let is_proven = match (binding.challenge, verifier) {
             (Some(challenge), Some(verifier)) => digest(&verifier) == challenge,
             (Some(_), None) => binding.is_checked_by_bundle,
-            (None, _) => true,
+            // An attacker may have removed the challenge from the first request (RFC 9700, section 4.8).
+            (None, Some(_)) => binding.is_checked_by_bundle,
+            (None, None) => true,
         };
         if is_proven { Ok(code) } else { Err(GrantRefusal::InvalidGrant("Invalid code_verifier")) }
     }
@@ -328,18 +335,36 @@ impl<O: Outside> GrantRequest<'_, O> {
         self.given(OAuthTokenKind::Refresh, text).await
     }
 
-    /// A code or a refresh token that belongs to this client, and has not expired.
+    /// A code or a refresh token that belongs to this client, and has not expired. It may be used.
     async fn given(&self, kind: OAuthTokenKind, text: String) -> Result<ExchangedGrant, GrantRefusal> {
         self.state.hide(&text);
-        let found = find_record(self.outside, &kind.key(&text), TokenFreshness::Latest).await?;
+        let found = read_stored::<TokenRecord>(self.outside, &kind.key(&text), TokenFreshness::Latest).await?;
         let own = found.filter(|(record, _)| record.client_id == self.client.id);
-        let (record, revision) = own.ok_or_else(|| invalid(kind))?;
+        let (mut record, revision) = own.ok_or_else(|| invalid(kind))?;
+        if record.is_used() {
+            return Ok(ExchangedGrant { text, record, revision });
+        }
+        if record.family.is_empty() {
+            // It comes from the backup of an earlier version.
+            record.family = digest(&text);
+        }
         if record.expires_at <= self.now {
             let is_code = kind == OAuthTokenKind::Code;
             let text = if is_code { "Authorization Code expired" } else { "Refresh Token expired" };
             return Err(GrantRefusal::InvalidGrant(text));
         }
         Ok(ExchangedGrant { text, record, revision })
+    }
+
+    /// Refuses a code or a refresh token that is used, and revokes its family.
+    async fn refuse_replay(&self, record: &TokenRecord) -> Result<(), GrantRefusal> {
+        if !record.is_used() {
+            return Ok(());
+        }
+        if !record.family.is_empty() {
+            revoke_family(self.outside, &record.family, self.now).await?;
+        }
+        Err(invalid(record.kind))
     }
 
     /// The record for a grant that begins with this request.
@@ -355,11 +380,15 @@ impl<O: Outside> GrantRequest<'_, O> {
         };
         let marks = read_marks(self.outside, &record, TokenFreshness::Latest).await?;
         record.approve(&marks, self.now);
+        if matches!(grant, OAuthGrant::CodeRequest | OAuthGrant::Password) {
+            record.family = random_text(&*self.state.clock);
+        }
         Ok(record)
     }
 
     /// The record that follows a code or a refresh token.
     async fn next_record(&self, old: &TokenRecord) -> Result<TokenRecord, GrantRefusal> {
+        self.refuse_replay(old).await?;
         let mut record = TokenRecord { binding: None, partner: None, ..old.clone() };
         if old.kind == OAuthTokenKind::Refresh {
             record.refresh_count += 1;
@@ -456,12 +485,25 @@ impl<O: Outside> GrantRequest<'_, O> {
         approved.ok_or(GrantRefusal::InvalidGrant(INVALID_REFRESH_TOKEN))
     }
 
-    /// Marks a code or a refresh token as used, unless it has changed since it was checked.
-    async fn spend(&self, grant: ExchangedGrant) -> Result<(), GrantRefusal> {
+    /// Marks a code or a refresh token as used, unless it has changed since it was checked. The mark has what is needed
+    /// to recognize a replay. It lasts at least as long as `issued` and its refresh token.
+    async fn spend(&self, grant: ExchangedGrant, issued: &TokenRecord) -> Result<(), GrantRefusal> {
         let ExchangedGrant { text, record, revision } = grant;
-        let (kind, status) = (record.kind, OAuthTokenStatus::Used(self.state.facts.message_id.clone()));
-        let used = TokenRecord { kind, status, expires_at: self.now, ..TokenRecord::default() };
+        let TokenRecord { kind, client_id, family, binding, expires_at, .. } = record;
+        let refreshable_until = issued.partner.as_ref().map_or(0, |refresh| refresh.expires_at);
+        let used = TokenRecord {
+            kind,
+            client_id,
+            family,
+            binding: binding.map(|binding| CodeBinding { state: String::new(), ..binding }),
+            status: OAuthTokenStatus::Used(self.state.facts.message_id.clone()),
+            expires_at: expires_at.max(issued.expires_at).max(refreshable_until),
+            ..TokenRecord::default()
+        };
         let is_first = write_record(self.outside, &kind.key(&text), Some(revision), &used).await?;
+        if !is_first {
+            self.refuse_replay(&self.given(kind, text).await?.record).await?;
+        }
         if is_first { Ok(()) } else { Err(invalid(kind)) }
     }
 

@@ -174,7 +174,11 @@ impl TokenManagement {
                 let text = token.read(state);
                 state.hide(&text);
                 let request = state.facts.message_id.clone();
-                let delete = |record: &mut TokenRecord| record.status = OAuthTokenStatus::Used(request.clone());
+                let delete = |record: &mut TokenRecord| {
+                    record.status = OAuthTokenStatus::Used(request.clone());
+                    // It was not exchanged, so a later use is no replay.
+                    record.family.clear();
+                };
                 change_record(outside, &kind.key(&text), &delete).await?.ok_or_else(|| unknown(*kind))?;
             }
             Self::Revoke { app_id, end_user, before, cascades } => {

@@ -50,6 +50,8 @@ impl OAuthSite {
         let external = "<ExternalAuthorization>true</ExternalAuthorization><StoreToken>true</StoreToken>\
             <ExternalAccessToken>request.formparam.token</ExternalAccessToken><GenerateResponse/>";
         let token = "<AccessToken ref='request.formparam.token'/>";
+        let own_challenge = "<GenerateResponse/><Attributes><Attribute name='challenge' ref='request.queryparam.own'/>\
+            <Attribute name='challenge_method'>S256</Attribute></Attributes>";
         let policies = [
             oauth("token", "GenerateAccessToken", &format!("{GRANTS}{STANDARD}{own}")),
             oauth("vendor", "GenerateAccessToken", &format!("{GRANTS}<GenerateResponse/>")),
@@ -57,6 +59,7 @@ impl OAuthSite {
             oauth("import", "GenerateAccessToken", &format!("{GRANTS}{external}")),
             oauth("sign", "GenerateJWTAccessToken", &format!("{GRANTS}{STANDARD}{KEY}")),
             oauth("code", "GenerateAuthorizationCode", "<GenerateResponse/>"),
+            oauth("own", "GenerateAuthorizationCode", own_challenge),
             oauth("free", "GenerateAuthorizationCode", "<RedirectUri>request.queryparam.to</RedirectUri>"),
             oauth("implicit", "GenerateAccessTokenImplicitGrant", "<GenerateResponse/>"),
             oauth("refresh", "RefreshAccessToken", STANDARD),
@@ -129,7 +132,11 @@ impl OAuthSite {
     }
 
     fn code_of(&self, query: &str) -> String {
-        let answer = self.ingress.get(&self.proxy, &format!("/p/code?response_type=code&{query}"), &[]);
+        self.code_from("code", query)
+    }
+
+    fn code_from(&self, name: &str, query: &str) -> String {
+        let answer = self.ingress.get(&self.proxy, &format!("/p/{name}?response_type=code&{query}"), &[]);
         let query = answer.headers["location"].to_str().unwrap().strip_prefix("https://web.example/back?").unwrap();
         let code = pairs::values(query, "code").next().unwrap();
         format!("grant_type=authorization_code&code={code}")
@@ -238,6 +245,71 @@ fn a_client_without_a_secret_gets_tokens_only_with_pkce() {
     assert_eq!(site.outcome("read", &next), "200");
     let of_web = format!("{}&code_verifier=a&client_id=web", site.code("code_challenge=a"));
     assert_eq!(body(&site.post("token", &of_web))["error"], "invalid_client");
+}
+
+#[test]
+fn a_verifier_for_a_code_without_a_challenge_is_refused() {
+    let site = OAuthSite::start();
+    let error = |code: &str| site.ask("token", &format!("{code}&code_verifier=a"))["error"].clone();
+    for code in [site.code(""), site.code("code_challenge="), site.code_from("own", "client_id=web")] {
+        assert_eq!(error(&code), "invalid_grant");
+        assert_eq!(site.outcome("read", &site.ask("token", &code)), "200");
+    }
+    assert_eq!(error(&site.code_from("own", "client_id=web&own=a")), Value::Null, "the bundle compares them");
+}
+
+#[test]
+fn a_replayed_code_revokes_all_tokens_that_came_from_it() {
+    for (issuer, verifier, user) in [("token", "read", ""), ("token", "read", "bob"), ("sign", "signed", "")] {
+        let site = OAuthSite::start();
+        let code = site.code("code_challenge=a");
+        let right = format!("{code}&code_verifier=a&username={user}");
+        let first = site.ask(issuer, &right);
+        let second = site.refresh("refresh", &first);
+        let unrelated = site.ask("token", &format!("{}&username={user}", site.code("")));
+        for wrong in [format!("{code}&code_verifier=b&{WEB}"), format!("{right}&client_id=spa")] {
+            assert_eq!(body(&site.post(issuer, &wrong))["error"], "invalid_grant");
+            assert_eq!(site.outcome(verifier, &first), "200", "a stranger revokes nothing");
+        }
+        site.ingress.clock.advance(25 * 60_000);
+        assert_eq!(site.ask(issuer, &right)["error"], "invalid_grant");
+        assert_eq!(site.outcome(verifier, &first), "401 access_token_not_approved");
+        assert_eq!(site.outcome("read", &second), "401 access_token_not_approved");
+        assert_eq!(site.refresh("refresh", &second)["error"], "invalid_grant");
+        assert_eq!(site.outcome("read", &site.refresh("refresh", &unrelated)), "200");
+    }
+}
+
+#[test]
+fn a_replayed_refresh_token_revokes_all_tokens_that_came_from_it() {
+    for policy in ["refresh", "again"] {
+        let site = OAuthSite::start();
+        let [first, unrelated] = [(); 2].map(|()| site.ask("token", PASSWORD));
+        let second = site.refresh("refresh", &first);
+        let third = site.refresh("refresh", &second);
+        assert_eq!(site.refresh(policy, &first)["error"], "invalid_grant");
+        site.manage("validate", &third, "access_token");
+        for tokens in [&first, &second, &third] {
+            assert_eq!(site.outcome("read", tokens), "401 access_token_not_approved");
+        }
+        assert_eq!(site.refresh(policy, &third)["error"], "invalid_grant");
+        assert_eq!(site.outcome("read", &unrelated), "200");
+    }
+}
+
+#[test]
+fn a_refresh_token_of_an_earlier_version_begins_a_family() {
+    let site = OAuthSite::start();
+    let first = site.ask("token", PASSWORD);
+    for stored in site.ingress.tokens.lock().values.values_mut() {
+        let mut record: Value = serde_json::from_slice(&stored.value).unwrap();
+        record.as_object_mut().unwrap().remove("family").unwrap();
+        stored.value = record.to_string().into();
+    }
+    let second = site.refresh("refresh", &first);
+    assert_eq!(site.outcome("read", &second), "200");
+    site.refresh("refresh", &first);
+    assert_eq!(site.outcome("read", &second), "401 access_token_not_approved");
 }
 
 #[test]

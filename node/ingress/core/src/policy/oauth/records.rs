@@ -4,6 +4,9 @@
 //! A token notes the generations of its marks when it is issued, and is revoked when one of them is higher. So the
 //! result does not depend on the clocks of the nodes.
 //!
+//! The tokens that come from one code or one login are a *family*, which has a mark, too. A second use of its code or of
+//! one of its refresh tokens sets that mark for good (RFC 9700, sections 4.2.4 and 4.14.2).
+//!
 //! Records are JSON. Keys and field names are part of the disk format.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -114,6 +117,8 @@ pub struct TokenRecord {
     pub approved_at: i64,
     /// Of its marks at that time, in the order of [`read_marks`].
     pub generations: Vec<i64>,
+    /// The id of its family. Empty: its grant has neither a code nor a refresh token, or it was deleted.
+    pub family: String,
     pub refresh_count: u64,
     pub partner: Option<PartnerToken>,
     pub binding: Option<CodeBinding>,
@@ -178,7 +183,7 @@ pub struct RevocationLevel {
     before: i64,
 }
 
-/// Which tokens of an app or of an end user are revoked.
+/// Which tokens of an app, an end user or a family are revoked.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevocationMark {
     access: RevocationLevel,
@@ -224,11 +229,28 @@ impl TokenRevocation {
     }
 }
 
+/// Revokes all tokens of a family, also those that another request is issuing at this moment.
+pub async fn revoke_family(store: &impl TokenStore, family: &str, now: i64) -> Result<(), FlowFault> {
+    let key = family_key(family);
+    if store.read_token(&key, TokenFreshness::Latest).await?.is_none() {
+        let level = RevocationLevel { generation: 0, before: i64::MAX };
+        let mark = RevocationMark { access: level, refresh: level };
+        // If another request comes first, it writes the same mark.
+        write(store, &key, None, &mark, now + LONGEST_LIFE + DAY).await?;
+    }
+    Ok(())
+}
+
+fn family_key(family: &str) -> String {
+    format!("f/{family}")
+}
+
 fn mark_key(app_id: &str, end_user: &str) -> String {
     format!("m/{}", digest(&format!("{}:{app_id}{end_user}", app_id.len())))
 }
 
-/// The marks that count for a token: that of its app; then, if it has an end user, that of the user and that of both.
+/// The marks that count for a token: that of its app; then, if it has an end user, that of the user and that of both;
+/// then, if it has a family, that of the family.
 pub async fn read_marks(
     store: &impl TokenStore,
     record: &TokenRecord,
@@ -237,6 +259,9 @@ pub async fn read_marks(
     let mut keys = vec![mark_key(&record.app_id, "")];
     if !record.end_user.is_empty() {
         keys.extend([mark_key("", &record.end_user), mark_key(&record.app_id, &record.end_user)]);
+    }
+    if !record.family.is_empty() {
+        keys.push(family_key(&record.family));
     }
     let mut marks = Vec::new();
     for key in keys {
