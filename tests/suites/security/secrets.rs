@@ -1,4 +1,4 @@
-//! The secrets of the environment file lie only on the nodes that need them.
+//! The secrets of the environment file lie only on the nodes that need them. A reader sees no value of a map.
 
 use std::net::Ipv4Addr;
 use std::os::unix::fs::PermissionsExt;
@@ -20,7 +20,7 @@ fn random_secret() -> String {
 }
 
 /// The files below a folder that contain the text. A running node may remove files meanwhile.
-fn files_with(folder: &Path, text: &str) -> Vec<PathBuf> {
+pub fn files_with(folder: &Path, text: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for path in std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path()) {
         if path.is_dir() {
@@ -162,5 +162,37 @@ async fn a_named_secret_stays_on_its_node_and_a_missing_one_opens_nothing() {
     std::fs::remove_file(&key_file).expect("remove the API key");
     for key in ["next-key", ""] {
         wait_status(port, key, 401).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_an_operator_sees_what_flows_have_written_into_a_map() {
+    let port = ports::free();
+    let node = Setup::new("edge").arg("--enable-mtls").arg(format!("--ingress-port={port}")).ready().await;
+    let keep = "<KeyValueMapOperations name='K' mapIdentifier='backend'>\
+        <Put><Key><Parameter>login</Parameter></Key><Value ref='request.header.given'/></Put>\
+        <Get assignTo='found'><Key><Parameter>login</Parameter></Key></Get></KeyValueMapOperations>";
+    let flow = "<PreFlow><Request><Step><Name>K</Name></Step></Request></PreFlow><RouteRule name='none'/>";
+    let folder = TempDir::new().expect("make a folder");
+    write_proxy(folder.path(), "vault", flow, &[("K", keep)]);
+    run(&node, &["proxies", "deploy", &folder.path().display().to_string()]);
+    wait_status(port, "", 200).await;
+    let secret = random_secret();
+    let write = async || {
+        request((Ipv4Addr::LOCALHOST, port).into(), "GET", "/vault").header("given", &secret).send().await.expect(200);
+        None::<()>
+    };
+    write().await;
+    for (path, name) in [("state?prefix=", "login"), ("proxies/vault/trace", "found")] {
+        for role in ["operator", "reader"] {
+            let asked = request(node.http(), "GET", &format!("/cluster/v1/{path}"));
+            let asked = asked.header("dapr-api-token", &node.token(role).expect("a token"));
+            let shown = tokio::select! {
+                answer = asked.send() => answer.text(),
+                () = eventually(TIMEOUT, "a request is traced", &write) => unreachable!(),
+            };
+            assert!(shown.contains(name), "{role} {path}: {shown}");
+            assert_eq!(shown.contains(&secret), role == "operator", "{role} {path}: {shown}");
+        }
     }
 }

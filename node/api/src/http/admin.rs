@@ -42,7 +42,9 @@ use callboard_base::http::error::{ApiCode, ApiError, json as json_answer, no_con
 use callboard_cluster::operators::OperatorRole;
 use callboard_engine::Instant;
 use callboard_engine::parse::json::quoted;
-use callboard_engine::placement::bucket::{OAUTH_STORE, StateBucket, is_of_buckets, namespace_of, namespace_of_apps};
+use callboard_engine::placement::bucket::{
+    StateBucket, has_secret_values, is_of_buckets, namespace_of, namespace_of_apps,
+};
 use callboard_engine::reminder::job;
 use callboard_machine::meta::MetaState;
 use callboard_machine::partition::{DroppedFiring, StateValue, StoredReminder};
@@ -151,7 +153,7 @@ pub async fn handle(node: &Arc<NodeContext>, path: AdminPath, request: Request<B
         (&Method::GET, ["methods"]) => Box::pin(registry::methods(node, &query)).await,
         (&Method::GET, ["console"]) => Ok(super::console::entry(node, &query, role)),
         (&Method::GET, ["proxies"]) => ingress::proxies(node),
-        (&Method::GET, ["proxies", name, "trace"]) => ingress::trace(node, name, &query).await,
+        (&Method::GET, ["proxies", name, "trace"]) => ingress::trace(node, name, &query, role).await,
         (&Method::PUT, ["environment"]) => ingress::set_environment(node, request).await,
         (&Method::GET, ["stats"]) => stats::stats(node, &query).await,
         (&Method::GET, ["turns"]) => stats::turns(node, &query).await,
@@ -507,7 +509,7 @@ impl<'a> TypeApps<'a> {
     }
 }
 
-/// A reader gets `null` as the value of an OAuth token.
+/// In place of a secret value, a reader gets `null` and `"hidden":true`.
 fn row_json(
     apps: &TypeApps<'_>,
     actor: &ActorKey,
@@ -531,7 +533,10 @@ fn row_json(
         }
     }
     let _ = write!(out, ",\"namespace\":{}", text(apps.namespace));
-    let is_hidden = role == Some(OperatorRole::Reader) && *actor.actor_type == *OAUTH_STORE;
+    let is_hidden = role == Some(OperatorRole::Reader) && has_secret_values(actor);
+    if is_hidden {
+        out.push_str(",\"hidden\":true");
+    }
     let shown: &[u8] = if is_hidden { b"null" } else { &value.value[..] };
     // JSON has line breaks only between its tokens. They would break a list of lines.
     let (etag, value_text) = (value.revision, embedded(shown).get().replace(['\n', '\r'], " "));

@@ -5,7 +5,7 @@
 //! keep tokens there. The values of apps, of kie and of bundles do not count, whatever they contain.
 
 use callboard_backup::{BackupRecord, CommandChanges, RecordChange, RecordName};
-use callboard_engine::placement::bucket::{MAPS_STORE, OAUTH_STORE, is_of_buckets};
+use callboard_engine::placement::bucket::has_secret_values;
 use callboard_machine::meta::MetaState;
 use callboard_proto::calls::{CapturedCommand, CapturedWrite};
 use callboard_raft::{CapturedRow, RegistryRow};
@@ -58,9 +58,7 @@ fn of_writes(log: PartitionId, writes: &[CapturedWrite], has_secrets: bool) -> R
 
 fn is_secret(row: &CapturedRow) -> bool {
     match row {
-        CapturedRow::Value(actor, ..) | CapturedRow::NoValues(actor) => {
-            is_of_buckets(&actor.namespace) && (*actor.actor_type == *OAUTH_STORE || *actor.actor_type == *MAPS_STORE)
-        }
+        CapturedRow::Value(actor, ..) | CapturedRow::NoValues(actor) => has_secret_values(actor),
         CapturedRow::Reminder(..) | CapturedRow::NoValuesIn(..) => false,
         CapturedRow::Registry(RegistryRow { key, .. }) | CapturedRow::NoRegistryRow(key) => keys::is_secret(key),
     }
@@ -86,7 +84,7 @@ fn change_of(row: CapturedRow) -> RecordChange {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use callboard_engine::placement::bucket::namespace_of;
+    use callboard_engine::placement::bucket::{MAPS_STORE, OAUTH_STORE, namespace_of};
     use callboard_proto::calls::CapturedKind;
     use callboard_registry_core::keys::RegistryTable;
     use callboard_storage::codec::StoredValue;

@@ -72,6 +72,11 @@ pub fn is_of_buckets(namespace: &str) -> bool {
     namespace.ends_with(END)
 }
 
+/// Whether the values under this key are secrets. A reader does not see them, and only an encrypted backup has them.
+pub fn has_secret_values(place: &ActorKey) -> bool {
+    is_of_buckets(&place.namespace) && [OAUTH_STORE, MAPS_STORE].contains(&&*place.actor_type)
+}
+
 #[cfg(test)]
 mod tests {
     use callboard_types::PartitionId;

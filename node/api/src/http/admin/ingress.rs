@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use callboard_base::http::body::Body;
 use callboard_base::http::error::{ApiCode, ApiError, json as json_answer, no_content};
+use callboard_cluster::operators::OperatorRole;
 use callboard_ingress_server::Ingress;
 use callboard_ingress_server::deployments::USUAL_ENVIRONMENT;
 use http::{Request, Response};
@@ -45,7 +46,13 @@ pub fn proxies(node: &NodeContext) -> Result<Response<Body>, ApiError> {
     Ok(json_answer(json!({ "port": node.ports.ingress, "environment": place, "proxies": deployed }).to_string()))
 }
 
-pub async fn trace(node: &NodeContext, name: &str, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
+/// A reader gets no values: any of them may come from a map, also through a cache, a script or an encoding.
+pub async fn trace(
+    node: &NodeContext,
+    name: &str,
+    query: &QueryParameters,
+    role: Option<OperatorRole>,
+) -> Result<Response<Body>, ApiError> {
     let ingress = ingress(node)?;
     if ingress.served().table.proxy(name).is_none() {
         return Err(ApiError::new(
@@ -58,7 +65,14 @@ pub async fn trace(node: &NodeContext, name: &str, query: &QueryParameters) -> R
     let next = ingress.traces.next(name);
     let next = next.ok_or_else(|| ApiError::new(ApiCode::Overloaded, "too many callers wait for traces"))?;
     match tokio::time::timeout(Duration::from_secs(wait), next).await {
-        Ok(Ok(trace)) => Ok(json_answer(serde_json::to_string(&trace).unwrap_or_default())),
+        Ok(Ok(mut trace)) => {
+            if role == Some(OperatorRole::Reader) {
+                for step in &mut trace.steps {
+                    step.hide_values();
+                }
+            }
+            Ok(json_answer(serde_json::to_string(&trace).unwrap_or_default()))
+        }
         Ok(Err(_)) | Err(_) => {
             let text = format!("no request came for {name} within {wait} seconds");
             Err(ApiError::new(ApiCode::NotFound, text))

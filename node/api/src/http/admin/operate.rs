@@ -313,7 +313,7 @@ pub async fn keys(node: &Arc<NodeContext>) -> Result<Response<Body>, ApiError> {
     Ok(json_answer(json!({ "version": version }).to_string()))
 }
 
-/// Replaces the tokens of operators. The answer does not have the new ones: they are in the files of each node.
+/// Replaces the tokens of operators. The answer does not have the new ones: they are in the files of storage nodes.
 pub async fn tokens(node: &Arc<NodeContext>) -> Result<Response<Body>, ApiError> {
     node.cluster.operator_tokens.rotate().await.map(|()| no_content()).map_err(|error| {
         let code = match error {

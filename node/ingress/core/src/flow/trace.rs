@@ -31,6 +31,19 @@ pub struct TracedStep {
     pub written: Vec<TracedVariable>,
 }
 
+impl TracedStep {
+    /// Hides all values, and the text of the fault, which may quote one.
+    pub fn hide_values(&mut self) {
+        self.texts().for_each(|text| MASK.clone_into(text));
+    }
+
+    /// The texts that may contain a secret.
+    fn texts(&mut self) -> impl Iterator<Item = &mut String> {
+        let variables = self.read.iter_mut().chain(&mut self.written);
+        variables.filter_map(|variable| variable.value.as_mut()).chain(&mut self.fault)
+    }
+}
+
 /// A variable as a step has seen or left it. The values of secrets are hidden.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct TracedVariable {
@@ -76,10 +89,7 @@ impl FlowTrace {
                 }
             }
         };
-        for TracedStep { fault, read, written, .. } in &mut self.steps {
-            let values = read.iter_mut().chain(written).filter_map(|variable| variable.value.as_mut());
-            values.chain(fault).for_each(hide);
-        }
+        self.steps.iter_mut().flat_map(TracedStep::texts).for_each(hide);
     }
 
     fn add(&mut self, step: &str, begun: i64, fault: Option<&FlowFault>, skipped: bool, state: &FlowState) {

@@ -106,6 +106,7 @@ impl From<anyhow::Error> for SkippedRow {
 pub type ImportRow = Result<BackupRecord, SkippedRow>;
 
 const OTHER_KEYS: &str = "keys that are no state of Dapr";
+const HIDDEN: &str = "secrets that were exported without the operator's token";
 const WORKFLOWS: &str = "rows of workflows, which Callboard does not run";
 const FINISHED: &str = "reminders that will not fire again";
 
@@ -169,6 +170,7 @@ impl DaprKeys {
         let (rows, key) = match ImportLine::parse(line) {
             Ok(None) => return Vec::new(),
             Ok(Some(ImportLine::OtherKey)) => return vec![Err(SkippedRow::Needless(OTHER_KEYS))],
+            Ok(Some(ImportLine::Hidden)) => return vec![Err(SkippedRow::Needless(HIDDEN))],
             Ok(Some(ImportLine::Own(record))) => (vec![Ok(*record)], None),
             Ok(Some(ImportLine::Dapr(row))) => (self.of_dapr(&row), Some(row.key)),
             Err(error) => return vec![Err(error.into())],
@@ -327,8 +329,9 @@ fn checked(mut record: BackupRecord, now: Timestamp) -> ImportRow {
         BackupRecord::State { value, .. } if value.expires_at.is_some_and(|end| end <= now) => {
             return Err(SkippedRow::Needless("values that have expired"));
         }
+        // Exports of earlier versions do not say that a value is hidden.
         BackupRecord::State { actor, value, .. } if *actor.actor_type == *OAUTH_STORE && value.value == "null" => {
-            return Err(SkippedRow::Needless("OAuth tokens that were exported without the operator's token"));
+            return Err(SkippedRow::Needless(HIDDEN));
         }
         BackupRecord::State { actor, key, value } => {
             (actor.clone(), ActorOp::Upsert { key: key.clone(), value: value.value.clone(), expires_at: None })

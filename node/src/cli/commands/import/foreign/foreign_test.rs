@@ -267,3 +267,11 @@ fn a_dry_run_never_imports_a_directory() {
     assert!(matches!(ForeignSource::named(&words, &ForeignArgs::default(), None), Ok(None)));
     assert!(ForeignSource::named(&words, &ForeignArgs { dry_run: true, ..ForeignArgs::default() }, None).is_err());
 }
+
+#[test]
+fn the_export_of_a_reader_deletes_no_value_of_a_map() {
+    let mut line = json!({"key": "default/m||k", "store": "@keyValueMaps", "namespace": "default", "stateKey": "k", "value": null});
+    assert_eq!(shown(&[line.to_string().into_bytes()]), ["@keyValueMaps:default/m k = null"]);
+    line["hidden"] = json!(true);
+    assert_eq!(shown(&[line.to_string().into_bytes()]), ["needless"]);
+}

@@ -18,6 +18,8 @@ pub enum ImportLine {
     Dapr(DaprRow),
     /// A key in Redis that is not of Dapr's state store, such as a stream of pub/sub. It is only counted.
     OtherKey,
+    /// A line of `state export` whose value a reader may not see. It is only counted.
+    Hidden,
 }
 
 /// A row of one of Dapr's state stores, or of the etcd of its scheduler.
@@ -36,6 +38,8 @@ struct OwnLineMarks {
     kind: Option<IgnoredAny>,
     state_key: Option<IgnoredAny>,
     other_key: Option<IgnoredAny>,
+    #[serde(default)]
+    hidden: bool,
 }
 
 /// Unknown fields are refused: a misspelled `expiresAt` would keep a value for ever.
@@ -61,6 +65,9 @@ impl ImportLine {
             return Ok(None);
         }
         let marks: OwnLineMarks = serde_json::from_slice(line)?;
+        if marks.hidden {
+            return Ok(Some(Self::Hidden));
+        }
         if marks.kind.is_some() || marks.state_key.is_some() {
             return Ok(Some(Self::Own(Box::new(BackupRecord::from_line(line)?))));
         }
@@ -90,6 +97,7 @@ impl ImportLine {
                 json!({"key": key, "valueBase64": STANDARD.encode(value), "expiresAt": expires_at.map(time_text)})
             }
             Self::OtherKey => json!({"otherKey": true}),
+            Self::Hidden => json!({"hidden": true}),
         };
         format!("{fields}\n").into_bytes()
     }
