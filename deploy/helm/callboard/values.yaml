@@ -45,9 +45,10 @@ zones:
   # topology.kubernetes.io/zone. The storage nodes get the right to read Node objects.
   enabled: false
 
-# Callboard's own ingress, on the storage nodes.
+# Callboard's own ingress, on gateways that hold no data.
 ingress:
   enabled: false
+  replicas: 2
   # As --ingress-route, for example /shop=app:shop or /carts=actor:Cart.
   routes: []
   # The networks of your ingress controller or load balancer.
@@ -59,6 +60,19 @@ ingress:
   className: ""
   tlsSecret: ""
   annotations: {}
+  resources:
+    requests: { cpu: 250m, memory: 128Mi }
+    limits: { memory: 2Gi }
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
+  podLabels: {}
+  podAnnotations: {}
+  extraArgs: []
+  # For the variables and files that the environment file names as secrets.
+  extraEnv: []
+  extraVolumes: []
+  extraVolumeMounts: []
 
 backup:
   # For example s3://bucket/callboard. Empty: no backup.
@@ -90,7 +104,7 @@ sidecar:
 
 networkPolicy:
   enabled: true
-  # Who may read the metrics of the storage nodes: peers as in a NetworkPolicy. The default is every pod.
+  # Who may read the metrics of the storage nodes and of the ingress: peers as in a NetworkPolicy. The default is every pod.
   metricsFrom:
     - namespaceSelector: {}
 

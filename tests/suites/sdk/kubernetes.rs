@@ -170,7 +170,14 @@ impl ControlPlane {
                 .clone(),
             }
         };
-        list(&container["env"]).iter().map(|variable| (text(&variable["name"]).to_owned(), value(variable))).collect()
+        let mut variables = BTreeMap::<String, String>::new();
+        for variable in list(&container["env"]) {
+            let expand =
+                |value: String, (name, earlier): (&String, &String)| value.replace(&format!("$({name})"), earlier);
+            let value = variables.iter().fold(value(variable), expand);
+            variables.insert(text(&variable["name"]).to_owned(), value);
+        }
+        variables
     }
 
     /// Makes the folder of a volume. Pods share the folder of a claim.
@@ -294,6 +301,24 @@ async fn wait_for_probe(container: &Value, probe: &str, port: u16) {
     eventually(STARTS_WITHIN, &format!("{probe} {path} passes"), passes).await;
 }
 
+/// Moves the ports that the command line of a node leaves at their defaults.
+fn use_free_ports(command: &mut Command, peer: u16) {
+    command.arg(format!("--dapr-internal-grpc-port={peer}")).arg("--dapr-public-listen-address=127.0.0.1");
+    command.args(["dapr-http", "dapr-grpc", "metrics", "console"].map(|api| format!("--{api}-port={}", ports::free())));
+}
+
+/// Runs `callboard` in the container of a node, as `kubectl exec` does.
+fn exec(node: &Command, words: &[&str]) -> Result<String, String> {
+    let mut inside = Command::new(callboard());
+    inside.env_clear().envs(node.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    outcome(inside.args(words))
+}
+
+/// The rest of the first container's argument that begins with `name`.
+fn flag<'a>(pod: &'a Value, name: &str) -> Option<&'a str> {
+    list(&pod["spec"]["containers"][0]["args"]).iter().find_map(|word| text(word).strip_prefix(name))
+}
+
 /// Whether a pod has all labels of a selector.
 fn selects(labels: &Value, pod: &Value) -> bool {
     labels.as_object().expect("labels").iter().all(|(name, value)| pod["metadata"]["labels"][name] == *value)
@@ -314,6 +339,7 @@ fn helm_accepts_the_chart_and_refuses_values_that_would_have_no_effect() {
         ("backup.ulr=/b", "ulr"),
         ("backup.keySecret=k", "backup.url"),
         ("ingress.host=a", "enabled"),
+        ("ingress.enabled=true,storage.extraArgs={--ingress-environment=/e}", "ingress.extraArgs"),
         ("storage.copies=2", "copies"),
     ] {
         let why = helm(&format!("template CHART --set {values}")).expect_err(values);
@@ -346,19 +372,32 @@ fn storage_nodes_find_each_other_before_they_are_ready_and_stop_one_at_a_time() 
     let budget = spec("PodDisruptionBudget", "callboard");
     assert_eq!(budget["maxUnavailable"], 1);
     let service = spec("Service", "callboard");
-    for labels in [&headless["selector"], &budget["selector"]["matchLabels"], &service["selector"]] {
+    for labels in [&headless["selector"], &budget["selector"]["matchLabels"]] {
         assert!(selects(labels, pod) && !selects(labels, &spec("Deployment", "callboard-injector")["template"]));
     }
-    let container = &pod["spec"]["containers"][0];
-    let flag = |name: &str| list(&container["args"]).iter().find_map(|word| text(word).strip_prefix(name));
-    let seconds = |name: &str| flag(name).expect("a time").trim_end_matches('s').parse::<u64>().expect("seconds");
-    let needed = seconds("--dapr-block-shutdown-duration=") + seconds("--dapr-graceful-shutdown-seconds=") + 10;
-    assert!(pod["spec"]["terminationGracePeriodSeconds"].as_u64() >= Some(needed));
-    // The way from outside ends at the node's ingress, and never at its API.
+    let gateway = &spec("Deployment", "callboard-ingress")["template"];
+    for pod in [pod, gateway] {
+        let seconds = |name| flag(pod, name).expect("a time").trim_end_matches('s').parse::<u64>().expect("seconds");
+        let needed = seconds("--dapr-block-shutdown-duration=") + seconds("--dapr-graceful-shutdown-seconds=") + 10;
+        assert!(pod["spec"]["terminationGracePeriodSeconds"].as_u64() >= Some(needed));
+        assert_eq!(flag(pod, "--dapr-listen-addresses"), None);
+        let policy = spec("NetworkPolicy", "callboard");
+        for selector in [&policy["podSelector"], &policy["ingress"][0]["from"][0]["podSelector"]] {
+            let rule = &selector["matchExpressions"][0];
+            assert!(selects(&selector["matchLabels"], pod));
+            assert!(list(&rule["values"]).contains(&pod["metadata"]["labels"][text(&rule["key"])]));
+        }
+    }
+    // The way from outside ends at the ingress of a gateway, and never at an API or a storage node.
+    for labels in [&service["selector"], &spec("NetworkPolicy", "callboard-ingress")["podSelector"]["matchLabels"]] {
+        assert!(selects(labels, gateway) && !selects(labels, pod));
+    }
     let backend = &spec("Ingress", "callboard")["rules"][0]["http"]["paths"][0]["backend"]["service"];
     let target = &named(&service["ports"], &backend["port"]["name"])["targetPort"];
-    let port = named(&container["ports"], target)["containerPort"].to_string();
-    assert_eq!((flag("--ingress-port="), flag("--dapr-listen-addresses")), (Some(port.as_str()), None));
+    let port = named(&gateway["spec"]["containers"][0]["ports"], target)["containerPort"].to_string();
+    assert_eq!(flag(gateway, "--ingress-port="), Some(port.as_str()));
+    assert_eq!(flag(gateway, "--role="), Some("gateway"));
+    assert_eq!(flag(pod, "--ingress-"), None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -404,6 +443,11 @@ async fn the_api_server_injects_a_sidecar_and_the_command_lines_form_a_cluster()
     assert_eq!(named(&sidecar["ports"], &monitor["spec"]["podMetricsEndpoints"][0]["port"])["containerPort"], metrics);
     let policy = plane.get("board", "networkpolicy callboard");
     assert!(selects(&policy["spec"]["ingress"][0]["from"][1]["podSelector"]["matchLabels"], &pod));
+    annotations["dapr.io/app-id"] = json!("till");
+    let other = plane.create("shop", &app_pod("till-1", &annotations)).expect("a pod of another app");
+    let app_token = |pod: &Value| plane.variables(pod, &pod["spec"]["containers"][0])["APP_API_TOKEN"].clone();
+    assert_ne!(app_token(&pod), app_token(&other));
+    assert!(!pod.to_string().contains(&app_token(&pod)), "a look at the pod does not give its token");
     annotations["dapr.io/app-protocol"] = json!("smtp");
     let why = plane.create("shop", &app_pod("wrong", &annotations)).expect_err("a wrong annotation");
     assert!(why.contains("app-protocol"), "{why}");
@@ -416,31 +460,41 @@ async fn the_api_server_injects_a_sidecar_and_the_command_lines_form_a_cluster()
     let mut storage = Vec::new();
     for (at, peer) in peers.into_iter().enumerate() {
         let name = format!("callboard-{at}");
-        let (pod, health, ingress) = (plane.pod_of("statefulset callboard", &name), ports::free(), ports::free());
+        let pod = plane.pod_of("statefulset callboard", &name);
+        let health = ports::free();
         let container = pod["spec"]["containers"][0].clone();
         let moves = [
             ("port=3501", format!("port={health}")),
-            ("port=8080", format!("port={ingress}")),
             ("$(POD_NAME).callboard-nodes.board.svc", "127.0.0.1".to_owned()),
             join.clone(),
         ];
         let mut command = plane.command(&pod, &container, &moves);
-        command.arg(format!("--dapr-internal-grpc-port={peer}")).arg("--dapr-public-listen-address=127.0.0.1");
-        command.args(
-            ["dapr-http", "dapr-grpc", "metrics", "console"].map(|api| format!("--{api}-port={}", ports::free())),
-        );
+        use_free_ports(&mut command, peer);
         let machine = json!({ "apiVersion": "v1", "kind": "Node", "metadata": { "name": name } });
         plane.create("board", &machine).expect("a machine");
         let mut without_zone = plane.spawn(&format!("{name}-without-zone"), &mut command);
         assert!(!without_zone.wait_end(TIMEOUT).await.success());
         assert!(without_zone.log().contains("has no label"), "{}", without_zone.log());
         plane.run(&format!("kubectl label node {name} topology.kubernetes.io/zone=zone-{at}"));
-        storage.push((plane.spawn(&name, &mut command), container, health, ingress));
+        storage.push((plane.spawn(&name, &mut command), container, health, command));
     }
     for (_, container, health, _) in &storage {
         for probe in ["startupProbe", "livenessProbe", "readinessProbe"] {
             wait_for_probe(container, probe, *health).await;
         }
+    }
+
+    // A gateway serves the ingress.
+    let [ingress, gateway_health] = [ports::free(), ports::free()];
+    let gateway = plane.pod_of("deployment callboard-ingress", "callboard-ingress-1");
+    let container = &gateway["spec"]["containers"][0];
+    let moves =
+        [("port=3501", format!("port={gateway_health}")), ("port=8080", format!("port={ingress}")), join.clone()];
+    let mut of_gateway = plane.command(&gateway, container, &moves);
+    use_free_ports(&mut of_gateway, ports::free());
+    let _gateway = plane.spawn("callboard-ingress-1", &mut of_gateway);
+    for probe in ["startupProbe", "livenessProbe", "readinessProbe"] {
+        wait_for_probe(container, probe, gateway_health).await;
     }
 
     // The sidecar starts before its app, with the files of its namespace.
@@ -473,19 +527,21 @@ async fn the_api_server_injects_a_sidecar_and_the_command_lines_form_a_cluster()
     request(api, "GET", "/v1.0/state/orders/tea").send().await.expect(401);
     assert_ne!(ask("GET", "/v1.0/metadata").send().await.status, 200, "the Configuration denies it");
     let through_ingress = async || {
-        let answer = request(local(storage[0].3), "POST", "/carts/tom/add").send().await;
+        let answer = request(local(ingress), "POST", "/carts/tom/add").send().await;
         (answer.status == 200).then(|| answer.text())
     };
     assert_eq!(eventually(TIMEOUT, "the ingress reaches the actor", through_ingress).await, "added");
+    let calls = app.calls_to("/actors/Cart/tom/method/add");
+    assert_eq!(calls[0].header("dapr-api-token"), Some(of_app["APP_API_TOKEN"].as_str()));
     assert!(request(local(metrics), "GET", "/metrics").send().await.text().contains("dapr_http_server_"));
 
-    // `kubectl exec` needs no flag and no token.
-    let exec = |words: &[&str]| {
-        let mut inside = Command::new(callboard());
-        inside.env_clear().envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
-        outcome(inside.args(words)).expect("the command works in the container")
-    };
-    let nodes: Value = serde_json::from_str(&exec(&["nodes", "--json"])).expect("JSON");
+    // `kubectl exec` needs no flag and no token at a storage node. The other pods have no token of operators.
+    for gateway in [&command, &of_gateway] {
+        let why = exec(gateway, &["nodes"]).expect_err("a gateway has no token");
+        assert!(why.contains("CALLBOARD_OPERATOR_TOKEN"), "{why}");
+    }
+    let nodes = exec(&storage[0].3, &["nodes", "--json"]).expect("the command works in the container");
+    let nodes: Value = serde_json::from_str(&nodes).expect("JSON");
     for at in 0..3 {
         let listed = named(&nodes["nodes"], &json!(format!("callboard-{at}")));
         assert_eq!((text(&listed["role"]), text(&listed["zone"])), ("storage", format!("zone-{at}").as_str()));
@@ -494,7 +550,7 @@ async fn the_api_server_injects_a_sidecar_and_the_command_lines_form_a_cluster()
     eventually(STARTS_WITHIN, "the cluster writes a backup", async || fs::read_dir(&backups).ok()?.next().map(drop))
         .await;
     let hook: Vec<&str> = list(&sidecar["lifecycle"]["preStop"]["exec"]["command"]).iter().map(text).collect();
-    exec(&hook[1..]);
+    exec(&command, &hook[1..]).expect("the hook works without a token");
     assert!(node.wait_end(TIMEOUT).await.success());
     assert!(app.count_of("DELETE", "/actors/Cart/tom") > 0, "the actor ends while its app runs");
 }

@@ -45,6 +45,27 @@ imagePullSecrets: [{{ range .Values.image.pullSecrets }}{ name: {{ quote . }} },
 {{ .Values.injector.namespaces | default (list .Release.Namespace) | uniq | toJson }}
 {{- end }}
 
+{{/* The variables of the storage nodes and of the gateways of the ingress. */}}
+{{- define "callboard.nodeVariables" -}}
+- name: POD_NAME
+  valueFrom: { fieldRef: { fieldPath: metadata.name } }
+- name: NAMESPACE
+  value: {{ .Values.storage.namespace | default .Release.Namespace | quote }}
+- name: CALLBOARD_JOIN_TOKEN
+  valueFrom: { secretKeyRef: { name: {{ include "callboard.secret" . | quote }}, key: join-token } }
+- name: DAPR_API_TOKEN
+  valueFrom: { secretKeyRef: { name: {{ include "callboard.secret" . | quote }}, key: api-token } }
+{{- end }}
+
+{{/* The label selector for the same pods. */}}
+{{- define "callboard.nodePods" -}}
+matchLabels:
+  app.kubernetes.io/name: callboard
+  app.kubernetes.io/instance: {{ .Release.Name | quote }}
+matchExpressions:
+  - { key: app.kubernetes.io/component, operator: In, values: [storage, ingress] }
+{{- end }}
+
 {{- define "callboard.containerSecurity" -}}
 runAsNonRoot: true
 runAsUser: 65532

@@ -9,8 +9,7 @@ metadata:
   namespace: {{ quote .Release.Namespace }}
   labels: {{- $labels | nindent 4 }}
 spec:
-  selector:
-    matchLabels: {{- include "callboard.selector" (list . "storage") | nindent 6 }}
+  selector: {{- include "callboard.nodePods" . | nindent 4 }}
   podMetricsEndpoints:
     - port: metrics
       interval: {{ .Values.monitoring.interval }}

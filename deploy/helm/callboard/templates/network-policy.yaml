@@ -7,14 +7,12 @@ metadata:
   namespace: {{ quote .Release.Namespace }}
   labels: {{- include "callboard.labels" . | nindent 4 }}
 spec:
-  podSelector:
-    matchLabels: {{- include "callboard.selector" (list . "storage") | nindent 6 }}
+  podSelector: {{- include "callboard.nodePods" . | nindent 4 }}
   policyTypes: [Ingress]
   ingress:
     - ports: [{ port: 50002, protocol: TCP }, { port: 50002, protocol: UDP }]
       from:
-        - podSelector:
-            matchLabels: {{- include "callboard.selector" (list . "storage") | nindent 14 }}
+        - podSelector: {{- include "callboard.nodePods" . | nindent 12 }}
         - namespaceSelector:
             matchExpressions:
               - { key: kubernetes.io/metadata.name, operator: In, values: {{ include "callboard.namespaces" . }} }
@@ -24,9 +22,21 @@ spec:
     - ports: [{ port: 9090, protocol: TCP }]
       from: {{- toYaml . | nindent 8 }}
     {{- end }}
-    {{- if .Values.ingress.enabled }}
+{{- if .Values.ingress.enabled }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ include "callboard.name" . }}-ingress
+  namespace: {{ quote .Release.Namespace }}
+  labels: {{- include "callboard.labels" . | nindent 4 }}
+spec:
+  podSelector:
+    matchLabels: {{- include "callboard.selector" (list . "ingress") | nindent 6 }}
+  policyTypes: [Ingress]
+  ingress:
     - ports: [{ port: 8080, protocol: TCP }]
-    {{- end }}
+{{- end }}
 {{- if .Values.injector.enabled }}
 ---
 apiVersion: networking.k8s.io/v1

@@ -108,16 +108,6 @@ spec:
             {{- if .Values.zones.enabled }}
             - --zone-of-kubernetes-node=$(NODE_NAME)
             {{- end }}
-            {{- if .Values.ingress.enabled }}
-            - --ingress-port=8080
-            - --ingress-listen-addresses=0.0.0.0,[::]
-            {{- range .Values.ingress.routes }}
-            - {{ printf "--ingress-route=%s" . | quote }}
-            {{- end }}
-            {{- range .Values.ingress.trustedProxies }}
-            - {{ printf "--ingress-trusted-proxies=%s" . | quote }}
-            {{- end }}
-            {{- end }}
             {{- if $backup.url }}
             - {{ printf "--backup-to=%s" $backup.url | quote }}
             - --backup-every={{ $backup.every }}
@@ -130,16 +120,9 @@ spec:
             - {{ quote . }}
             {{- end }}
           env:
-            - name: POD_NAME
-              valueFrom: { fieldRef: { fieldPath: metadata.name } }
+            {{- include "callboard.nodeVariables" . | nindent 12 }}
             - name: NODE_NAME
               valueFrom: { fieldRef: { fieldPath: spec.nodeName } }
-            - name: NAMESPACE
-              value: {{ $storage.namespace | default .Release.Namespace | quote }}
-            - name: CALLBOARD_JOIN_TOKEN
-              valueFrom: { secretKeyRef: { name: {{ include "callboard.secret" . | quote }}, key: join-token } }
-            - name: DAPR_API_TOKEN
-              valueFrom: { secretKeyRef: { name: {{ include "callboard.secret" . | quote }}, key: api-token } }
             {{- with $storage.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -152,9 +135,6 @@ spec:
             - { name: metrics, containerPort: 9090 }
             - { name: peer, containerPort: 50002 }
             - { name: gossip, containerPort: 50002, protocol: UDP }
-            {{- if .Values.ingress.enabled }}
-            - { name: ingress, containerPort: 8080 }
-            {{- end }}
           # The node answers when it belongs to a cluster, and that may wait for other nodes.
           startupProbe:
             httpGet: { path: /v1.0/healthz/outbound, port: health }

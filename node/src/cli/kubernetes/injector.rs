@@ -1,6 +1,6 @@
 //! `callboard injector`: the webhook that the API server asks before it creates a pod.
 //!
-//! It keeps nothing, calls nothing, and its answers have no secret. So it need not know who asks.
+//! It keeps nothing, calls nothing, and an answer tells nothing about other pods. So it need not know who asks.
 //!
 //! Source: "Dynamic Admission Control" in the documentation of Kubernetes, `admission.k8s.io/v1`.
 
@@ -11,12 +11,13 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
+use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD};
 use callboard_base::http::body::Body;
 use callboard_base::http::server::tls::ServerCertificate;
 use callboard_base::http::server::{HttpServer, RequestHandler, ServedAnswer, ServerLimits, ServerProtocols};
 use callboard_base::http::{error, held};
 use callboard_base::tasks::{ShutdownSignal, Tasks};
+use callboard_network::mtls::token;
 use clap::Args;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
@@ -123,7 +124,9 @@ struct PodCreation {
 /// The AdmissionReview that answers the request.
 fn decide(request: PodCreation, settings: &SidecarSettings) -> Value {
     let pod = serde_json::from_value(request.object).map_err(|why| format!("not a pod: {why}"));
-    let mut response = match pod.and_then(|pod| sidecar::inject(pod, settings).map_err(|why| why.to_string())) {
+    let nonce = BASE64_URL_SAFE_NO_PAD.encode(token::generate().0);
+    let change = pod.and_then(|pod| sidecar::inject(pod, settings, &nonce).map_err(|why| why.to_string()));
+    let mut response = match change {
         Ok(PodChange { patch, warnings }) if patch.is_empty() => json!({ "allowed": true, "warnings": warnings }),
         Ok(PodChange { patch, warnings }) => {
             let patch = BASE64_STANDARD.encode(Value::Array(patch).to_string());

@@ -7,6 +7,9 @@
 //! The node's own code checks the flags that annotations stand for. So a wrong value refuses the pod with the reason,
 //! and does not end in a container that restarts for ever. The patch names Secrets, and never has their content.
 //!
+//! `APP_API_TOKEN` has two parts: the Secret of the namespace, and a random text in the pod. Other apps lack the second
+//! part, and users who may only look at pods lack the first.
+//!
 //! Sources: "Sidecar Containers" in the documentation of Kubernetes, and RFC 6902 (JSON Patch).
 
 use std::collections::BTreeMap;
@@ -31,6 +34,8 @@ const CONFIGURATION: &str = "/etc/callboard/configuration";
 const RESOURCE_FILES: &str = "callboard-resources";
 /// The volume and the ConfigMap with the Configurations of a namespace. Each has the key `NAME.yaml`.
 const CONFIGURATION_FILES: &str = "callboard-configurations";
+/// The variable with the first part of `APP_API_TOKEN`. Its name closes it to secret stores.
+const APP_TOKEN_PREFIX: &str = "CALLBOARD_APP_TOKEN_PREFIX";
 /// The ports of a node that must not move to a free one, with the numbers that Dapr's sidecar has.
 const PORTS: [(&str, &str); 5] = [
     ("dapr-http-port", "3500"),
@@ -109,12 +114,12 @@ pub struct PodChange {
     pub warnings: Vec<String>,
 }
 
-/// Adds a node to a pod that asks for one.
+/// Adds a node to a pod that asks for one. `nonce`: a random text of letters, digits, `-` and `_`, for this pod alone.
 ///
 /// # Errors
 ///
 /// All mistakes in its annotations. The pod must be refused.
-pub fn inject(mut pod: AdmittedPod, settings: &SidecarSettings) -> Result<PodChange, UsageErrors> {
+pub fn inject(mut pod: AdmittedPod, settings: &SidecarSettings, nonce: &str) -> Result<PodChange, UsageErrors> {
     let mut asked = PodAnnotations::new(&pod.metadata.annotations);
     if asked.switch("dapr.io/enabled") != Some(true) {
         return asked.finish().map(|_| PodChange::default());
@@ -128,7 +133,7 @@ pub fn inject(mut pod: AdmittedPod, settings: &SidecarSettings) -> Result<PodCha
     let (launch, mistakes) = resolve::attempt(given(&flags), &ProcessEnv::default(), ProgramName::Callboard, None);
     asked.mistakes.extend(mistakes);
     let mounts = add_volumes(&mut pod.spec, &mut asked, &mut flags);
-    let env = add_variables(&mut pod.spec.containers, &mut asked, &flags, settings);
+    let env = add_variables(&mut pod.spec.containers, &mut asked, &flags, settings, nonce);
     let number = |flag: &str| flags.get(flag).and_then(|port| port.parse::<u16>().ok()).unwrap_or_default();
     for (flag, _) in PORTS.iter().filter(|(flag, _)| number(flag) == 0) {
         asked.mistakes.add(format!("--{flag}"), "a pod needs a fixed port");
@@ -149,8 +154,9 @@ pub fn inject(mut pod: AdmittedPod, settings: &SidecarSettings) -> Result<PodCha
     if let Some(user) = app_user(&pod.spec).filter(|_| flags.contains_key("unix-domain-socket")) {
         security.insert("runAsUser".to_owned(), json!(user));
     }
-    let lifecycle =
-        asked.number("callboard/drain-seconds").map(|seconds| drain_first(&mut pod.spec.containers, seconds));
+    let lifecycle = asked
+        .number("callboard/drain-seconds")
+        .map(|seconds| drain_first(&mut pod.spec.containers, seconds, &launch.config.app_id));
     pod.spec.init_containers.push(json!({
         "name": CONTAINER,
         "restartPolicy": "Always",
@@ -262,6 +268,7 @@ fn add_variables(
     asked: &mut PodAnnotations,
     flags: &BTreeMap<&str, String>,
     settings: &SidecarSettings,
+    nonce: &str,
 ) -> Vec<Value> {
     let field = |name: &str, path: &str| json!({ "name": name, "valueFrom": { "fieldRef": { "fieldPath": path } } });
     let mut env = vec![
@@ -288,14 +295,20 @@ fn add_variables(
         .filter_map(|(name, flag)| flags.get(flag).map(|value| json!({ "name": name, "value": value })))
         .collect();
     let wants_api_token = asked.switch("callboard/api-token").unwrap_or(settings.api_token);
-    for (name, key, is_wanted) in
-        [("DAPR_API_TOKEN", "api-token", wants_api_token), ("APP_API_TOKEN", "app-token", true)]
+    let api_token = wants_api_token.then(|| secret_variable("DAPR_API_TOKEN", &settings.secret, "api-token"));
+    // The kubelet replaces `$(NAME)` by an earlier variable.
+    let app_token = vec![
+        secret_variable(APP_TOKEN_PREFIX, &settings.secret, "app-token"),
+        json!({ "name": "APP_API_TOKEN", "value": format!("$({APP_TOKEN_PREFIX})-{nonce}") }),
+    ];
+    for (name, key, of_chart) in
+        [("DAPR_API_TOKEN", "api-token", Vec::from_iter(api_token)), ("APP_API_TOKEN", "app-token", app_token)]
     {
         let named = asked.text(&format!("dapr.io/{key}-secret")).map(|secret| secret_variable(name, &secret, "token"));
         // Both sides need the same token, so one that either side already has counts more than the chart's.
         let mut known = env.iter().chain(apps.iter().flat_map(|app| &app.env));
         let known = known.find(|variable| variable["name"] == name).cloned();
-        let token = named.or(known).or_else(|| is_wanted.then(|| secret_variable(name, &settings.secret, key)));
+        let token = named.or(known).map_or(of_chart, |own| vec![own]);
         env.retain(|variable| variable["name"] != name);
         env.extend(token.clone());
         for_apps.extend(token);
@@ -310,11 +323,12 @@ fn add_variables(
 
 /// Lets the node hand its actors over while the app still runs. Returns the `lifecycle` of the node. The kubelet starts
 /// the `preStop` hooks of all containers at once, but sends a sidecar its signal only after the app has ended.
-fn drain_first(apps: &mut [AppContainer], seconds: u32) -> Value {
+fn drain_first(apps: &mut [AppContainer], seconds: u32, app_id: &str) -> Value {
     for app in apps {
         app.lifecycle.entry("preStop").or_insert_with(|| json!({ "sleep": { "seconds": seconds } }));
     }
-    json!({ "preStop": { "exec": { "command": ["callboard", "leave"] } } })
+    // This command sends a signal, so it needs no token.
+    json!({ "preStop": { "exec": { "command": ["callboard", "stop", app_id] } } })
 }
 
 /// `kind`: `liveness` or `readiness`.

@@ -31,7 +31,8 @@ fn pod(annotations: &[(&str, &str)]) -> Value {
 
 /// The pod after the patch, and the warnings; or why it is refused.
 fn admit(mut pod: Value) -> Result<(Value, Vec<String>), String> {
-    let change = inject(serde_json::from_value(pod.clone()).unwrap(), &settings()).map_err(|why| why.to_string())?;
+    let change =
+        inject(serde_json::from_value(pod.clone()).unwrap(), &settings(), "nonce").map_err(|why| why.to_string())?;
     for operation in change.patch {
         let (parent, member) = operation["path"].as_str().unwrap().rsplit_once('/').unwrap();
         pod.pointer_mut(parent).unwrap()[member] = operation["value"].clone();
@@ -103,7 +104,7 @@ fn the_app_waits_for_its_node_only_if_the_pod_asks_for_that() {
     let own = json!({ "preStop": { "exec": { "command": ["own"] } } });
     before["spec"]["containers"] = json!([{ "name": "app" }, { "name": "other", "lifecycle": own }]);
     let (after, _) = admit(before).unwrap();
-    assert_eq!(node(&after)["lifecycle"]["preStop"]["exec"]["command"], json!(["callboard", "leave"]));
+    assert_eq!(node(&after)["lifecycle"]["preStop"]["exec"]["command"], json!(["callboard", "stop", "shop"]));
     assert_eq!(after["spec"]["containers"][0]["lifecycle"]["preStop"]["sleep"]["seconds"], 9);
     assert_eq!(after["spec"]["containers"][1]["lifecycle"], own);
 }
@@ -174,6 +175,19 @@ fn the_app_and_its_node_get_the_same_tokens_but_only_the_node_gets_the_join_toke
         }
         assert!(named(of_node, "CALLBOARD_JOIN_TOKEN").is_object() && named(of_app, "CALLBOARD_JOIN_TOKEN").is_null());
     }
+}
+
+#[test]
+fn the_token_of_an_app_has_a_part_that_no_other_pod_has() {
+    let pod = injected(&[]);
+    for container in [node(&pod), &pod["spec"]["containers"][0]] {
+        let [.., prefix, token] = container["env"].as_array().unwrap().as_slice() else { panic!("{container}") };
+        assert_eq!(prefix["name"], "CALLBOARD_APP_TOKEN_PREFIX");
+        assert_eq!(prefix["valueFrom"]["secretKeyRef"]["key"], "app-token");
+        assert_eq!(*token, json!({ "name": "APP_API_TOKEN", "value": "$(CALLBOARD_APP_TOKEN_PREFIX)-nonce" }));
+    }
+    let pod = injected(&[("dapr.io/app-token-secret", "own")]);
+    assert_eq!(named(&node(&pod)["env"], "APP_API_TOKEN")["valueFrom"]["secretKeyRef"]["name"], "own");
 }
 
 #[test]
