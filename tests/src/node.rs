@@ -3,6 +3,7 @@
 //! A [`Node`] is started from a [`Setup`] and keeps it, so that it can be killed and started again on the same data and
 //! ports. Dropping it ends the process and everything it has started.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
@@ -10,6 +11,7 @@ use std::process::{Command, ExitStatus, Output};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -38,6 +40,9 @@ const CLEARED: [&str; 12] = [
 ];
 
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+
+/// The data directories of the nodes that this process has started, by their port for other nodes.
+static DATA_DIRS: Mutex<BTreeMap<u16, PathBuf>> = Mutex::new(BTreeMap::new());
 
 /// The name by which the binary is called. It decides how the binary behaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -211,6 +216,13 @@ impl Setup {
         self.home.path().join("data")
     }
 
+    /// The token of a role, from a node that `--join` names.
+    fn token_of_joined(&self, role: &str) -> Option<String> {
+        let joined = self.args.iter().filter_map(|arg| arg.strip_prefix("--join=")).flat_map(|list| list.split(','));
+        let mut ports = joined.filter_map(|address| address.rsplit(':').next()?.parse::<u16>().ok());
+        ports.find_map(|port| token_in(DATA_DIRS.lock().get(&port)?, role))
+    }
+
     /// Writes a YAML resource into the folder this node reads resources from.
     pub fn resource(self, name: &str, yaml: &str) -> Self {
         let folder = self.home.path().join("resources");
@@ -230,6 +242,7 @@ impl Setup {
 
     /// Starts the process, and waits for nothing.
     pub fn spawn(self) -> Node {
+        DATA_DIRS.lock().insert(self.peer, self.data());
         let log = self.home.path().join("log");
         let (started, process) = (Instant::now(), Process::start(&mut self.command_line(), &log));
         Node { process, started, setup: self, log }
@@ -305,6 +318,10 @@ impl Setup {
         command.envs(self.envs.iter().map(|(name, value)| (name, value)));
         command
     }
+}
+
+fn token_in(data: &Path, role: &str) -> Option<String> {
+    Some(std::fs::read_to_string(data.join(format!("{role}-token"))).ok()?.trim().to_owned())
 }
 
 /// Makes a command use this folder as the user's home folder.
@@ -423,19 +440,21 @@ impl Node {
         self.client_command(args).output().expect("run the command")
     }
 
-    /// A client command of the binary for this node.
+    /// A client command of the binary for this node. An operator brings the token to a gateway, which has none.
     pub fn client_command(&self, args: &[&str]) -> Command {
         let port = self.http().port().to_string();
         let mut command = Command::new(binary::callboard());
         command.args(args).env("DAPR_HTTP_PORT", &port).env("DAPR_HTTP_ENDPOINT", format!("http://127.0.0.1:{port}"));
         command.env("XDG_RUNTIME_DIR", self.setup.home());
+        if token_in(&self.data(), "operator").is_none() {
+            command.envs(self.setup.token_of_joined("operator").map(|token| ("CALLBOARD_OPERATOR_TOKEN", token)));
+        }
         command
     }
 
     /// The token of the role `operator` or `reader`. `None`: the cluster asks for none.
     pub fn token(&self, role: &str) -> Option<String> {
-        let line = std::fs::read_to_string(self.data().join(format!("{role}-token"))).ok()?;
-        Some(line.trim().to_owned())
+        token_in(&self.data(), role).or_else(|| self.setup.token_of_joined(role))
     }
 
     /// A request for the cluster API has the operator's token, as that of a command.

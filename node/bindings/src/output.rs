@@ -76,14 +76,15 @@ impl OutputBindings {
                 };
                 (None, work.boxed())
             }
-            BindingTarget::LocalStorage(root) => {
+            BindingTarget::LocalStorage(binding) => {
                 let work = async move {
                     // The thread keeps the permit, also if the caller leaves.
                     let permit = self.file_threads.clone().acquire_owned().await;
-                    let (root, request) = (root.clone(), request.clone());
+                    let binding = binding.clone();
+                    let request = request.clone();
                     let done = tokio::task::spawn_blocking(move || {
                         let _permit = permit;
-                        files::run(&root, &request)
+                        files::run(&binding, &request)
                     });
                     done.await.map_err(BindingFailure::unanswered)?
                 };

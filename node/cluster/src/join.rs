@@ -115,7 +115,8 @@ impl ClusterJoin<'_> {
         if let Some(neighbours) = self.neighbours {
             return self.join_or_form_on_machine(neighbours).await;
         }
-        self.form_alone().await
+        self.form_alone().await?;
+        self.register_locally(None)
     }
 
     /// For a node that is to make a cluster together with others. If a cluster has a member at its address, it only

@@ -170,7 +170,14 @@ impl LocalNode {
             Some(registration) if !self.config.standalone => {
                 registration.update(entry).context("show this node to others on this machine")
             }
-            Some(_) | None => Ok(()),
+            // Commands find the storage nodes of a gateway by the cluster's id.
+            Some(registration) => {
+                if let Err(error) = registration.update(&LocalEntry { cluster: entry.cluster, ..self.entry.clone() }) {
+                    tracing::debug!(%error, "commands do not know the cluster of this node");
+                }
+                Ok(())
+            }
+            None => Ok(()),
         }
     }
 

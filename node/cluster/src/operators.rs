@@ -2,8 +2,9 @@
 //!
 //! A node that wants them (`Config::wants_operator_token`) registers with the cluster's secret, or with a new one if
 //! the cluster has none. As long as such a node is registered, all nodes ask for the tokens: an app could otherwise use
-//! the node that does not. Each node derives both tokens from the secret, and keeps them in files that only its user can
-//! read. Commands find them there, also while the cluster has no majority.
+//! the node that does not. Each node derives both tokens from the secret. A storage node keeps them in files that only
+//! its user can read. Commands find them there, also while the cluster has no majority. A gateway has no such files,
+//! because it runs beside an app or faces the outside.
 //!
 //! Every member can read the secret. So a node also refuses links of other users of its machine, unless encrypted links
 //! decide who is a member.
@@ -15,7 +16,7 @@ use std::time::Duration;
 use anyhow::Context;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use callboard_machine::meta::{MetaCommand, MetaResponse, NodeRecord, OperatorSecret};
+use callboard_machine::meta::{MetaCommand, MetaResponse, NodeRecord, OperatorSecret, StoredRole};
 use callboard_network::mtls::authority::derived;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -48,7 +49,7 @@ impl OperatorRole {
         }
     }
 
-    /// The file with its token in the data directory of a node. It exists only while the cluster asks for tokens.
+    /// The file with its token in the data directory of a storage node. It exists only while the cluster asks for tokens.
     pub fn file(self, dir: &Path) -> PathBuf {
         dir.join(format!("{}-token", self.name()))
     }
@@ -65,6 +66,8 @@ pub struct OperatorTokens {
     joined: Arc<JoinedNode>,
     /// The secret in the node's own record. It counts before the cluster has committed that record.
     own: Option<OperatorSecret>,
+    /// The role in that record. It counts while the cluster has no record of the node.
+    own_role: StoredRole,
     current: watch::Sender<Option<OperatorSecret>>,
     /// Held while the files are written.
     adopting: Mutex<()>,
@@ -84,8 +87,13 @@ pub enum Error {
 impl OperatorTokens {
     /// `record`: what the node registers.
     pub(crate) fn start(joined: Arc<JoinedNode>, record: &NodeRecord) -> anyhow::Result<Arc<Self>> {
-        let tokens =
-            Self { joined, own: record.operator_secret, current: watch::Sender::new(None), adopting: Mutex::new(()) };
+        let tokens = Self {
+            joined,
+            own: record.operator_secret,
+            own_role: record.role,
+            current: watch::Sender::new(None),
+            adopting: Mutex::new(()),
+        };
         tokens.adopt()?;
         Ok(Arc::new(tokens))
     }
@@ -121,10 +129,13 @@ impl OperatorTokens {
     /// Follows the cluster until the node's tasks stop.
     pub(crate) async fn follow(self: Arc<Self>) {
         let mut state = self.joined.meta.watch();
+        let mut last_role = None;
         loop {
             state.mark_unchanged();
             let current = *self.current.borrow();
-            if self.wanted() != current
+            let role = self.node_role();
+            let has_other_role = last_role.replace(role) != Some(role);
+            if (has_other_role || self.wanted() != current)
                 && let Err(error) = self.adopt_off_thread().await
             {
                 tracing::error!("commands do not find the operator's token: {error:#}");
@@ -142,6 +153,10 @@ impl OperatorTokens {
         state.operator_secret.or(self.own).filter(|_| self.own.is_some() || state.wants_operator_token())
     }
 
+    fn node_role(&self) -> StoredRole {
+        self.joined.meta.state().nodes.get(&self.joined.node()).map_or(self.own_role, |record| record.role)
+    }
+
     async fn adopt_off_thread(self: &Arc<Self>) -> anyhow::Result<()> {
         let tokens = self.clone();
         tokio::task::spawn_blocking(move || tokens.adopt()).await?
@@ -152,9 +167,11 @@ impl OperatorTokens {
         let _adopting = self.adopting.lock();
         let (secret, local) = (self.wanted(), &self.joined.local);
         local.guard_links(secret.as_ref());
+        let on_disk = secret.filter(|_| self.node_role() == StoredRole::Storage);
         let written = OperatorRole::ALL.into_iter().try_for_each(|role| {
             let file = role.file(&local.dir);
-            let (line, known) = (secret.map(|secret| role.token(&secret) + "\n"), std::fs::read_to_string(&file).ok());
+            let line = on_disk.map(|secret| role.token(&secret) + "\n");
+            let known = std::fs::read_to_string(&file).ok();
             let written = match &line {
                 _ if line == known => Ok(()),
                 Some(line) => write_secret(&file, line.as_bytes()),

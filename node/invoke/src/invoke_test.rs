@@ -36,6 +36,7 @@ impl InvokeRig {
             namespace: None,
             env: |_| None,
             app_speaks_grpc: false,
+            own_files: &Default::default(),
             ignored_middleware: &[],
         };
         let resources = LiveResources::new(Resources::load(&[file.path().to_owned()], &[], reader).unwrap());

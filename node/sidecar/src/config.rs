@@ -32,6 +32,8 @@ pub struct Config {
     pub node_name: String,
     /// `--zone`: nodes of one zone may fail together. Empty: none.
     pub zone: String,
+    /// The folder with the token by which the node has asked Kubernetes for its zone.
+    pub kubernetes_credentials: Option<PathBuf>,
     /// `--weight`: the node's share of the data, compared with other nodes.
     pub weight: u32,
     /// Where the node keeps its data.
@@ -147,12 +149,6 @@ impl Config {
             || self.mtls != MtlsConfig::default()
     }
 
-    /// The files with keys of the node that lie outside its data directory.
-    pub fn key_files(&self) -> Vec<PathBuf> {
-        let of_backups = self.backup.as_ref().and_then(|backup| backup.key_file.clone());
-        self.mtls.files.iter().map(|files| files.key.clone()).chain(of_backups).collect()
-    }
-
     /// The settings of `callboard run --app-id <app_id>` without other flags, and with an ephemeral data directory.
     pub fn new(app_id: &str) -> Self {
         Self {
@@ -161,6 +157,7 @@ impl Config {
             cluster: DEFAULT_CLUSTER.to_owned(),
             node_name: app_id.to_owned(),
             zone: String::new(),
+            kubernetes_credentials: None,
             weight: 1,
             data: DataDir::Ephemeral,
             app: None,
@@ -269,6 +266,8 @@ pub struct MtlsConfig {
 pub struct BackupConfig {
     /// `--backup-to`, as the user wrote it. It was checked, and may have a secret.
     pub url: String,
+    /// The folder that `url` names. `None`: it names a bucket.
+    pub folder: Option<PathBuf>,
     /// `--backup-every`: the time from one full backup to the next.
     pub every: Duration,
     /// `--backup-keep`: how long old backups stay.

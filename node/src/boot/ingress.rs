@@ -13,6 +13,7 @@ use callboard_ingress_server::quotas::{QuotaCounts, SharedQuotas};
 use callboard_ingress_server::server::IngressServer;
 use callboard_ingress_server::{Ingress, IngressContext, tls};
 use callboard_invoke::ServiceInvoker;
+use callboard_sidecar::os::own_files::OwnFiles;
 
 /// Browsers send long cookies.
 const LARGEST_HEAD: usize = 64 << 10;
@@ -49,7 +50,7 @@ pub fn start(
         tasks: node.tasks().clone(),
         max_body: config.http.max_body,
         dir: node.cluster.joined.local.dir.clone(),
-        key_files: config.key_files(),
+        own_files: OwnFiles::of(config),
         cluster: node.cluster.joined.cluster()?,
     });
     let ingress = ingress.context("the HTTP ingress")?;

@@ -2,6 +2,7 @@
 
 use callboard_base::telemetry::settings::{self, ExportSettings};
 use callboard_sidecar::config::Config;
+use callboard_sidecar::os::own_files::OwnFiles;
 use callboard_sidecar::policy::resources;
 use callboard_sidecar::policy::resources::reload::ResourceSource;
 
@@ -17,6 +18,7 @@ pub(crate) fn source(config: &Config) -> ResourceSource {
         app_id: config.app_id.clone(),
         namespace: std::env::var("NAMESPACE").ok().filter(|name| !name.is_empty()),
         env: |name| std::env::var(name).ok(),
+        own_files: OwnFiles::of(config),
     }
 }
 

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use callboard_backup::KEY_VARIABLE;
+use callboard_backup::{BackupUrl, KEY_VARIABLE};
 use callboard_cluster::continuous_backup::ContinuousBackup;
 use callboard_sidecar::config::BackupConfig;
 
@@ -34,6 +34,7 @@ pub fn read(reader: &mut FlagReader<'_>) -> Option<BackupConfig> {
         }
     }
     let config = BackupConfig {
+        folder: BackupUrl::parse(&url).ok().and_then(|url| url.folder().map(PathBuf::from)),
         url,
         every: time(reader, "backup-every", DAY),
         keep: time(reader, "backup-keep", WEEK),

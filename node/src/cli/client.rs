@@ -166,7 +166,7 @@ impl ApiAnswer {
         }
         let hint = match self.status {
             http::StatusCode::UNAUTHORIZED => {
-                " (set CALLBOARD_OPERATOR_TOKEN to what `callboard token --operator` prints where the node runs)"
+                " (set CALLBOARD_OPERATOR_TOKEN to what `callboard token --operator` prints at a storage node)"
             }
             _ => "",
         };

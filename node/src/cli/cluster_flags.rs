@@ -5,7 +5,7 @@
 //! listen on.
 
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use callboard_network::mtls::files::CertificateFiles;
 use callboard_network::mtls::token;
@@ -13,11 +13,19 @@ use callboard_sidecar::config::{self, Config, MtlsConfig, NodeRole, PortConfig, 
 use callboard_sidecar::policy::resources;
 
 use super::flag_reader::FlagReader;
+use super::flags::GivenFlags;
 
 /// Most nodes that form a cluster together.
 const MAX_EXPECT: u32 = 63;
 /// The longest host name that a resolver accepts.
 const MAX_HOST: usize = 253;
+/// Where the kubelet puts the token of the pod's service account.
+const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+
+/// `--kubernetes-credentials`, or its default.
+pub fn kubernetes_credentials(given: &GivenFlags) -> &Path {
+    Path::new(given.text("kubernetes-credentials").unwrap_or(SERVICE_ACCOUNT))
+}
 
 /// `--join`: adds the default port to addresses without one.
 pub fn join(reader: &mut FlagReader<'_>) -> Vec<String> {

@@ -154,6 +154,10 @@ fn launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppCommand>) -
         standalone: reader.switch("standalone", false),
         role,
         advertise,
+        kubernetes_credentials: ["zone-of-kubernetes-node", "kubernetes-credentials"]
+            .into_iter()
+            .any(|flag| reader.given.has(flag))
+            .then(|| cluster_flags::kubernetes_credentials(reader.given).to_owned()),
         mtls: cluster_flags::mtls(reader),
         backup: backup_flags::read(reader),
         registry,

@@ -432,6 +432,7 @@ pub fn resources(data: &[u8]) {
         namespace: Some("default"),
         env: |name| Some(format!("<{name}>")),
         app_speaks_grpc: false,
+        own_files: &Default::default(),
         ignored_middleware: &[],
     };
     // The text after the last `---` is also the file of a secret store.

@@ -243,7 +243,9 @@ impl SimCluster {
 
     /// A request of an operator: a method, and a path below `/cluster/v1/`.
     pub fn operator(host: Host, method: &str, path: &str) -> impl Future<Output = Option<Response>> + use<> {
-        let token = std::fs::read_to_string(Self::data_dir(host).join("operator-token")).unwrap_or_default();
+        // A gateway has no token. Its number is above those of the storage nodes.
+        let token_of = |host| std::fs::read_to_string(Self::data_dir(host).join("operator-token")).ok();
+        let token = (0..=host).rev().find_map(token_of).unwrap_or_default();
         let (line, bearer) = (format!("{method} /cluster/v1/{path}"), format!("Bearer {}", token.trim()));
         async move {
             let asked = request::send(host, &line, Some(("authorization", &bearer)), Value::Null);

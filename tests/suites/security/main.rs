@@ -7,6 +7,7 @@ mod egress;
 mod floods;
 mod forwarding;
 mod operators;
+mod own_files;
 mod paths;
 mod pipelines;
 mod secrets;

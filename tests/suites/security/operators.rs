@@ -266,8 +266,9 @@ async fn all_nodes_ask_for_the_same_tokens_as_long_as_one_node_is_guarded() {
     let join = format!("--join={}", open.peer());
     let mut guarded = Setup::new("guarded").env("DAPR_API_TOKEN", APP_TOKEN).arg(join).ready().await;
     all_answer(&[&open, &guarded], "", 401).await;
-    let first = printed(&guarded.run_command(&["token", "--operator"]));
-    let reader = printed(&guarded.run_command(&["token", "--reader"]));
+    let first = printed(&open.run_command(&["token", "--operator"]));
+    let reader = printed(&open.run_command(&["token", "--reader"]));
+    assert!(!guarded.run_command(&["token", "--operator"]).status.success(), "a gateway on another machine has none");
     all_answer(&[&open, &guarded], &first, 200).await;
     all_answer(&[&open, &guarded], &reader, 200).await;
     // Commands of the node's user find the token, and name their user.

@@ -50,7 +50,7 @@ impl LiveDeployments {
             store: BundleStore { registry, folder: context.dir.join("bundles"), keeps_copies: config.port.is_some() },
             config,
             organization_turn: tokio::sync::Mutex::default(),
-            secrets: NodeSecrets::of_process(context.key_files.iter().chain([&context.dir]).cloned().collect()),
+            secrets: NodeSecrets::of_process(context.own_files.clone()),
             tasks: context.tasks.clone(),
             served: RwLock::default(),
             changes: watch::Sender::default(),
@@ -262,7 +262,8 @@ impl LiveDeployments {
 /// All problems of the proxies and the environment file in a node's settings, for a check without a node. The log
 /// gets the warnings.
 pub fn problems(config: &IngressConfig) -> Vec<String> {
-    let local = sources::local(config, None, &NodeSecrets::of_process(Vec::new()), &WantedDeployments::default());
+    let local =
+        sources::local(config, None, &NodeSecrets::of_process(Default::default()), &WantedDeployments::default());
     let settings = &local.environment.settings;
     let of_certificates = HostCertificates::new(&settings.certificates).err();
     let shared = shared_flows(&local.bundles);

@@ -58,7 +58,7 @@ mod tests {
     #[test]
     fn what_is_not_served_is_listed_until_it_is_served() {
         let config = IngressConfig { routes: vec![("/a".to_owned(), "app:a".to_owned())], ..IngressConfig::default() };
-        let secrets = NodeSecrets::of_process(Vec::new());
+        let secrets = NodeSecrets::of_process(Default::default());
         let problems = NodeProblems::default();
         let mut wanted = WantedDeployments::default();
         for (environment, expected) in [

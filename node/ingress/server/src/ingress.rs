@@ -13,6 +13,7 @@ use callboard_ingress_core::variable::context::FlowClock;
 use callboard_invoke::ServiceInvoker;
 use callboard_registry_server::ServiceRegistry;
 use callboard_sidecar::config::IngressConfig;
+use callboard_sidecar::os::own_files::OwnFiles;
 use callboard_types::ClusterId;
 use futures_util::future::BoxFuture;
 use http::header::HeaderValue;
@@ -60,8 +61,8 @@ pub struct IngressContext {
     pub max_body: u64,
     /// The node's data directory.
     pub dir: PathBuf,
-    /// Files outside of it with keys or tokens of the node. An environment cannot name them as secrets.
-    pub key_files: Vec<PathBuf>,
+    /// An environment cannot name the secrets among them.
+    pub own_files: OwnFiles,
     /// Goes into the checksum of the header that counts hops.
     pub cluster: ClusterId,
 }

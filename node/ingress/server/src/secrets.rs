@@ -3,35 +3,28 @@
 //! A proxy can send such a value to any client. So an environment must not name the node's own tokens and keys.
 
 use std::io::Read;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use callboard_ingress_core::secret::SecretSource;
-use callboard_network::discovery;
-use callboard_sidecar::os::data_dir;
 use callboard_sidecar::os::env::ProcessEnv;
+use callboard_sidecar::os::own_files::{IS_OWN, OwnFiles, PROCESSES};
 use callboard_sidecar::policy::resources::may_be_read;
 
 use super::environment::LoadedEnvironment;
 
 /// The largest file with a secret. A trust store may have many certificates.
 const MAX_SECRET: u64 = 1 << 20;
-/// Has the variables and the command line of the node.
-const PROCESSES: &str = "/proc";
-const IS_OWN: &str = "it belongs to the node itself";
 
 /// The variables and files of this node, without those that an environment may not read.
 #[derive(Clone)]
 pub(crate) struct NodeSecrets {
     variables: ProcessEnv,
-    closed: Vec<PathBuf>,
+    own_files: OwnFiles,
 }
 
 impl NodeSecrets {
-    /// `own`: the node's data directory, and other files with its keys. Those of the user's other nodes are closed too.
-    pub fn of_process(mut own: Vec<PathBuf>) -> Self {
-        let variables = ProcessEnv::of_process();
-        own.extend([PathBuf::from(PROCESSES), data_dir::of_user(&variables), discovery::of_user()]);
-        Self { variables, closed: own }
+    pub fn of_process(own_files: OwnFiles) -> Self {
+        Self { variables: ProcessEnv::of_process(), own_files }
     }
 
     /// Reads all named secrets again. One that cannot be read has no value afterwards: removing a file revokes a key.
@@ -57,18 +50,13 @@ impl NodeSecrets {
 
     /// The content without the line breaks at its end, which editors and `echo` add.
     fn read_file(&self, path: &Path) -> std::io::Result<String> {
-        // Links and `..` must not lead into a closed folder.
-        let path = path.canonicalize()?;
-        if self.closed.iter().filter_map(|own| own.canonicalize().ok()).any(|own| path.starts_with(own)) {
-            return Err(std::io::Error::other(IS_OWN));
-        }
         // Opening a pipe would wait without an end.
         let facts = path.metadata()?;
         if !facts.is_file() || facts.len() > MAX_SECRET {
             return Err(std::io::Error::other(format!("it is no regular file of at most {} MiB", MAX_SECRET >> 20)));
         }
         let mut text = String::new();
-        std::fs::File::open(&path)?.take(MAX_SECRET).read_to_string(&mut text)?;
+        self.own_files.open(path)?.take(MAX_SECRET).read_to_string(&mut text)?;
         Ok(text.trim_end_matches(['\n', '\r']).to_owned())
     }
 }
@@ -98,7 +86,8 @@ mod tests {
         std::os::unix::fs::symlink(at("data/token"), at("link")).unwrap();
         std::os::unix::fs::symlink("/proc/self/environ", at("variables")).unwrap();
         let variables = ProcessEnv::from([("KEY", "from a variable"), ("DAPR_API_TOKEN", "s3cret")]);
-        let secrets = NodeSecrets { variables, ..NodeSecrets::of_process(vec![at("data")]) };
+        let secrets =
+            NodeSecrets { variables, own_files: OwnFiles { secrets: vec![at("data")], ..OwnFiles::default() } };
         let file = |name: &str| secrets.read(&SecretSource::File(at(name).display().to_string()));
         let variable = |name: &str| secrets.read(&SecretSource::Env(name.to_owned()));
         assert_eq!(file("database").unwrap(), "from a file");

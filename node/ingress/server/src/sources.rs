@@ -264,7 +264,7 @@ mod tests {
 
     #[test]
     fn an_environment_that_cannot_be_used_leaves_the_last_one_and_never_an_empty_one() {
-        let (config, secrets) = (IngressConfig::default(), NodeSecrets::of_process(Vec::new()));
+        let (config, secrets) = (IngressConfig::default(), NodeSecrets::of_process(Default::default()));
         let next = |text: &str, last: &WantedDeployments| {
             let file = ClusterEnvironment { digest: String::new(), text: text.to_owned() };
             local(&config, Some(file), &secrets, last)

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+use super::LocalEntry;
 use super::folder::{self, UserFolder};
 
 /// A running node, as the commands need it.
@@ -95,15 +96,25 @@ impl NodeRegistry {
 
     /// The nodes that run, oldest first.
     pub fn running(&self) -> Vec<RunningNode> {
+        let mut running: Vec<_> = self.entries().into_iter().filter_map(|entry| entry.running).collect();
+        running.sort_by_key(|node| (node.created, node.pid));
+        running
+    }
+
+    /// The data directories of the other nodes that run in the cluster of `node`. The id decides, not the cluster's name.
+    pub fn data_dirs_beside(&self, node: &RunningNode) -> Vec<PathBuf> {
+        let (own, others): (Vec<_>, Vec<_>) = self.entries().into_iter().partition(|entry| entry.data == node.data_dir);
+        let Some(cluster) = own.iter().find_map(|entry| entry.cluster) else { return Vec::new() };
+        others.into_iter().filter(|entry| entry.cluster == Some(cluster)).map(|entry| entry.data).collect()
+    }
+
+    fn entries(&self) -> Vec<LocalEntry> {
         if self.check_owner().is_err() {
             return Vec::new();
         }
         let folders = fs::read_dir(&self.base).into_iter().flatten().flatten();
         let folders = folders.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
-        let entries = folders.flat_map(|folder| UserFolder::existing(folder.path()).all_entries());
-        let mut running: Vec<_> = entries.filter_map(|entry| entry.running).collect();
-        running.sort_by_key(|node| (node.created, node.pid));
-        running
+        folders.flat_map(|folder| UserFolder::existing(folder.path()).all_entries()).collect()
     }
 
     /// In a shared folder such as `/tmp` another user may have made the folder of this one.
@@ -120,7 +131,7 @@ impl NodeRegistry {
 mod tests {
     use callboard_types::{NodeId, Timestamp};
 
-    use super::super::{LocalEntry, LocalNodes};
+    use super::super::LocalNodes;
     use super::*;
 
     fn entry(node: u64, app_id: &str) -> LocalEntry {

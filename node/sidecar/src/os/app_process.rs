@@ -26,6 +26,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
+use super::env::NODE_SECRETS;
 use super::listeners::BoundPorts;
 use super::supervisor;
 use crate::config::Config;
@@ -34,13 +35,6 @@ use crate::config::Config;
 pub const PREFIX: &str = "== APP == ";
 /// Longer lines are copied in pieces of this size.
 const MAX_LINE: u64 = 64 << 10;
-const SECRETS: [&str; 5] = [
-    "CALLBOARD_JOIN_TOKEN",
-    "CALLBOARD_OPERATOR_TOKEN",
-    "CALLBOARD_REGISTRY_ROOT_PASSWORD",
-    "CALLBOARD_BACKUP_KEY",
-    "CALLBOARD_BACKUP_TO",
-];
 /// In the environment of a node: variables for its app, as a JSON object. They have priority over those that the node sets.
 pub const APP_VARIABLES: &str = "CALLBOARD_APP_VARIABLES";
 /// Exit code if the app's own exit code is not known.
@@ -143,7 +137,7 @@ impl AppCommand {
         command.envs(descriptors::inherited_limit().map(|files| (supervisor::OPEN_FILES, files.to_string())));
         // They are for nodes only. `run -f` starts nodes, and these get the variables of their apps in one of their own.
         if !env.iter().any(|(name, _)| name == APP_VARIABLES) {
-            for variable in SECRETS.into_iter().chain([APP_VARIABLES]) {
+            for variable in NODE_SECRETS.into_iter().chain([APP_VARIABLES]) {
                 command.env_remove(variable);
             }
         }

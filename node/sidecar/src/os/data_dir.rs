@@ -285,6 +285,17 @@ fn hold_shared(shared: &Path, cluster: &str) -> Result<HeldDataDir, Error> {
     Ok(HeldDataDir { _shared_lock: Some(parent._lock), ..hold_now(&shared.join(DATA), cluster)? })
 }
 
+/// Whether this is the data directory of any node, running or not.
+pub fn is_of_a_node(path: &Path) -> bool {
+    path.join(LOCK).is_file() && path.join(CLUSTER).is_file() && path.join("store").is_dir()
+}
+
+/// The data directory of the shared store, if the node with the data directory `path` uses that store.
+pub fn shared_data_of(path: &Path) -> Option<PathBuf> {
+    let apps = path.parent().filter(|folder| folder.ends_with(APPS))?;
+    Some(apps.with_file_name(SHARED).join(DATA))
+}
+
 /// Whether this is the data directory of the shared store.
 pub fn is_shared_store(path: &Path) -> bool {
     let name = |path: &Path, name: &str| path.file_name().is_some_and(|found| found == name);

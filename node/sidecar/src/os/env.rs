@@ -2,6 +2,15 @@
 
 use std::collections::BTreeMap;
 
+/// The variables with secrets that the app of a node must not get.
+pub(crate) const NODE_SECRETS: [&str; 5] = [
+    "CALLBOARD_JOIN_TOKEN",
+    "CALLBOARD_OPERATOR_TOKEN",
+    "CALLBOARD_REGISTRY_ROOT_PASSWORD",
+    "CALLBOARD_BACKUP_KEY",
+    "CALLBOARD_BACKUP_TO",
+];
+
 /// Variables by name. Without values that are not UTF-8: no setting can have one.
 #[derive(Debug, Clone, Default)]
 pub struct ProcessEnv(BTreeMap<String, String>);

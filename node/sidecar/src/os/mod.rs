@@ -10,6 +10,7 @@ pub mod disk_room;
 pub mod env;
 pub mod listeners;
 pub mod memory_room;
+pub mod own_files;
 pub mod port_holder;
 pub mod private_dir;
 pub mod shell;

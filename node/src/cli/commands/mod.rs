@@ -1,7 +1,7 @@
 //! The subcommands that talk to running nodes: [`ClientCommand`] lists them, and their files have their flags.
 //!
 //! They find the address of a node in the registry of this user's nodes, unless the user gives `--address`. The
-//! operator's token comes from `CALLBOARD_OPERATOR_TOKEN`, or from its file in the node's data directory. No command opens
+//! operator's token comes from `CALLBOARD_OPERATOR_TOKEN`, or from its file at a storage node of this machine. No command opens
 //! the store of a running node; they ask the node instead.
 //! Nodes have different data, so if the user did not name a node, a message on stderr names the one that was chosen.
 //! For a command about the cluster any of its nodes on this machine is chosen. For a command about a node itself, the
@@ -295,10 +295,12 @@ impl<'a> ClientContext<'a> {
         self.env.get("DAPR_API_TOKEN")
     }
 
-    /// The token for the cluster API: from the environment, or from the file of the node that is asked.
+    /// The token for the cluster API: from the environment, or from a storage node of this machine.
     fn token(&self) -> Option<&str> {
         let of_node = || {
-            token::read(token::node_at(&self.endpoint().ok()?, &self.registry.running())?, OperatorRole::Operator).ok()
+            let running = self.registry.running();
+            let node = token::node_at(&self.endpoint().ok()?, &running)?;
+            token::read(&self.registry, node, OperatorRole::Operator).ok()
         };
         // Only a token that was found is kept: a node that is starting has none yet.
         let found = || self.found_token.get().or_else(|| of_node().map(|token| self.found_token.get_or_init(|| token)));

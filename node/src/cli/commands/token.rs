@@ -6,16 +6,23 @@
 use std::io::Write;
 use std::net::{ToSocketAddrs, UdpSocket};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Context, bail};
+use bytes::Bytes;
 use callboard_cluster::keyring;
-use callboard_cluster::operators::{self, OperatorRole};
-use callboard_network::discovery::RunningNode;
+use callboard_cluster::operators::OperatorRole;
+use callboard_network::discovery::{NodeRegistry, RunningNode};
 use callboard_network::mtls::token;
+use callboard_sidecar::os::data_dir;
 use clap::Args;
 
 use super::{ClientContext, NodeSelector};
-use crate::cli::client::{ApiEndpoint, ApiRequest};
+use crate::cli::client::ApiEndpoint;
+
+/// A storage node has written replaced tokens within this time.
+const WRITTEN_WITHIN: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Args)]
 pub struct TokenArgs {
@@ -52,14 +59,15 @@ pub async fn run(context: ClientContext<'_>, args: TokenArgs, out: &mut impl Wri
         )
     })?;
     let role = args.operator.then_some(OperatorRole::Operator).or(args.reader.then_some(OperatorRole::Reader));
-    if args.rotate {
-        let path = if role.is_some() { "/cluster/v1/tokens" } else { "/cluster/v1/keys" };
-        let request = ApiRequest { method: "POST".into(), path: path.into(), ..ApiRequest::default() };
-        endpoint.ask(request.token(context.token())).await?.ok()?;
-    }
     if let Some(role) = role {
-        writeln!(out, "{}", read(node, role)?)?;
+        if args.rotate {
+            rotate(&context, node, role).await?;
+        }
+        writeln!(out, "{}", read(&context.registry, node, role)?)?;
         return Ok(0);
+    }
+    if args.rotate {
+        context.send("POST", "/cluster/v1/keys", Bytes::new()).await?;
     }
     let file: PathBuf = node.data_dir.join(keyring::TOKEN);
     let Some(secret) = keyring::read_token(&file)? else {
@@ -72,14 +80,31 @@ pub async fn run(context: ClientContext<'_>, args: TokenArgs, out: &mut impl Wri
     Ok(0)
 }
 
-/// The token of a role, from the data directory of a node.
-pub fn read(node: &RunningNode, role: OperatorRole) -> anyhow::Result<String> {
-    let file = role.file(&node.data_dir);
-    match std::fs::read_to_string(&file) {
-        Ok(line) => Ok(line.trim().to_owned()),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Err(operators::Error::NotWanted.into()),
-        Err(error) => Err(error).with_context(|| format!("read {}", file.display())),
+/// The token of a role in the cluster of `node`. For a gateway it comes from a storage node of this user on this machine.
+pub fn read(registry: &NodeRegistry, node: &RunningNode, role: OperatorRole) -> anyhow::Result<String> {
+    for dir in [node.data_dir.clone()].into_iter().chain(registry.data_dirs_beside(node)) {
+        let file = role.file(&data_dir::shared_data_of(&dir).unwrap_or(dir));
+        match std::fs::read_to_string(&file) {
+            Ok(line) => return Ok(line.trim().to_owned()),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error).with_context(|| format!("read {}", file.display())),
+        }
     }
+    bail!("no node here has that token. Only storage nodes have it, and only if their cluster asks for tokens")
+}
+
+/// Replaces the tokens of operators. A gateway may answer before the storage node has written them, so this waits.
+async fn rotate(context: &ClientContext<'_>, node: &RunningNode, role: OperatorRole) -> anyhow::Result<()> {
+    let former = read(&context.registry, node, role)?;
+    context.send("POST", "/cluster/v1/tokens", Bytes::new()).await?;
+    let written = async {
+        while read(&context.registry, node, role)? == former {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        anyhow::Ok(())
+    };
+    let written = tokio::time::timeout(WRITTEN_WITHIN, written).await;
+    written.context("the tokens are replaced, but the storage node here does not have them yet")?
 }
 
 /// The node of this machine that answers at `endpoint`. It may listen at more addresses than the one that it has registered.

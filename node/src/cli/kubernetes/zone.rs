@@ -19,13 +19,12 @@ use http::header::{AUTHORIZATION, HOST};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
+use crate::cli::cluster_flags::kubernetes_credentials;
 use crate::cli::flags::GivenFlags;
 
 /// The flag that names the machine.
 pub const FLAG: &str = "zone-of-kubernetes-node";
 const LABEL: &str = "topology.kubernetes.io/zone";
-/// Where the kubelet puts the token of the pod's service account.
-const CREDENTIALS: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// The largest Node object in bytes.
 const MAX_ANSWER: u64 = 4 << 20;
@@ -40,7 +39,7 @@ pub async fn find(given: &GivenFlags, env: &ProcessEnv) -> anyhow::Result<String
     let found = async {
         ensure!(!given.has("zone"), "leave out --zone");
         let machine = given.text(FLAG).context("the name is empty")?;
-        let credentials = Path::new(given.text("kubernetes-credentials").unwrap_or(CREDENTIALS));
+        let credentials = kubernetes_credentials(given);
         let object = tokio::time::timeout(TIMEOUT, ask(machine, credentials, env)).await;
         let object = object.context("the API server does not answer")??;
         let zone = object["metadata"]["labels"][LABEL].as_str().filter(|zone| !zone.is_empty());

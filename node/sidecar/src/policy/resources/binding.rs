@@ -9,6 +9,7 @@
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine;
@@ -24,9 +25,10 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_perc
 
 use super::document::{ComponentSpec, EnvVars, ResourceDocument, is_truthy};
 use super::endpoint::HttpEndpoint;
-use super::files::read_text;
+use super::files::read_named;
 use super::misspelling::resembles;
 use super::secrets::SecretStores;
+use crate::os::own_files::OwnFiles;
 
 /// The types of bindings begin with this.
 pub(super) const TYPE: &str = "bindings.";
@@ -70,8 +72,16 @@ pub enum BindingTarget {
     Http(Box<HttpBinding>),
     /// An output binding: mail.
     Smtp(SmtpBinding),
-    /// An output binding: files in this folder. A relative path begins at the node's working directory.
-    LocalStorage(PathBuf),
+    /// An output binding: files in a folder.
+    LocalStorage(Arc<FolderBinding>),
+}
+
+/// The settings of `bindings.localstorage`.
+pub struct FolderBinding {
+    /// `rootPath`. A relative path begins at the node's working directory.
+    pub root: PathBuf,
+    /// They stay closed, also if they are below `root`.
+    pub own_files: OwnFiles,
 }
 
 /// The settings of `bindings.cron`.
@@ -137,6 +147,7 @@ impl BindingComponent {
         document: ResourceDocument,
         env: EnvVars,
         secrets: &SecretStores,
+        own_files: &OwnFiles,
     ) -> Result<Self, String> {
         let name = document.metadata.name.clone();
         let secret_store = document.secret_store().map(str::to_owned);
@@ -161,9 +172,9 @@ impl BindingComponent {
         let direction = settings.take("direction").map(|text| text.to_ascii_lowercase());
         let (target, needed) = match spec.kind.as_str() {
             CRON => (BindingTarget::Cron(cron(&name, direction.is_some(), &mut settings)?), "input"),
-            HTTP => (BindingTarget::Http(Box::new(web_server(&name, &mut settings)?)), "output"),
+            HTTP => (BindingTarget::Http(Box::new(web_server(&name, &mut settings, own_files)?)), "output"),
             SMTP => (BindingTarget::Smtp(mail_server(&mut settings)?), "output"),
-            LOCAL_STORAGE => (BindingTarget::LocalStorage(settings.needed("rootPath")?.into()), "output"),
+            LOCAL_STORAGE => (BindingTarget::LocalStorage(Arc::new(folder(&mut settings, own_files)?)), "output"),
             kind => return Err(format!("components of type {kind} are not supported")),
         };
         if !settings.0.is_empty() {
@@ -200,7 +211,13 @@ fn cron(name: &str, is_declared: bool, settings: &mut UnusedSettings) -> Result<
     Ok(CronBinding { schedule, job, route, is_declared })
 }
 
-fn web_server(name: &str, settings: &mut UnusedSettings) -> Result<HttpBinding, String> {
+fn folder(settings: &mut UnusedSettings, own_files: &OwnFiles) -> Result<FolderBinding, String> {
+    let root = PathBuf::from(settings.needed("rootPath")?);
+    own_files.closed_to_bindings().check(&root).map_err(|why| format!("rootPath: {why}"))?;
+    Ok(FolderBinding { root, own_files: own_files.clone() })
+}
+
+fn web_server(name: &str, settings: &mut UnusedSettings, own_files: &OwnFiles) -> Result<HttpBinding, String> {
     let invalid = || "url is no URL with http:// or https:// and a host".to_owned();
     let url: Uri = settings.needed("url")?.parse().map_err(|_| invalid())?;
     let scheme = url.scheme_str().filter(|scheme| ["http", "https"].contains(scheme)).ok_or_else(invalid)?;
@@ -220,7 +237,8 @@ fn web_server(name: &str, settings: &mut UnusedSettings) -> Result<HttpBinding, 
         (None, Some(_)) => return Err("securityToken needs securityTokenHeader".to_owned()),
         (Some(_) | None, None) => {}
     }
-    let [root_ca, certificate, private_key] = OF_TLS.map(|name| settings.take(name).map(|text| pem(name, text)));
+    let [root_ca, certificate, private_key] =
+        OF_TLS.map(|name| settings.take(name).map(|text| pem(name, text, own_files)));
     let (root_ca, certificate) = (root_ca.transpose()?, certificate.transpose()?);
     let tls = ClientTls { root_ca, certificate, private_key: private_key.transpose()? };
     if tls != ClientTls::default() {
@@ -255,11 +273,12 @@ fn secret_header(text: &str) -> Result<HeaderValue, String> {
 }
 
 /// The text itself if it is PEM, or else the content of the file that it names.
-fn pem(name: &str, text: String) -> Result<String, String> {
+fn pem(name: &str, text: String, own_files: &OwnFiles) -> Result<String, String> {
     if text.contains("-----BEGIN") {
         return Ok(text);
     }
-    read_text(Path::new(text.trim())).map_err(|why| format!("{name} is neither PEM nor a file: {}", why.kind()))
+    read_named(Path::new(text.trim()), own_files)
+        .map_err(|why| format!("{name} is neither PEM nor a file that it may read: {why}"))
 }
 
 fn mail_server(settings: &mut UnusedSettings) -> Result<SmtpBinding, String> {
@@ -287,7 +306,7 @@ mod tests {
         let spec = json!({"type": kind, "metadata": settings});
         let text = json!({"kind": "Component", "metadata": {"name": "b"}, "spec": spec});
         let document = ResourceDocument::parse(&text.to_string())?.unwrap();
-        BindingComponent::from_document(document, |_| None, &SecretStores::default())
+        BindingComponent::from_document(document, |_| None, &SecretStores::default(), &OwnFiles::default())
     }
 
     #[test]
@@ -328,6 +347,8 @@ mod tests {
             (SMTP, vec![("host", "mail"), ("port", "0")], "port is no number"),
             (SMTP, vec![("host", "mail"), ("port", "25"), ("password", "hush")], "both user and password"),
             (LOCAL_STORAGE, vec![], "rootPath not set"),
+            (LOCAL_STORAGE, vec![("rootPath", "/proc/self")], "belongs to the node"),
+            (HTTP, vec![url, ("MTLSClientKey", "/proc/self/environ")], "belongs to the node"),
         ];
         for (kind, settings, said) in mistakes {
             let why = read(kind, &settings).unwrap_err();

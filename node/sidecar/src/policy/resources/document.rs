@@ -8,6 +8,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::{ResourceReader, misspelling};
+use crate::os::env::NODE_SECRETS;
 
 /// Looks up an environment variable.
 pub type EnvVars = fn(&str) -> Option<String>;
@@ -409,6 +410,7 @@ pub fn is_truthy(text: &str) -> bool {
 }
 
 /// Replaces `$NAME` and `${NAME}` by environment variables. A variable that is not set becomes an empty string.
+/// The secrets of the node count as not set, because its app can read parts of a Configuration in the metadata.
 pub(super) fn expand(text: &str, env: EnvVars) -> String {
     let mut expanded = String::with_capacity(text.len());
     let mut rest = text;
@@ -424,7 +426,7 @@ pub(super) fn expand(text: &str, env: EnvVars) -> String {
         };
         if name.is_empty() {
             expanded.push('$');
-        } else {
+        } else if !NODE_SECRETS.contains(&name) {
             expanded.push_str(&env(name).unwrap_or_default());
         }
         rest = tail;

@@ -1,10 +1,11 @@
 //! Finds and reads the resource files.
 
-use std::io;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use super::Error;
+use crate::os::own_files::{OwnFiles, is_yaml};
 
 /// Reads a text file in UTF-8 or UTF-16, with or without a byte order mark, as different editors save it.
 ///
@@ -12,7 +13,17 @@ use super::Error;
 ///
 /// The file cannot be read, or is not text.
 pub fn read_text(path: &Path) -> io::Result<String> {
-    let bytes = std::fs::read(path)?;
+    decode(std::fs::read(path)?)
+}
+
+/// As [`read_text`], for a file that a resource names. That must not be a secret of a node.
+pub(super) fn read_named(path: &Path, own_files: &OwnFiles) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    own_files.open(path)?.read_to_end(&mut bytes)?;
+    decode(bytes)
+}
+
+fn decode(bytes: Vec<u8>) -> io::Result<String> {
     let wide = |word: fn([u8; 2]) -> u16| {
         let words = bytes[2..].chunks(2).map(|pair| word([pair[0], pair.get(1).copied().unwrap_or_default()]));
         String::from_utf16(&words.collect::<Vec<_>>()).map_err(io::Error::other)
@@ -101,11 +112,6 @@ fn yaml_files(folder: &Path) -> Result<Vec<PathBuf>, Error> {
     }
     files.sort();
     Ok(files)
-}
-
-fn is_yaml(path: &Path) -> bool {
-    let extension = path.extension().and_then(|extension| extension.to_str()).map(str::to_ascii_lowercase);
-    matches!(extension.as_deref(), Some("yaml" | "yml"))
 }
 
 /// Whether the path is that of a single file, and the user has deleted it. If its whole folder is away, that may be

@@ -52,7 +52,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-pub use binding::{BINDING_TYPES, BindingComponent, BindingTarget, CronBinding, HttpBinding, SmtpBinding};
+pub use binding::{
+    BINDING_TYPES, BindingComponent, BindingTarget, CronBinding, FolderBinding, HttpBinding, SmtpBinding,
+};
 use callboard_engine::policy::resiliency::{ResiliencyPolicies, spec};
 use callboard_pubsub_core::component::PubsubComponent;
 use callboard_pubsub_core::subscription::TopicSubscription;
@@ -69,6 +71,7 @@ pub use store::{StateComponent, StateOutbox};
 
 use super::executor::PolicyExecutors;
 use super::middleware::{HttpMiddleware, HttpPipeline};
+use crate::os::own_files::OwnFiles;
 
 /// The types of lock stores begin with this.
 const LOCKS: &str = "lock.";
@@ -174,6 +177,8 @@ pub struct ResourceReader<'a> {
     pub namespace: Option<&'a str>,
     /// The environment variables, for `envRef` and for Configuration files.
     pub env: EnvVars,
+    /// No resource reaches these files.
+    pub own_files: &'a OwnFiles,
     /// `--ignore-middleware`.
     pub ignored_middleware: &'a [String],
     /// Such an app can have no `appHttpPipeline`.
@@ -316,7 +321,7 @@ impl Resources {
         reader: ResourceReader<'_>,
     ) -> Result<(Self, Vec<IgnoredResource>), Error> {
         let files = ResourceFiles::read(folders, configurations, |_| None)?;
-        Self::of(files, reader, &read_text, None)
+        Self::of(files, reader, &|path| files::read_named(path, reader.own_files), None)
     }
 
     /// The policies that a target names but no resource defines.
@@ -504,7 +509,7 @@ impl Resources {
             return Ok(());
         }
         if document.spec_type().is_some_and(|kind| BINDING_TYPES.contains(&kind)) {
-            self.bindings.push(BindingComponent::from_document(document, reader.env, secrets)?);
+            self.bindings.push(BindingComponent::from_document(document, reader.env, secrets, reader.own_files)?);
             return Ok(());
         }
         if let Some(kind) = document.spec_type().filter(|kind| kind.starts_with(binding::TYPE)) {

@@ -113,6 +113,7 @@ mod tests {
             namespace: None,
             env: |_| None,
             app_speaks_grpc: false,
+            own_files: &Default::default(),
             ignored_middleware: &[],
         };
         Resources::of(ResourceFiles { resources, ..ResourceFiles::default() }, reader, &read_text, before).unwrap().0

@@ -20,11 +20,12 @@ use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 use callboard_base::tasks::Tasks;
 use tokio::sync::Notify;
 
-use super::files::{FolderState, is_deleted, read_text};
+use super::files::{FolderState, is_deleted, read_named};
 use super::{
     EnvVars, Error, IgnoredResource, LiveResources, ResourceCheck, ResourceDocument, ResourceFiles, ResourceKey,
     ResourceReader, Resources, StateComponent, document, encryption, store,
 };
+use crate::os::own_files::OwnFiles;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const SEE_LOG: &str = "read the reason in the log of that node, and correct the files";
@@ -50,6 +51,8 @@ pub struct ResourceSource {
     pub namespace: Option<String>,
     /// The environment variables, for `envRef` and for Configuration files.
     pub env: EnvVars,
+    /// No resource reaches these files.
+    pub own_files: OwnFiles,
 }
 
 /// What can be used of folders that the user has not named.
@@ -70,6 +73,7 @@ impl ResourceSource {
             app_id: &self.app_id,
             namespace,
             env: self.env,
+            own_files: &self.own_files,
             ignored_middleware,
             app_speaks_grpc: self.app_speaks_grpc,
         }
@@ -260,7 +264,8 @@ impl ResourceSource {
     }
 
     fn parse(&self, files: ResourceFiles, now: &Resources) -> Result<(Resources, Vec<IgnoredResource>), Error> {
-        let (resources, complaints) = Resources::of(files, self.reader(), &read_text, Some(now))?;
+        let read = |path: &Path| read_named(path, &self.own_files);
+        let (resources, complaints) = Resources::of(files, self.reader(), &read, Some(now))?;
         Ok((self.complete(resources), complaints))
     }
 

@@ -28,6 +28,7 @@ impl ReloadScene {
             configurations,
             names_configuration: true,
             app_speaks_grpc: false,
+            own_files: OwnFiles::default(),
             ignored_middleware: Vec::new(),
             default_store: false,
             app_id: "app".into(),

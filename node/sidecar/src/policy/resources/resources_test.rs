@@ -4,8 +4,14 @@ use callboard_engine::policy::access::CalledOperation;
 
 use super::*;
 
-const READER: ResourceReader<'static> =
-    ResourceReader { app_id: "app", namespace: None, env, app_speaks_grpc: false, ignored_middleware: &[] };
+const READER: ResourceReader<'static> = ResourceReader {
+    app_id: "app",
+    namespace: None,
+    env,
+    app_speaks_grpc: false,
+    ignored_middleware: &[],
+    own_files: &OwnFiles { secrets: Vec::new(), settings: Vec::new(), resource_folders: Vec::new() },
+};
 
 fn env(name: &str) -> Option<String> {
     match name {

@@ -16,6 +16,7 @@ fn read_ignoring(ignored: &[&str], resources: &str, configuration: &str) -> Resu
         namespace: None,
         env: |_| None,
         app_speaks_grpc: false,
+        own_files: &Default::default(),
         ignored_middleware: &ignored,
     };
     Resources::of(files, reader, &read_text, None).map(|(resources, _)| resources)
