@@ -93,6 +93,7 @@ pub fn node_record() -> NodeRecord {
         weight: 1,
         knows: 0,
         operator_secret: None,
+        wants_name_owners: false,
     }
 }
 

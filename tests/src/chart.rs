@@ -20,7 +20,7 @@ impl ChartRelease {
     pub async fn install(namespace: &str) -> Self {
         let generated = Command::new(callboard()).args(["token", "--generate"]).output().expect("run the command");
         let join_token = String::from_utf8_lossy(&generated.stdout).trim().to_owned();
-        let setup = member("app", namespace, &join_token).args(&["--role=storage", "--partitions=2"]);
+        let setup = member("app", namespace, &join_token).args(&["--role=storage", "--name-owners", "--partitions=2"]);
         let storage = setup.ready().await;
         Self { storage, join_token }
     }

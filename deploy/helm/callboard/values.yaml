@@ -13,6 +13,10 @@ image:
 # with apps. Empty: the chart makes the tokens. Tools that only render the chart, such as Argo CD, need a Secret of yours.
 existingSecret: ""
 
+# An actor type, a consumer group and a service belong to one app, and an app sees only its namespace in the registry.
+# false: apps share all names, as in Dapr.
+nameOwners: true
+
 storage:
   nodes: 3
   # These two count when the cluster is made. Later, `callboard replicas` changes the number of copies.

@@ -420,6 +420,7 @@ pub(crate) async fn handle_join(meta: MetaClient, join: wire::Join) -> Result<wi
         weight: join.weight.max(1),
         knows: join.knows,
         operator_secret: None,
+        wants_name_owners: known.is_some_and(|known| known.wants_name_owners),
     };
     match meta.propose(MetaCommand::PutNode { node, record }).await {
         Ok(MetaResponse::Done) => {}

@@ -16,6 +16,8 @@
 //!     gossip_sync     what this node publishes by gossip, and what follows from what others publish
 //!     subscribers     which nodes serve which subscriptions to topics
 //!     known_routes    keeps the routes of the app's subscriptions across a restart
+//!     group_claims    which consumer groups the app may use, and how many subscriptions
+//!     type_claims     lets the app host only the actor types that it owns
 //!     registration    keeps this node's row in the registry of the cluster
 //!     second_cluster  stops a sole member whose address belongs to another cluster
 //!     departure       takes this node out, or a dead one
@@ -65,6 +67,7 @@ mod disk_upkeep;
 pub mod disk_usage;
 pub mod founding;
 mod gossip_sync;
+mod group_claims;
 mod handlers;
 mod health;
 pub mod import_mark;
@@ -92,6 +95,7 @@ pub mod status;
 mod store;
 mod subscribers;
 pub mod transport;
+mod type_claims;
 pub mod upgrade;
 
 pub use disk::STORE;

@@ -32,8 +32,8 @@ use callboard_network::peer::PeerHandlers;
 use callboard_network::questions::{NodeQuestions, QuestionHandlers};
 use callboard_pubsub_server::broker::Broker;
 use callboard_pubsub_server::subscriber::Subscriber;
-use callboard_registry_core::RegistrySettings;
 use callboard_registry_core::cluster::EngineCluster;
+use callboard_registry_core::{RegistrySettings, SidecarCaller};
 use callboard_registry_server::{RegistryContext, ServiceRegistry};
 use callboard_sidecar::app::{AppChannel, ChannelLimits};
 use callboard_sidecar::config::NodeLimits;
@@ -52,6 +52,7 @@ use crate::damaged_data::DataCheck;
 use crate::departure::{self, NodeDeparture, RemainingData};
 use crate::disk_upkeep::DiskUpkeep;
 use crate::gossip_sync::{self, GossipSync};
+use crate::group_claims::GroupClaims;
 use crate::joined_node::JoinedNode;
 use crate::local_node::ProcessContext;
 use crate::meta_records::{HOST_LEASE_MS, MAX_CLOCK_OFFSET_MS, node_record};
@@ -67,7 +68,7 @@ use crate::status::{
     ProblemsFirstSeen,
 };
 use crate::subscribers::{self, PublishedOffers, SubscriberSync};
-use crate::{clocks, handlers, key_rotation, keyring, known_routes, second_cluster, statistics};
+use crate::{clocks, handlers, key_rotation, keyring, known_routes, second_cluster, statistics, type_claims};
 
 /// What a node publishes by gossip has reached the others by then.
 const HEARD_WITHIN: Duration = Duration::from_millis(250);
@@ -148,6 +149,7 @@ impl ClusterMember {
         let joined = Arc::new(joined);
 
         let app = start_app(&joined);
+        app.grant_types(type_claims::first_grants(&joined));
         let stores = joined.groups().clone();
         let disk = DiskRoom::watch(joined.local.dir.clone(), move |plan| stores.compaction_debt(plan), joined.tasks());
         let context = owner_context(&joined, start_host(&joined, app.clone(), left), handover, disk.clone())?;
@@ -238,6 +240,11 @@ impl ClusterMember {
             questions: member.questions.clone(),
             broker: member.broker.clone(),
             subscriber: member.subscriber.clone(),
+            claims: GroupClaims {
+                joined: joined.clone(),
+                names: member.registry.names().clone(),
+                broker: member.broker.clone(),
+            },
             published,
         };
         subscriptions.start();
@@ -290,6 +297,8 @@ impl ClusterMember {
             tasks.spawn(TaskKind::Service, "second-cluster", second_cluster::watch(joined.clone()));
         }
         tasks.spawn(TaskKind::Service, "operator-tokens", self.operator_tokens.clone().follow());
+        let claims = type_claims::follow(joined.clone(), self.registry.names().clone(), self.app.clone());
+        tasks.spawn(TaskKind::Service, "type-claims", claims);
         tasks.spawn(TaskKind::Service, "protocol", crate::upgrade::follow(joined.clone()));
         let restores = crate::restore_watch::follow(
             self.registry.clone(),
@@ -600,6 +609,11 @@ fn registry_context(joined: &JoinedNode, disk: DiskRoom) -> RegistryContext {
         proxies: joined.local.config.registry.proxies,
         calls_instances: joined.local.config.registry.calls_instances,
         is_configuration_open: joined.local.config.registry.is_configuration_open,
+        app: SidecarCaller {
+            namespace: joined.local.config.namespace.clone(),
+            app_id: joined.local.config.app_id.clone(),
+        },
+        wants_name_owners: joined.local.config.wants_name_owners,
     }
 }
 

@@ -38,6 +38,7 @@ pub fn node_record(config: &Config, groups: &Groups, node: NodeId, address: Stri
         leaving: false,
         weight: config.weight,
         knows: KNOWS_LATEST_PROTOCOL,
+        wants_name_owners: config.wants_name_owners,
         operator_secret: (config.wants_operator_token() || state.keys.is_some())
             .then(|| state.operator_secret.unwrap_or_else(|| OperatorSecret { version: 0, secret: token::generate() })),
     }

@@ -53,6 +53,7 @@ fn record(role: StoredRole) -> NodeRecord {
         weight: 1,
         knows: 0,
         operator_secret: None,
+        wants_name_owners: false,
     }
 }
 

@@ -38,6 +38,7 @@ fn five() -> MetaState {
         weight: 1,
         knows: 0,
         operator_secret: None,
+        wants_name_owners: false,
     };
     let row = |nodes: &[u64]| PartitionRecord {
         version: 4,

@@ -25,6 +25,7 @@ use futures_util::{FutureExt, StreamExt};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+use crate::group_claims::{GroupClaims, RegisteredGroup, WantedGroups};
 use crate::joined_node::JoinedNode;
 use crate::upgrade;
 
@@ -51,9 +52,6 @@ impl NodeQuestion for OffersQuestion {
 /// The offers of this node whose groups are registered.
 pub(crate) type PublishedOffers = watch::Sender<Vec<SubscriberOffer>>;
 
-/// A consumer group of a topic.
-type RegisteredGroup = (TopicKey, String);
-
 /// Adds the answer of this node.
 pub(crate) fn answer(handlers: QuestionHandlers, published: &PublishedOffers) -> QuestionHandlers {
     let published = published.subscribe();
@@ -68,6 +66,7 @@ pub(crate) struct SubscriberSync {
     pub questions: NodeQuestions,
     pub broker: Broker,
     pub subscriber: Subscriber,
+    pub claims: GroupClaims,
     pub published: PublishedOffers,
 }
 
@@ -88,9 +87,12 @@ impl SubscriberSync {
     async fn announce(&self) {
         let (mut offers, mut registered) = (self.subscriber.offers(), BTreeMap::<RegisteredGroup, Instant>::new());
         let (mut failure, mut number) = (None::<String>, 0);
+        let mut owners = self.claims.names.changes();
+        let mut files = self.joined.local.process.resources.changes();
         loop {
             let own = offers.borrow_and_update().clone();
-            let wanted: BTreeMap<_, _> = own.all.iter().map(|offer| (group_of(offer), offer.starts_now)).collect();
+            let mut wanted: WantedGroups = own.all.iter().map(|offer| (group_of(offer), offer.starts_now)).collect();
+            let is_claimed = self.claims.keep_owned(&mut wanted).await;
             registered.retain(|group, _| wanted.contains_key(group));
             self.publish(&own.healthy, &registered, &mut number);
             let failed = self.register_due(wanted, &mut registered).await;
@@ -100,10 +102,12 @@ impl SubscriberSync {
             failure = failed;
             self.publish(&own.healthy, &registered, &mut number);
             self.subscriber.announced(own.version);
-            let again = if failure.is_some() { REGISTER_AGAIN } else { LOOK_EVERY };
+            let again = if failure.is_some() || !is_claimed { REGISTER_AGAIN } else { LOOK_EVERY };
             tokio::select! {
                 biased;
                 _ = offers.changed() => {}
+                _ = owners.changed() => {}
+                Ok(()) = files.changed() => {}
                 () = tokio::time::sleep(again), if !own.all.is_empty() => {}
             }
         }
@@ -112,22 +116,22 @@ impl SubscriberSync {
     /// Registers the groups that are new or were registered long ago. Returns the last error.
     async fn register_due(
         &self,
-        mut wanted: BTreeMap<RegisteredGroup, bool>,
+        mut wanted: WantedGroups,
         registered: &mut BTreeMap<RegisteredGroup, Instant>,
     ) -> Option<String> {
         let now = clock::monotonic();
         wanted.retain(|group, _| registered.get(group).is_none_or(|at| now.saturating_since(*at) >= REGISTER_EVERY));
         let mut failure = None;
+        let mut refused = Vec::new();
         while !wanted.is_empty() {
             if let Err(error) = upgrade::require(&self.joined.meta, PROTOCOL_3).await {
                 return Some(error.to_string());
             }
-            let mut writes = Vec::new();
-            while writes.len() < REGISTERED_AT_ONCE
-                && let Some((group, starts_now)) = wanted.pop_first()
-            {
-                writes.push(self.register(group, starts_now));
-            }
+            let next = match self.claims.next_within_share(&mut wanted, REGISTERED_AT_ONCE, &mut refused).await {
+                Ok(next) => next,
+                Err(error) => return Some(error.to_string()),
+            };
+            let writes: Vec<_> = next.into_iter().map(|(group, starts_now)| self.register(group, starts_now)).collect();
             for result in join_all(writes).await {
                 match result {
                     Ok(group) => {
@@ -137,7 +141,8 @@ impl SubscriberSync {
                 }
             }
         }
-        failure
+        self.claims.list_refused(&refused);
+        failure.or_else(|| (!refused.is_empty()).then(|| "the app has too many subscriptions".to_owned()))
     }
 
     fn register(

@@ -51,7 +51,7 @@ async fn types_named(channel: &AppChannel, headers: &HeaderMap) -> Result<Option
     let timeout = if headers.contains_key(internal_headers::AT_ONCE) { Duration::ZERO } else { STARTS_WITHIN };
     let mut app = channel.watch();
     if let Ok(Ok(view)) = tokio::time::timeout(timeout, app.wait_for(|view| view.config_read)).await {
-        return Ok(view.hosted.clone());
+        return Ok(view.named.clone());
     }
     Err(AppError::NotSent(channel.absence().unwrap_or_default()).into())
 }

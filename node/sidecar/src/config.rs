@@ -76,6 +76,8 @@ pub struct Config {
     pub api_logging: Option<bool>,
     /// Only turned off to show in tests that durability depends on it.
     pub sync_log: bool,
+    /// `--name-owners`. Names also have owners if another node of the cluster has this flag.
+    pub wants_name_owners: bool,
     /// `--data-check-interval`: how often the node checks its data on disk. Zero: only after a read has found damage.
     pub data_check: Duration,
     /// `--dapr-internal-grpc-listen-address`: the addresses for other nodes.
@@ -179,6 +181,7 @@ impl Config {
             app_token: None,
             api_logging: None,
             sync_log: true,
+            wants_name_owners: false,
             data_check: Duration::from_secs(24 * 60 * 60),
             peer_listen: loopback(),
             metrics_listen: loopback(),
@@ -491,6 +494,13 @@ pub struct RegistryScope {
     pub application: String,
     /// Empty: none.
     pub environment: String,
+}
+
+impl RegistryScope {
+    /// Whether the domain is that of this namespace, or the default one.
+    pub fn is_within(&self, namespace: &str) -> bool {
+        self.domain == namespace || self.domain == Self::default().domain
+    }
 }
 
 impl Default for RegistryScope {

@@ -127,6 +127,12 @@ pub fn checklist(config: &Config, data: &DataDirChoice) -> Vec<String> {
         ),
         (
             true,
+            config.wants_name_owners,
+            "no app can take the names of another",
+            "give --name-owners, unless the cluster has it",
+        ),
+        (
+            true,
             config.sync_log && *data != DataDirChoice::Ephemeral,
             "acknowledged writes are on disk",
             "leave out --ephemeral and --unsafe-no-sync",

@@ -28,6 +28,9 @@ use callboard_types::{GroupId, NodeId, PartitionId};
 ///
 /// The app's contract cannot be read.
 pub fn start(node: &Arc<NodeContext>, app_endpoint: &[BoundTcp], invoker: &ServiceInvoker) -> anyhow::Result<()> {
+    if node.cluster.registry.names().is_on() && !node.config.registry.scope.is_within(&node.config.namespace) {
+        tracing::warn!("the cluster has --name-owners, so the namespace replaces the domain of --registry-scope");
+    }
     let own = node.config.listen_addresses(PortPurpose::Registry);
     let url_host = url_host(node, if own.is_empty() { &node.config.http.listen } else { &own });
     let listens: Vec<_> = app_endpoint.iter().filter_map(|listener| listener.local_addr().ok()).collect();
@@ -84,7 +87,7 @@ fn register_app(node: &Arc<NodeContext>, endpoint: Option<String>, contract: Opt
     let registered = app.clone();
     let registration = move |status, now| registered.registration(status, now);
     let status = move |view: &AppView| app.status(view.healthy);
-    let own = OwnInstance { tenant, instance_id, registration, contract };
+    let own = OwnInstance { tenant, instance_id, registration, contract, is_of_app: true };
     let kept = node.cluster.registry.clone().keep_registered(own, node.app().watch(), status);
     node.tasks().spawn(TaskKind::Service, "registry-app", kept);
 }
@@ -98,7 +101,7 @@ fn register_port(node: &Arc<NodeContext>, endpoint: String) {
     };
     let instance_id = this.instance_id.clone();
     let registration = move |_status, now| self_registration(&this, now);
-    let own = OwnInstance { tenant: registry_tenant(), instance_id, registration, contract: None };
+    let own = OwnInstance { tenant: registry_tenant(), instance_id, registration, contract: None, is_of_app: false };
     let kept = node.cluster.registry.clone().keep_registered(own, node.phase.subscribe(), |_| RegisteredStatus::Up);
     node.tasks().spawn(TaskKind::Service, "registry-port", kept);
 }

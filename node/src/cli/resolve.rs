@@ -144,6 +144,7 @@ fn launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppCommand>) -
         api_token: reader.env.get("DAPR_API_TOKEN").map(str::to_owned),
         app_token: reader.env.get("APP_API_TOKEN").map(str::to_owned),
         api_logging: reader.given.has("enable-api-logging").then(|| reader.switch("enable-api-logging", false)),
+        wants_name_owners: reader.switch("name-owners", false),
         sync_log: !reader.switch("unsafe-no-sync", false),
         data_check: reader.duration("data-check-interval", base.data_check),
         peer_listen,
@@ -166,6 +167,9 @@ fn launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppCommand>) -
         node_name,
         ..base
     };
+    if config.wants_name_owners && !config.registry.scope.is_within(&config.namespace) {
+        reader.bad("registry-scope", "with --name-owners, the domain is the namespace: write that, or default");
+    }
     if !config.sync_log {
         reader.notices.push("--unsafe-no-sync: the log is not synced; a power cut loses acknowledged writes".into());
     }

@@ -85,6 +85,7 @@ fn node() -> NodeRecord {
         weight: 1,
         knows: 0,
         operator_secret: None,
+        wants_name_owners: false,
     }
 }
 

@@ -216,6 +216,7 @@ impl ToDisk<disk::NodeRecord> for NodeRecord {
             leaving: self.leaving,
             weight: if self.weight == 1 { 0 } else { self.weight },
             knows: self.knows,
+            wants_name_owners: self.wants_name_owners,
             operator_secret: self.operator_secret.as_ref().map(ToDisk::to_disk),
         }
     }
@@ -230,8 +231,18 @@ impl FromDisk<disk::NodeRecord> for NodeRecord {
                 return Err(Invalid::OutOfRange { what: "role", value: record.role.into() });
             }
         };
-        let disk::NodeRecord { name, role: _, zone, incarnation, address, leaving, weight, knows, operator_secret } =
-            record;
+        let disk::NodeRecord {
+            name,
+            role: _,
+            zone,
+            incarnation,
+            address,
+            leaving,
+            weight,
+            knows,
+            operator_secret,
+            wants_name_owners,
+        } = record;
         let operator_secret = operator_secret.map(OperatorSecret::from_disk).transpose()?;
         Ok(Self {
             name,
@@ -243,6 +254,7 @@ impl FromDisk<disk::NodeRecord> for NodeRecord {
             weight: weight.max(1),
             knows,
             operator_secret,
+            wants_name_owners,
         })
     }
 }

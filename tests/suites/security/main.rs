@@ -8,6 +8,7 @@ mod floods;
 mod forwarding;
 mod operators;
 mod own_files;
+mod owners;
 mod paths;
 mod pipelines;
 mod secrets;

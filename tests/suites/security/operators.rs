@@ -93,6 +93,9 @@ const RIGHTS: &[(&str, &str, [bool; 4])] = &[
     ("GET", "/cluster/v1/kie/history", OPERATORS),
     ("PUT", "/cluster/v1/kie/items", OPERATORS),
     ("DELETE", "/cluster/v1/kie/items", OPERATORS),
+    ("GET", "/cluster/v1/names", READERS),
+    ("POST", "/cluster/v1/names/share", OPERATORS),
+    ("POST", "/cluster/v1/names/move", OPERATORS),
     ("GET", "/cluster/v1/services", READERS),
     ("GET", "/cluster/v1/instances", READERS),
     ("GET", "/cluster/v1/schemas", READERS),
@@ -358,6 +361,7 @@ async fn the_registry_has_addresses_of_its_own_and_the_node_says_what_is_open() 
     let list = String::from_utf8_lossy(&output.stderr);
     assert_eq!(printed(&output), "ok");
     assert!(list.contains("open  the registry asks for accounts"), "{list}");
+    assert!(list.contains("open  no app can take the names of another: give --name-owners"), "{list}");
     assert!(list.contains("ok    only this machine reaches the Dapr API"), "{list}");
     assert!(list.contains("open  only this machine reads the metrics"), "{list}");
     assert!(list.contains("ok    acknowledged writes are on disk"), "{list}");

@@ -99,6 +99,9 @@ spec:
             # The address of a pod changes with each restart, but its name does not.
             - --advertise=$(POD_NAME).{{ include "callboard.nodes" . }}
             - --enable-mtls
+            {{- if .Values.nameOwners }}
+            - --name-owners
+            {{- end }}
             # The Dapr API, the cluster API and the console stay on loopback.
             - --dapr-public-port=3501
             - --metrics-listen-address=0.0.0.0,[::]

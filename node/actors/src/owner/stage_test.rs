@@ -307,6 +307,7 @@ async fn groups(memory: &MemoryDisk) -> Groups {
         weight: 1,
         knows: 0,
         operator_secret: None,
+        wants_name_owners: false,
     };
     let groups =
         Groups::open(config, memory.open(), Arc::new(IgnoreEffects), Arc::new(NoPeers)).await.expect("the groups open");

@@ -49,6 +49,7 @@ use callboard_engine::reminder::job;
 use callboard_machine::meta::MetaState;
 use callboard_machine::partition::{DroppedFiring, StateValue, StoredReminder};
 use callboard_raft::{ActorRow, StateRow};
+use callboard_registry_core::names::OwnerEdit;
 use callboard_types::{ActorKey, Timestamp};
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Method, Request, Response};
@@ -69,6 +70,7 @@ mod calls;
 mod import;
 mod ingress;
 mod kie;
+mod names;
 mod operate;
 mod registry;
 mod restore;
@@ -88,7 +90,7 @@ const MAX_VISITED: usize = 100_000;
 const NAMESPACES_VISITED: usize = 100;
 const NO_SUCH: &str = "the cluster API has no such request. GET: calls, activations, activation, \
                        stats, turns, traces, \
-                       actors, state, reminders, topics, services, instances, schemas, methods, console, \
+                       actors, state, reminders, topics, names, services, instances, schemas, methods, console, \
                        proxies, status, nodes, partitions, moves, replicas, ready. \
                        POST: drain, leave, remove, recover, keys, tokens, import, upgrade. \
                        PUT: environment, replicas, registry/root-password. `callboard help api` has all of them";
@@ -147,6 +149,9 @@ pub async fn handle(node: &Arc<NodeContext>, path: AdminPath, request: Request<B
         (&Method::GET, ["kie", "history"]) => Box::pin(kie::history(node, &query)).await,
         (&Method::PUT, ["kie", "items"]) => Box::pin(kie::set(node, &query, request)).await,
         (&Method::DELETE, ["kie", "items"]) => Box::pin(kie::delete(node, &query)).await,
+        (&Method::GET, ["names"]) => names::list(node, &query).await,
+        (&Method::POST, ["names", "share"]) => Box::pin(names::change(node, &query, OwnerEdit::Share)).await,
+        (&Method::POST, ["names", "move"]) => Box::pin(names::change(node, &query, OwnerEdit::Move)).await,
         (&Method::GET, ["services"]) => registry::services(node, &query).await,
         (&Method::GET, ["instances"]) => registry::instances(node, &query).await,
         (&Method::GET, ["schemas"]) => registry::schemas(node, &query).await,

@@ -40,7 +40,7 @@ use http::header::{HeaderName, HeaderValue};
 use http::{HeaderMap, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use middleware::ApiMiddleware;
-use registry::RegistryApi;
+use registry::{RegistryApi, RegistryAudience};
 use route::{ApiRoute, RouteError};
 
 use super::admission::RequestAdmission;
@@ -90,7 +90,7 @@ impl HttpApi {
     /// The registry for its own ports.
     pub fn registry(&self) -> RegistryApi {
         let node = &self.inner.node;
-        RegistryApi::new(node.cluster.registry.clone(), &self.inner.middleware, node.config.limits.requests)
+        RegistryApi::new(node.cluster.registry.clone(), &self.inner.middleware, &node.config)
     }
 
     /// The cluster API for the console of the same node.
@@ -188,7 +188,9 @@ impl HttpApiInner {
             Ok(ApiRoute::Unsupported(part)) => part.refused().into_response(),
             Ok(ApiRoute::Shutdown) => shutdown(node, request.headers()),
             Ok(ApiRoute::Admin(path)) => Box::pin(admin::handle(node, path, request)).await,
-            Ok(ApiRoute::Registry) => Box::pin(registry::handle(&node.cluster.registry, client, request)).await,
+            Ok(ApiRoute::Registry) => {
+                Box::pin(registry::handle(&node.cluster.registry, RegistryAudience::OwnApp, client, request)).await
+            }
             Ok(ApiRoute::Ingress(subject)) => match node.ingress.get() {
                 Some(ingress) => Box::pin(ingress.manage(subject, request)).await,
                 None => not_found(),

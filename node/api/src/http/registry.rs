@@ -1,6 +1,7 @@
 //! The APIs of the service registry: services and instances, configuration, engines, the catalogue.
 //!
 //! The HTTP API serves them. With `--registry-port` they also have their own ports, which need no API token.
+//! If names have owners, a request to a sidecar counts as one of its app: see [`RegistryAudience`].
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -15,8 +16,10 @@ use callboard_base::http::server::{RequestHandler, ServedAnswer};
 use callboard_base::http::sites::{LinkUse, SiteRules};
 use callboard_base::metrics::Label;
 use callboard_base::shares::FairShares;
+use callboard_cluster::operators::OperatorRole;
 use callboard_registry_core::{ErrorCode, RegistryRequest, refusal};
 use callboard_registry_server::ServiceRegistry;
+use callboard_sidecar::config::{Config, NodeRole};
 use http::header::UPGRADE;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
@@ -31,6 +34,22 @@ const MAX_PACKED_IN_PLACE: usize = 256 << 10;
 /// The largest body of a request in bytes. Some endpoints allow less.
 const MAX_BODY: u64 = 4 << 20;
 
+/// Which clients a port serves.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RegistryAudience {
+    /// The app of this node. Only the token of an operator shows that another client asks.
+    OwnApp,
+    /// Programs without a sidecar. Only accounts limit them.
+    Clients,
+}
+
+impl RegistryAudience {
+    /// Of the ports of `--registry-port`. A gateway may serve an app that has no port.
+    fn of_own_ports(config: &Config) -> Self {
+        if config.app.is_some() || config.role == Some(NodeRole::Gateway) { Self::OwnApp } else { Self::Clients }
+    }
+}
+
 /// The registry on its own port; clones share it.
 #[derive(Clone)]
 pub struct RegistryApi {
@@ -41,14 +60,16 @@ pub struct RegistryApi {
     /// The requests in progress, by client. Long polls of one client must not take all places.
     clients: Arc<FairShares>,
     client: IpAddr,
+    audience: RegistryAudience,
 }
 
 impl RegistryApi {
-    pub(super) fn new(registry: Arc<ServiceRegistry>, middleware: &ApiMiddleware, requests: usize) -> Self {
+    pub(super) fn new(registry: Arc<ServiceRegistry>, middleware: &ApiMiddleware, config: &Config) -> Self {
         let ApiMiddleware { admission, sites, cors, .. } = middleware;
         let (admission, sites, cors) = (admission.clone(), sites.clone(), cors.clone());
-        let clients = FairShares::new(requests);
-        Self { registry, admission, sites, cors, clients, client: Ipv4Addr::LOCALHOST.into() }
+        let clients = FairShares::new(config.limits.requests);
+        let audience = RegistryAudience::of_own_ports(config);
+        Self { registry, admission, sites, cors, clients, audience, client: Ipv4Addr::LOCALHOST.into() }
     }
 }
 
@@ -64,7 +85,7 @@ impl RequestHandler for RegistryApi {
             (Some(_), Some(refusal)) => text(StatusCode::FORBIDDEN, refusal),
             (Some(_), None) if head.uri.path() == "/metrics" => self.admission.metrics.page(),
             (Some(_), None) => {
-                let handle = |request| handle(&self.registry, self.client, request);
+                let handle = |request| handle(&self.registry, self.audience, self.client, request);
                 CorsPolicy::answer(self.cors.as_deref(), Request::from_parts(head, body), handle).await
             }
         };
@@ -78,7 +99,12 @@ impl RequestHandler for RegistryApi {
     }
 }
 
-pub async fn handle(registry: &Arc<ServiceRegistry>, client: IpAddr, request: Request<Body>) -> Response<Body> {
+pub async fn handle(
+    registry: &Arc<ServiceRegistry>,
+    audience: RegistryAudience,
+    client: IpAddr,
+    request: Request<Body>,
+) -> Response<Body> {
     let (mut head, body) = request.into_parts();
     let is_websocket =
         head.headers.get(UPGRADE).is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"));
@@ -88,6 +114,9 @@ pub async fn handle(registry: &Arc<ServiceRegistry>, client: IpAddr, request: Re
     let now = clock::wall().as_secs();
     let mut asked =
         RegistryRequest { client, ..RegistryRequest::new(&head.method, &head.uri, headers, Bytes::new(), now, 0) };
+    if audience == RegistryAudience::OwnApp && head.extensions.get() != Some(&OperatorRole::Operator) {
+        asked = registry.names().of_app(asked);
+    }
     if is_websocket && let Some(response) = registry.accept_socket(&mut Request::from_parts(head, ()), &asked).await {
         return response;
     }

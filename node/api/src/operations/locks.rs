@@ -13,6 +13,7 @@ use callboard_actors::Error;
 use callboard_actors::owner::Error as OwnerError;
 use callboard_base::clock;
 use callboard_base::http::error::{ApiCode, ApiError};
+use callboard_engine::placement::bucket::LOCK_BUCKET;
 use callboard_machine::partition::{ActorOp, CommandRejection};
 use callboard_proto::dapr::runtime::unlock_response::Status;
 use callboard_proto::dapr::runtime::{TryLockRequest, UnlockRequest};
@@ -20,11 +21,9 @@ use callboard_types::ActorKey;
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 use super::actors::errors::common;
-use super::state::bucket_key;
+use super::state::bucket_place;
 use crate::context::NodeContext;
 
-/// The bucket for locks. It separates them from the values of a state store with the same name.
-const BUCKET: &str = "lock";
 /// How often `unlock` reads a lock again if it has changed meanwhile.
 const MAX_TRIES: usize = 8;
 /// How often one request writes its lock at most.
@@ -191,7 +190,7 @@ fn bucket(node: &NodeContext, store: &str, resource: &str, owner: &str) -> Resul
             return Err(lacking(format!("{field} is empty in lock store {store}")));
         }
     }
-    bucket_key(node, found, Some(&BUCKET.to_owned()))
+    Ok(bucket_place(node, found, LOCK_BUCKET))
 }
 
 fn lacking(why: String) -> ApiError {

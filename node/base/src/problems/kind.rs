@@ -82,6 +82,10 @@ kinds! {
     SubscriptionRefused = "subscription-refused", critical: false;
     /// An app does not name its subscriptions, so only the routes last known are closed to the ingress.
     SubscriptionsUnknown = "subscriptions-unknown", critical: false;
+    /// An app may not use an actor type, a consumer group or the name of a service.
+    NameRefused = "name-refused", critical: false;
+    /// An app has as many subscriptions, services or instances as one app may have.
+    AppLimitReached = "app-limit-reached", critical: false;
     /// Events were removed before every consumer group had handled them.
     EventsDropped = "events-dropped", critical: false;
     /// Events wait for a consumer group that has no subscriber. They are deleted with the group after seven days.

@@ -45,6 +45,7 @@ fn source(answer: impl Fn(u32, Bytes) -> Result<Vec<u8>, LinkError> + Send + Syn
         weight: 1,
         knows: 0,
         operator_secret: None,
+        wants_name_owners: false,
     };
     let (cluster, nodes) = (Some(ClusterId(1)), BTreeMap::from([(NodeId(1), older)]));
     let state = MetaState { cluster, settings: Some(settings), partitions, nodes, ..MetaState::default() };

@@ -124,6 +124,7 @@ pub mod tests {
             weight: 1,
             knows: 0,
             operator_secret: None,
+            wants_name_owners: false,
         };
         let nodes = (1..).map(NodeId).zip(nodes.iter().map(record)).collect();
         MetaState { cluster: Some(ClusterId(7)), nodes, ..MetaState::default() }

@@ -59,6 +59,7 @@ mod tests {
             weight: 1,
             knows: 0,
             operator_secret: None,
+            wants_name_owners: false,
         };
         let nodes = [(NodeId(1), record("127.0.0.1:7")), (NodeId(2), record("10.0.0.7:7")), (NodeId(3), record(""))];
         let state = MetaState { nodes: nodes.into(), ..MetaState::default() };

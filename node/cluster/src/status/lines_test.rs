@@ -28,6 +28,7 @@ fn record(node: u64) -> NodeRecord {
         weight: 1,
         knows: 0,
         operator_secret: None,
+        wants_name_owners: false,
     }
 }
 

@@ -35,6 +35,7 @@ use xxhash_rust::xxh3::Xxh3;
 use crate::parse::duration::{self, parse_go_duration};
 use crate::parse::json::{self, JsonFields};
 use crate::parse::names;
+use crate::reminder::job;
 
 /// Dapr's default for `actorIdleTimeout`.
 pub(crate) const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(60 * 60);
@@ -214,6 +215,9 @@ impl ConfigDocument {
         let mut types: BTreeMap<Arc<str>, ActorTypeConfig> = BTreeMap::new();
         for name in self.entities {
             match names::check_type(&name) {
+                Ok(()) if job::app_of(&name).is_some() => {
+                    warnings.add(format!("the actor type {:?} is not hosted: it is reserved for jobs", short(&name)));
+                }
                 Ok(()) => {
                     types.insert(name.into(), top);
                 }

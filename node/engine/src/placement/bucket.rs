@@ -16,6 +16,18 @@ const END: char = '\0';
 pub const OAUTH_STORE: &str = "@oauthTokens";
 /// The store of the values that flows of the ingress write into key value maps. No component can have this name.
 pub const MAPS_STORE: &str = "@keyValueMaps";
+/// How the names of the node's own stores begin.
+pub const RESERVED_STORES: char = '@';
+
+/// The partition key of the histories of a configuration store.
+pub const HISTORY_BUCKET: &str = "callboard-history";
+/// The partition key of locks. It separates them from the values of a state store with the same name.
+pub const LOCK_BUCKET: &str = "lock";
+
+/// Whether the node keeps its own rows under this partition key. No request of the state API may name it.
+pub fn is_reserved(partition_key: &str) -> bool {
+    [HISTORY_BUCKET, LOCK_BUCKET].contains(&partition_key)
+}
 
 /// The keys of one state store that share a prefix. One transaction may change any of them.
 #[derive(Debug, Clone, PartialEq, Eq)]

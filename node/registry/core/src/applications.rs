@@ -32,13 +32,13 @@ impl Application {
         Self { domain: tenant.domain.clone(), project: tenant.project.clone(), name: name.to_owned() }
     }
 
-    /// The application that a client names by its AppId or, if its tenant is `default/default`, by its name.
-    pub fn find(app_id: &str, draft: &Draft<'_>) -> Result<Option<Self>, Failure> {
+    /// The application that a client names by its AppId or, in the project `default` of `domain`, by its name.
+    pub fn find(app_id: &str, domain: &str, draft: &Draft<'_>) -> Result<Option<Self>, Failure> {
         let stored = match Uuid::try_parse(app_id) {
             Ok(id) => draft.peek(&application_key(&id.to_string()))?,
             Err(_) => None,
         };
-        let named = || Self { domain: "default".to_owned(), project: "default".to_owned(), name: app_id.to_owned() };
+        let named = || Self { domain: domain.to_owned(), project: "default".to_owned(), name: app_id.to_owned() };
         Ok(Some(stored.unwrap_or_else(named)).filter(|application| application.has_services(draft)))
     }
 

@@ -18,6 +18,8 @@ pub struct CallerAccess {
     pub(crate) grant: ServiceGrant,
     /// The services that its roles may create or update.
     pub(crate) changeable: ServiceGrant,
+    /// The namespace of an app that asks through its sidecar. It has no other domain, even with an account.
+    pub(crate) namespace: Option<String>,
 }
 
 /// The account that the token names, with its current roles and domains.
@@ -41,7 +43,15 @@ impl CallerAccess {
 
     /// Whether the caller may use this domain.
     pub(crate) fn has_domain(&self, domain: &str) -> bool {
+        if self.namespace.as_ref().is_some_and(|own| own != domain) {
+            return false;
+        }
         self.caller.as_ref().is_none_or(|caller| caller.domains.iter().any(|own| own == domain || own == ALL_DOMAINS))
+    }
+
+    /// The domain of a request that names none.
+    pub(crate) fn default_domain(&self) -> &str {
+        self.namespace.as_deref().unwrap_or("default")
     }
 
     /// Refuses a domain that the caller may not use with error 403205.

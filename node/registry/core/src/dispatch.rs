@@ -17,7 +17,7 @@ use crate::kie::error::{KieError, KieErrorCode};
 use crate::request::RegistryRequest;
 use crate::settings::RegistrySettings;
 use crate::tenant::{MAX_TENANT_NAME, Tenant};
-use crate::{accounts, bundles, catalogue, engines, kie, v4};
+use crate::{accounts, bundles, catalogue, engines, kie, names, v4};
 
 /// The endpoint of a request: its tenant, its path below the root of the API, its methods.
 fn find<'a>(
@@ -61,6 +61,7 @@ fn find<'a>(
         ["internal", "root-password"] if request.is_internal => {
             Some((v4_tenant(""), path, accounts::root_password::ROUTES))
         }
+        ["internal", "names"] if request.is_internal => Some((v4_tenant(""), path, names::ROUTES)),
         ["internal", "restore", rest @ ..] if request.is_internal => {
             Some((v4_tenant(""), Vec::new(), crate::restore::routes(rest)?))
         }
@@ -91,7 +92,7 @@ pub fn runs_at(request: &RegistryRequest, settings: &RegistrySettings) -> RunsAt
 ///
 /// As [`admit`], or the handler's [`Failure`]. An answer in it has the form of the request's API.
 pub fn handle(request: &RegistryRequest, settings: &RegistrySettings, draft: &mut Draft<'_>) -> Handled {
-    let handled = admit(request, settings, draft).and_then(|(call, handler)| handler(&call, draft));
+    let handled = admit(request, settings, draft).and_then(|(call, handler)| names::run_guarded(&call, handler, draft));
     if engines::has_path(request) {
         handled.map_err(engines::error::reword)
     } else if catalogue::has_path(request) {
@@ -150,6 +151,7 @@ pub fn admit<'a>(
     }
     let call = Call { request, settings, tenant, path, access: CallerAccess::default() };
     let access = authorize(&call, draft)?;
+    let access = names::within_namespace(request, access)?;
     if crate::restore::is_held(&call, draft) {
         let answer = refusal(request, ErrorCode::Unavailable, "a restore of the registry has not ended");
         return Err(Failure::Answer(Box::new(RegistryAnswer { status: StatusCode::SERVICE_UNAVAILABLE, ..answer })));

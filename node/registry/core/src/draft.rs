@@ -267,6 +267,26 @@ impl<'a> Draft<'a> {
         self.found.extend(found);
     }
 
+    /// The rows without what this draft has written.
+    pub(crate) fn stored(&self) -> &'a RowStore {
+        self.stored
+    }
+
+    /// What this draft has written so far.
+    pub(crate) fn writes(&self) -> &[RowWrite] {
+        &self.writes
+    }
+
+    /// Takes back the renewals of leases, and returns the keys of their instances.
+    pub(crate) fn take_renewed(&mut self) -> Vec<Bytes> {
+        std::mem::take(&mut self.renewed)
+    }
+
+    /// Takes back the dependencies that were noted.
+    pub(crate) fn take_found(&mut self) -> Vec<NewDependency> {
+        std::mem::take(&mut self.found)
+    }
+
     /// Ends the draft. A transaction without writes needs no commit.
     pub fn finish(self) -> Transaction {
         let Self { checks, writes, renewed, found, contracts, .. } = self;

@@ -68,6 +68,10 @@ pub enum RegistryTable {
     IngressEnvironmentDigest = 64,
     /// `floor`: the lowest revision of configuration values since the last restore. `mark`: how far a restore is.
     Restore = 70,
+    /// namespace, kind, name: the apps that own this name.
+    NameOwner = 80,
+    /// namespace, app id: this app has run while names had owners. Written whenever the app uses more of a limit.
+    KnownApp = 81,
     /// digest: the text of a contract. Rows from this table on are large: only replicas of the registry hold them.
     Contract = LARGE_ROWS,
     /// domain, project, configuration id, revision: a configuration value as it was then.

@@ -13,6 +13,7 @@
 //! | dispatch | [`memory`] | a whole registry in memory, for tests |
 //! | | `dispatch` | finds the handler of a request, checks the permission, and runs it |
 //! | APIs | [`listing`] | what the registry has of all tenants, for operators |
+//! | | [`names`] | which app owns an actor type, a consumer group or a service; what an app may see and change |
 //! | | [`restore`] | stores the rows of a backup |
 //! | | `catalogue` | services and their methods, in the shape of Alibaba Cloud's SAE |
 //! | | `engines` | the engine API of Huawei's CSE: lists, creates and deletes tenant spaces |
@@ -49,6 +50,7 @@ pub mod listing;
 mod login;
 pub mod memory;
 mod model;
+pub mod names;
 pub mod request;
 pub mod restore;
 pub mod restore_mark;
@@ -68,7 +70,7 @@ pub use draft::{Draft, Transaction};
 pub use error::ErrorCode;
 pub use login::LoginResult;
 pub use model::NewDependency;
-pub use request::{RegistryRequest, Verb};
+pub use request::{RegistryRequest, SidecarCaller, Verb};
 pub use settings::RegistrySettings;
 pub use store::{RowChange, RowStore};
 pub use tenant::Tenant;

@@ -123,7 +123,7 @@ fn the_catalogue_finds_an_application_by_the_id_that_is_listed() {
     let listing = RegistryListing { limit: 9, domain: Some("other".to_owned()), ..RegistryListing::default() };
     let page = listing.services(&client.registry.store).unwrap();
     let draft = Draft::new(&client.registry.store, &|_| None, 0);
-    let found = Application::find(&page.rows[0].catalogue_app_id, &draft).unwrap().unwrap();
+    let found = Application::find(&page.rows[0].catalogue_app_id, "default", &draft).unwrap().unwrap();
     assert_eq!((&*found.domain, &*found.project, &*found.name), ("other", "eu", "shop"));
     assert_eq!(page.rows[0].registered_by, "SDK");
 }

@@ -42,10 +42,21 @@ pub struct RegistryRequest {
     pub locks: Vec<LoginLock>,
     /// The request comes from a node of the cluster, not from a client. So it needs no account.
     pub is_internal: bool,
+    /// The app that asks through its sidecar. `None`: names have no owners, or another client asks.
+    pub app: Option<SidecarCaller>,
     /// Seconds since the Unix epoch, by the clock of the node that took the request.
     pub now: i64,
     /// Random.
     pub seed: u64,
+}
+
+/// An app, as the settings of its node name it. No request of the app can change them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SidecarCaller {
+    /// `NAMESPACE`. It is also the app's domain in the registry.
+    pub namespace: String,
+    /// `--app-id`.
+    pub app_id: String,
 }
 
 impl RegistryRequest {
@@ -58,7 +69,19 @@ impl RegistryRequest {
             (decode(name, true), decode(value, true))
         });
         let (client, locks, verb) = (String::new(), Vec::new(), Verb::of(method));
-        Self { verb, path, query: query.collect(), headers, body, client, locks, is_internal: false, now, seed }
+        Self {
+            verb,
+            path,
+            query: query.collect(),
+            headers,
+            body,
+            client,
+            locks,
+            is_internal: false,
+            app: None,
+            now,
+            seed,
+        }
     }
 
     /// A request of a node itself. `domain`: empty for the default one; `now`: in seconds since the Unix epoch.
@@ -73,6 +96,7 @@ impl RegistryRequest {
             client: String::new(),
             locks: Vec::new(),
             is_internal: true,
+            app: None,
             now,
             seed: 0,
         }

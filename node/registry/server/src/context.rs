@@ -9,6 +9,7 @@ use callboard_machine::meta::PartitionRecord;
 use callboard_network::meta::MetaClient;
 use callboard_network::node_client::NodeClient;
 use callboard_raft::Groups;
+use callboard_registry_core::SidecarCaller;
 use callboard_sidecar::config::AccountsConfig;
 use callboard_sidecar::os::disk_room::DiskRoom;
 use callboard_types::{NodeId, PartitionId};
@@ -47,9 +48,22 @@ pub struct RegistryContext {
     pub calls_instances: bool,
     /// Whether clients of this node read the configuration values of the domain `default` without an account.
     pub is_configuration_open: bool,
+    /// The app of this node.
+    pub app: SidecarCaller,
+    /// This node has `--name-owners`. That counts before the cluster has committed the node's record.
+    pub wants_name_owners: bool,
 }
 
 impl RegistryContext {
+    pub(crate) fn has_name_owners(&self) -> bool {
+        self.wants_name_owners || self.meta.state().has_name_owners()
+    }
+
+    /// The only domain of this node's app and ingress. `None`: they have that of `--registry-scope`.
+    pub(crate) fn own_domain(&self) -> Option<&str> {
+        self.has_name_owners().then_some(&self.app.namespace)
+    }
+
     /// Another node that may have a replica of the registry. Successive turns go through all of them.
     pub(crate) fn holder(&self, turn: usize) -> Option<NodeId> {
         let state = self.meta.state();

@@ -23,6 +23,7 @@ use callboard_storage::Error;
 use crate::context::{ATTEMPT_PAUSE, RegistryContext};
 use crate::disk_copy::DiskCopy;
 use crate::leader::RegistryLeader;
+use crate::names::NameKeeper;
 use crate::polls::LongPolls;
 use crate::rows::LocalRows;
 use crate::settings::SharedSettings;
@@ -58,6 +59,7 @@ pub struct RowFollower {
     pub leader: Arc<RegistryLeader>,
     pub watchers: Arc<WatcherTable>,
     pub polls: Arc<LongPolls>,
+    pub names: Arc<NameKeeper>,
 }
 
 impl RowFollower {
@@ -189,6 +191,7 @@ impl RowFollower {
             // Clients that watch must connect again, because they may need a token now.
             self.watchers.end_all();
         }
+        self.names.on_changes(&changes);
         self.leader.follow_leases(&changes);
         self.watchers.publish(&changes, rows);
         self.polls.publish(changes);

@@ -55,8 +55,10 @@ pub struct DescribedApp {
 
 impl DescribedApp {
     /// A client can register an instance with the id of any node. It must not get the contract of another tenant.
-    fn provides(&self, service: &[String]) -> bool {
-        self.service[..] == *service
+    /// `domain` replaces the one of the app's settings.
+    fn provides(&self, service: &[String], domain: Option<&str>) -> bool {
+        let [own, rest @ ..] = &self.service;
+        matches!(service, [first, others @ ..] if first == domain.unwrap_or(own) && others == rest)
     }
 }
 
@@ -161,7 +163,7 @@ impl ContractLearner {
     }
 
     async fn of_own_app(&self, service: &[String], until: Instant) -> Option<Bytes> {
-        let app = self.app.get().filter(|app| app.provides(service))?;
+        let app = self.app.get().filter(|app| app.provides(service, self.context.own_domain()))?;
         self.told(DocumentOrigin::App(app), until).await.row
     }
 
@@ -271,6 +273,8 @@ mod tests {
         let service = |domain: &str| [domain, "default", "", "shop", "stock"].map(str::to_owned);
         let call: OwnAppCall = Box::new(|_| std::future::ready(None).boxed());
         let app = DescribedApp { service: service("bank"), given: None, call };
-        assert!(app.provides(&service("bank")) && !app.provides(&service("stranger")) && !app.provides(&[]));
+        assert!(app.provides(&service("bank"), None) && !app.provides(&service("stranger"), None));
+        assert!(app.provides(&service("prod"), Some("prod")) && !app.provides(&service("bank"), Some("prod")));
+        assert!(!app.provides(&[], None));
     }
 }

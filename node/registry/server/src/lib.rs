@@ -7,6 +7,7 @@
 //! ```text
 //!   sockets        websockets: clients watch instances, or prove that one is alive
 //!   presence       keeps instances of this node in the registry
+//!   names          claims names for this node's app, and lists those that are refused
 //!   startup        switches accounts on or off, and catches up once
 //!   old_environment  moves the environment file of an older version into a large row
 //!   requests       answers a request here, or has the leader answer it
@@ -45,6 +46,7 @@ mod large;
 mod leader;
 mod leader_client;
 mod learner;
+mod names;
 mod old_environment;
 mod peers;
 mod polls;
@@ -64,4 +66,5 @@ mod wire;
 pub use callboard_registry_core::accounts::root_password::RootPasswordError;
 pub use context::RegistryContext;
 pub use learner::{DescribedApp, OwnAppCall};
+pub use names::NameKeeper;
 pub use registry::ServiceRegistry;

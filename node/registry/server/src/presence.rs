@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use callboard_base::clock;
 use callboard_registry_core::v4::sidecar::{RegisteredStatus, SidecarContract, change_status, unregister};
-use callboard_registry_core::{RegistryRequest, Tenant};
+use callboard_registry_core::{RegistryAnswer, RegistryRequest, Tenant};
 use http::StatusCode;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::context::RETRY_PAUSE;
+use crate::names::NameKeeper;
 use crate::requests::RequestRouter;
 
 /// How often the instance is registered again, which is its heartbeat.
@@ -35,11 +36,15 @@ pub struct OwnInstance<F> {
     pub registration: F,
     /// What clients can read about the service.
     pub contract: Option<SidecarContract>,
+    /// It is the node's app, and not the registry itself. If names have owners, its domain is its namespace.
+    pub is_of_app: bool,
 }
 
 /// Registers an instance, sends its heartbeats, and removes it when the node stops.
 pub(crate) struct InstanceKeeper<'a> {
     pub router: &'a RequestRouter,
+    pub names: &'a NameKeeper,
+    pub is_of_app: bool,
     pub stops: &'a CancellationToken,
 }
 
@@ -78,7 +83,7 @@ impl InstanceKeeper<'_> {
         if let Some(OwnRegistration { service_id, .. }) = registered {
             let request = unregister(&own.tenant, [&service_id, &own.instance_id], clock::wall().as_secs());
             // Without an answer, the instance expires.
-            let _ = tokio::time::timeout(UNREGISTER_TIMEOUT, self.router.answer(request)).await;
+            let _ = tokio::time::timeout(UNREGISTER_TIMEOUT, self.answer(request)).await;
         }
     }
 
@@ -90,6 +95,10 @@ impl InstanceKeeper<'_> {
         before: Option<&OwnRegistration>,
         status: RegisteredStatus,
     ) -> Result<OwnRegistration, Duration> {
+        // This deletes the services that another app has registered under this name, so it must come first.
+        if self.is_of_app && !self.names.claim_id().await {
+            return Err(RETRY_PAUSE);
+        }
         let now = clock::wall().as_secs();
         let service_id = self.service_of((own.registration)(status, now)).await?;
         let mut has_contract = before.is_some_and(|before| before.has_contract);
@@ -99,7 +108,7 @@ impl InstanceKeeper<'_> {
         if before.is_none_or(|before| before.status != status) {
             // Registering an instance again does not change its status.
             let request = change_status(&own.tenant, [&service_id, &own.instance_id], status, now);
-            self.router.answer(request).await.status.is_success().then_some(()).ok_or(RETRY_PAUSE)?;
+            self.answer(request).await.status.is_success().then_some(()).ok_or(RETRY_PAUSE)?;
         }
         Ok(OwnRegistration { service_id, status, has_contract })
     }
@@ -111,11 +120,11 @@ impl InstanceKeeper<'_> {
     /// stays. Otherwise the two nodes would replace each other's with every heartbeat.
     async fn keep_contract(&self, contract: &SidecarContract, tenant: &Tenant, service: &str, was_done: bool) -> bool {
         let now = clock::wall().as_secs();
-        let stored = self.router.answer(contract.search(tenant, service, now)).await;
+        let stored = self.answer(contract.search(tenant, service, now)).await;
         if contract.is_shown_by(&stored) || was_done && stored.status.is_success() {
             return true;
         }
-        let answer = self.router.answer(contract.upload(tenant, service, now)).await;
+        let answer = self.answer(contract.upload(tenant, service, now)).await;
         if !answer.status.is_success() {
             let why = String::from_utf8_lossy(&answer.body);
             tracing::warn!(%why, "the registry does not take the contract of the app (--app-contract)");
@@ -123,9 +132,17 @@ impl InstanceKeeper<'_> {
         !answer.status.is_server_error()
     }
 
+    async fn answer(&self, request: RegistryRequest) -> RegistryAnswer {
+        let request = if self.is_of_app { self.names.of_app(request) } else { request };
+        // Boxed, because the compiler cannot handle a future that is nested so deeply.
+        let answer = Box::pin(self.router.answer(request)).await;
+        self.names.on_answer(&answer);
+        answer
+    }
+
     /// Registers an instance, and returns the id of its service.
     async fn service_of(&self, registration: RegistryRequest) -> Result<String, Duration> {
-        let answer = self.router.answer(registration).await;
+        let answer = self.answer(registration).await;
         let body: serde_json::Value = serde_json::from_slice(&answer.body).unwrap_or_default();
         let service_id = body["serviceId"].as_str().map(str::to_owned);
         service_id.ok_or_else(|| {

@@ -10,6 +10,7 @@ use callboard_network::peer::PeerHandlers;
 use callboard_registry_core::accounts::guard::client_address;
 use callboard_registry_core::accounts::root_password::{RootPasswordError, reset_request, reset_result};
 use callboard_registry_core::draft::LargeRow;
+use callboard_registry_core::names::is_app_with_namespace;
 use callboard_registry_core::v4::callable::{CallableService, ServiceName, callable_revision, find_callable};
 use callboard_registry_core::v4::sidecar::RegisteredStatus;
 use callboard_registry_core::{Draft, RegistryAnswer, RegistryRequest, RegistrySettings, RowStore, Tenant};
@@ -26,6 +27,7 @@ use crate::large::LargeRowReader;
 use crate::leader::RegistryLeader;
 use crate::leader_client::LeaderClient;
 use crate::learner::{ContractLearner, DescribedApp};
+use crate::names::NameKeeper;
 use crate::old_environment::{move_old_environment, older_nodes};
 use crate::peers::RegistryPeerService;
 use crate::polls::LongPolls;
@@ -45,6 +47,7 @@ pub struct ServiceRegistry {
     rows: Arc<LocalRows>,
     router: Arc<RequestRouter>,
     sockets: Arc<SocketServer>,
+    names: Arc<NameKeeper>,
     peers: RegistryPeerService,
 }
 
@@ -84,8 +87,17 @@ impl ServiceRegistry {
         });
         let sockets = Arc::new(SocketServer::new(context.clone(), rows.clone(), watchers.clone(), router.clone()));
         let peers = RegistryPeerService::new(context.clone(), committer, learner);
-        let follower = RowFollower { context: context.clone(), rows: rows.clone(), settings, leader, watchers, polls };
-        let registry = Self { context, rows, router, sockets, peers };
+        let names = Arc::new(NameKeeper::new(context.clone(), rows.clone(), router.clone()));
+        let follower = RowFollower {
+            context: context.clone(),
+            rows: rows.clone(),
+            settings,
+            leader,
+            watchers,
+            polls,
+            names: names.clone(),
+        };
+        let registry = Self { context, rows, router, sockets, names, peers };
         registry.spawn_tasks(follower, found_writer);
         Arc::new(registry)
     }
@@ -93,6 +105,12 @@ impl ServiceRegistry {
     fn spawn_tasks(&self, follower: RowFollower, found_writer: FoundWriter) {
         let tasks = &self.context.tasks;
         let leader = follower.leader.clone();
+        let watchers = follower.watchers.clone();
+        let names = self.names.clone();
+        let was_on = names.is_on();
+        spawn_until_stop(tasks, TaskKind::Service, "registry-names", async move {
+            futures_util::future::join(names.follow_setting(was_on, &watchers), names.follow_refused_services()).await;
+        });
         tasks.spawn(TaskKind::Service, "registry-rows", follower.run());
         spawn_until_stop(tasks, TaskKind::Service, "registry-leader", async move { leader.run().await });
         let router = self.router.clone();
@@ -118,7 +136,14 @@ impl ServiceRegistry {
     /// Answers a request of a client. Apart from a long poll, this takes a few seconds at most, even if the registry
     /// has no leader.
     pub async fn answer(&self, request: RegistryRequest) -> RegistryAnswer {
-        self.router.answer(request).await
+        let answer = self.router.answer(request).await;
+        self.names.on_answer(&answer);
+        answer
+    }
+
+    /// The names that the app of this node may use.
+    pub fn names(&self) -> &Arc<NameKeeper> {
+        &self.names
     }
 
     /// Gives the account `root` this password, ends its tokens, and lifts its locks after wrong passwords. This also
@@ -151,7 +176,14 @@ impl ServiceRegistry {
     ) where
         F: Fn(RegisteredStatus, i64) -> RegistryRequest,
     {
-        InstanceKeeper { router: &self.router, stops: &self.context.stops }.run(own, state, status_of).await;
+        InstanceKeeper {
+            router: &self.router,
+            names: &self.names,
+            is_of_app: own.is_of_app,
+            stops: &self.context.stops,
+        }
+        .run(own, state, status_of)
+        .await;
         self.context.tasks.stopping().await;
     }
 
@@ -193,7 +225,7 @@ impl ServiceRegistry {
     }
 
     /// The instances of a service that the app `caller` can call, and the revision of this answer. `None`: the answer
-    /// is still that of revision `known`.
+    /// is still that of revision `known`. If names have owners, the domain is the namespace of this node.
     pub fn find_callable(
         &self,
         tenant: &Tenant,
@@ -201,6 +233,12 @@ impl ServiceRegistry {
         caller: (&str, &str),
         known: Option<u64>,
     ) -> Option<(u64, CallableService)> {
+        let [.., name] = service;
+        if self.names.is_on() && is_app_with_namespace(&self.rows.read(), name) {
+            return Some((0, CallableService::OfNodes));
+        }
+        let domain = self.context.own_domain().unwrap_or(&tenant.domain);
+        let tenant = &Tenant { domain: domain.to_owned(), project: tenant.project.clone() };
         let rows = self.rows.read();
         let draft = Draft::new(&rows, &|_| None, 0);
         let found = callable_revision(tenant, service, caller, &draft).and_then(|revision| {

@@ -56,7 +56,7 @@ const INVALID_FRAME: &[u8] = &[0xff, 0x00];
 /// What a websocket is for.
 enum SocketPurpose {
     Watch { tenant: Tenant, service_id: String },
-    Heartbeat { beat: RegistryRequest },
+    Heartbeat { beat: Box<RegistryRequest> },
 }
 
 impl SocketPurpose {
@@ -69,7 +69,7 @@ impl SocketPurpose {
             ["microservices", _, "instances", _, "heartbeat"] => {
                 // The websocket checks the caller itself, because the token may expire.
                 let beat = RegistryRequest { verb: Some(Verb::Put), is_internal: true, ..request.clone() };
-                Some(Self::Heartbeat { beat })
+                Some(Self::Heartbeat { beat: Box::new(beat) })
             }
             _ => None,
         }

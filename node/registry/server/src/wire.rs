@@ -1,7 +1,7 @@
 //! The messages about registry requests between nodes.
 
 use callboard_proto::calls as wire;
-use callboard_registry_core::{RegistryAnswer, RegistryRequest, Verb};
+use callboard_registry_core::{RegistryAnswer, RegistryRequest, SidecarCaller, Verb};
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 use http::{Method, StatusCode};
 
@@ -27,6 +27,7 @@ pub fn encode_request(id: RequestId, request: &RegistryRequest, sent_before: boo
         client: request.client.clone(),
         now: request.now,
         internal: request.is_internal,
+        app: request.app.clone().map(|SidecarCaller { namespace, app_id }| wire::CallingApp { namespace, app_id }),
         sent_before,
     }
 }
@@ -43,6 +44,7 @@ pub fn decode_request(call: wire::RegistryCall) -> Option<(RequestId, RegistryRe
         client: call.client,
         locks: Vec::new(),
         is_internal: call.internal,
+        app: call.app.map(|wire::CallingApp { namespace, app_id }| SidecarCaller { namespace, app_id }),
         now: call.now,
         seed: seed_of(id),
     };
@@ -96,7 +98,8 @@ mod tests {
         headers.append("x-domain-name", HeaderValue::from_static("d"));
         headers.append("cookie", HeaderValue::from_static("left out"));
         let request = RegistryRequest::new(&Method::PUT, &uri, headers, "{}".into(), 7, 9);
-        let request = RegistryRequest { client: "10.0.0.1".to_owned(), is_internal: true, ..request };
+        let app = Some(SidecarCaller { namespace: "prod".to_owned(), app_id: "shop".to_owned() });
+        let request = RegistryRequest { client: "10.0.0.1".to_owned(), is_internal: true, app, ..request };
         let (id, sent) = decode_request(encode_request(9, &request, false)).unwrap();
         assert_eq!(id, 9);
         assert_eq!(sent.headers.len(), 1);

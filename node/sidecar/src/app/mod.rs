@@ -19,6 +19,7 @@ pub mod call;
 pub mod callback_routes;
 mod counted;
 pub mod events;
+mod grants;
 mod grpc;
 pub mod jobs;
 mod limits;
@@ -53,6 +54,7 @@ use counted::SentRequest;
 use events::ActorEventStreams;
 use events::streams::ServedTypes;
 use futures_util::{FutureExt, TryFutureExt};
+pub use grants::TypeGrants;
 use http::header::{HOST, HeaderName, HeaderValue};
 use http::{HeaderMap, Request, Response};
 pub use limits::ChannelLimits;
@@ -87,6 +89,8 @@ pub struct AppView {
     pub is_ending: bool,
     /// The actor types that the app hosts, while it is healthy.
     pub hosted: Option<Arc<HostedTypes>>,
+    /// The types that it names, while it is healthy. It hosts those that [`TypeGrants`] allows.
+    pub named: Option<Arc<HostedTypes>>,
     /// The event stream that serves each type. If it changes, instances of the type are doubtful, even if the process
     /// runs.
     pub streams: Arc<ServedTypes>,
@@ -207,6 +211,7 @@ pub(crate) struct AppChannelInner {
     missed_type: AtomicU64,
     /// `--commit-at-turn-end`, if it names a type.
     commit_at_turn_end: OnceLock<Vec<String>>,
+    grants: Mutex<TypeGrants>,
     /// Takes the ticks of cron bindings. It holds this channel, so the channel does not hold it.
     ticks: OnceLock<Weak<dyn TickReceiver>>,
     callback_routes: CallbackRoutes,
@@ -254,6 +259,7 @@ impl AppChannel {
             noticed: Notify::new(),
             missed_type: AtomicU64::new(0),
             commit_at_turn_end: OnceLock::new(),
+            grants: Mutex::default(),
             ticks: OnceLock::new(),
             callback_routes: CallbackRoutes::default(),
             lists_routes: config.as_ref().is_some_and(|app| app.read_subscriptions),
@@ -271,6 +277,14 @@ impl AppChannel {
             self.inner.publish();
         }
         self
+    }
+
+    /// Sets which types the app may host. It loses the others at once.
+    pub fn grant_types(&self, grants: TypeGrants) {
+        let before = std::mem::replace(&mut *self.inner.grants.lock(), grants.clone());
+        if before != grants {
+            self.inner.publish();
+        }
     }
 
     /// The same channel, with `spec.appHttpPipeline` of these resources.
@@ -531,6 +545,9 @@ impl AppChannel {
         match (view.port_open, view.healthy, view.config_read) {
             (false, _, _) => Some(format!("the app at port {port} has not answered")),
             (true, false, _) => Some(format!("the app at port {port} has not passed its health check")),
+            (true, true, false) if view.named.is_some() => {
+                Some("the app waits until the cluster grants its actor types".to_owned())
+            }
             (true, true, false) => Some(format!("the app at port {port} has not answered GET /dapr/config")),
             (true, true, true) => None,
         }
@@ -677,7 +694,7 @@ impl AppChannelInner {
         self.view.send_replace(self.shown(&state));
     }
 
-    /// What the app reports, with `--commit-at-turn-end` applied to its types.
+    /// What the app reports, with `--commit-at-turn-end` and the grants applied to its types.
     fn shown(&self, state: &AppState) -> AppView {
         let mut view = self.reported(state);
         if let (Some(names), Some(hosted)) = (self.commit_at_turn_end.get(), &mut view.hosted) {
@@ -690,6 +707,12 @@ impl AppChannelInner {
                 );
             }
             *hosted = Arc::new(types);
+        }
+        view.named = view.hosted.take();
+        if let Some(named) = &view.named {
+            view.hosted = self.grants.lock().hosted(named);
+            // What waits for the app's types also waits for the decision about them.
+            view.config_read &= view.hosted.is_some();
         }
         view
     }

@@ -39,6 +39,7 @@ mod invoke;
 mod laptop_status;
 mod loader;
 mod local;
+mod names;
 mod operate;
 mod progress_line;
 mod proxies;
@@ -90,6 +91,8 @@ pub enum ClientCommand {
     Jobs(Box<schedules::JobsCommand>),
     /// List topics, with the lag of their groups; look at events, deliver them again, or delete them
     Topics(Box<topics::TopicsCommand>),
+    /// List which apps own actor types, consumer groups and services; share or move them
+    Names(Box<names::NamesCommand>),
     /// Read and change the items of configuration stores
     #[command(subcommand)]
     Config(Box<settings::SettingCommand>),
@@ -191,6 +194,7 @@ impl ClientCommand {
             Self::Reminders(args) => schedules::reminders(context, *args, out).await,
             Self::Jobs(args) => schedules::jobs(context, *args, out).await,
             Self::Topics(args) => topics::run(context, *args, out).await,
+            Self::Names(command) => names::run(context, *command, out).await,
             Self::Config(command) => settings::run(context, *command, out).await,
             Self::Services(args) => services::list(context, Services, None, args, out).await,
             Self::Instances { args, service } => services::list(context, Instances, service, args, out).await,

@@ -183,6 +183,13 @@ pub static FLAGS: &[FlagSpec] = &[
     )
     .env("CALLBOARD_MTLS_PERMISSIVE"),
     FlagSpec::new(
+        "name-owners",
+        Switch,
+        Cluster,
+        "",
+        "Actor types, consumer groups and services belong to one app, on all nodes of the cluster",
+    ),
+    FlagSpec::new(
         "join-token",
         Value,
         Cluster,

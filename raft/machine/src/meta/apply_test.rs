@@ -35,6 +35,7 @@ fn put_node(node: u64, role: StoredRole) -> MetaCommand {
         weight: 1,
         knows: 0,
         operator_secret: None,
+        wants_name_owners: false,
     };
     MetaCommand::PutNode { node: NodeId(node), record }
 }

@@ -46,6 +46,8 @@ pub struct NodeRecord {
     pub knows: u32,
     /// Set if the node wants operators to show a token: the cluster's secret as the node knew it, or a newer one.
     pub operator_secret: Option<OperatorSecret>,
+    /// The node has `--name-owners`.
+    pub wants_name_owners: bool,
 }
 
 /// [`NodeRecord::knows`] of a binary that can hold and follow the registry's group.
@@ -195,6 +197,11 @@ impl MetaState {
     /// Whether operators need a token. They do on all nodes as long as one registered node wants that.
     pub fn wants_operator_token(&self) -> bool {
         self.nodes.values().any(|record| record.operator_secret.is_some())
+    }
+
+    /// Whether names have owners. They do on all nodes as long as one registered node wants that.
+    pub fn has_name_owners(&self) -> bool {
+        self.nodes.values().any(|record| record.wants_name_owners)
     }
 
     /// Every row of the placement table, beginning with that of the meta group.

@@ -32,6 +32,7 @@ fn put(node: u64, name: &str) -> Arc<MetaCommand> {
         weight: 1,
         knows: 0,
         operator_secret: None,
+        wants_name_owners: false,
     };
     Arc::new(MetaCommand::PutNode { node: NodeId(node), record })
 }

@@ -119,7 +119,15 @@ async fn page<T>(
         after: query.after()?,
         limit: query.limit()?,
     };
-    let page = node.cluster.registry.read_rows(|rows| rows_of(&listing, rows)).await.ok_or_else(|| {
+    read_rows(node, |rows| rows_of(&listing, rows)).await
+}
+
+/// What `read` finds in the rows of this node.
+pub async fn read_rows<T>(
+    node: &NodeContext,
+    read: impl FnOnce(&RowStore) -> Result<T, Failure>,
+) -> Result<T, ApiError> {
+    let page = node.cluster.registry.read_rows(read).await.ok_or_else(|| {
         ApiError::new(ApiCode::Unavailable, "this node has not received the registry's rows yet")
             .retry_after(Duration::from_secs(1))
     })?;

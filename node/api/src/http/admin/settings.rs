@@ -19,7 +19,7 @@ use callboard_base::http::error::{ApiCode, ApiError, no_content};
 use callboard_cluster::configuration_stores::{DefinedStore, DefinedStoresQuestion};
 use callboard_cluster::operators::OperatorRole;
 use callboard_engine::parse::json::quoted;
-use callboard_engine::placement::bucket::StateBucket;
+use callboard_engine::placement::bucket::{HISTORY_BUCKET, StateBucket};
 use callboard_machine::partition::{ActorOp, CommandRejection, StateValue, check_actor};
 use callboard_sidecar::policy::resources::StateComponent;
 use callboard_types::ActorKey;
@@ -32,8 +32,6 @@ use crate::operations::actors::errors::common;
 
 /// The longest text that an operator sets, as in kie.
 const MAX_TEXT: u64 = 128 << 10;
-/// The partition key of the bucket with the histories.
-const HISTORIES: &str = "callboard-history";
 /// The most texts in the history of one item, and their most bytes.
 const HISTORY_LENGTH: usize = 100;
 const HISTORY_BYTES: usize = 512 << 10;
@@ -130,7 +128,7 @@ impl ItemStore {
 
     /// The recorded versions of an item, and the revision of their row.
     async fn recorded(&self, node: &NodeContext, key: &str) -> Result<(Vec<SettingVersion>, Option<u64>), Error> {
-        let row = node.actors.state(&self.bucket(HISTORIES), key).await?;
+        let row = node.actors.state(&self.bucket(HISTORY_BUCKET), key).await?;
         let versions = row.as_ref().and_then(|row| serde_json::from_slice(&self.open(row)?).ok());
         Ok((versions.unwrap_or_default(), row.map(|row| row.revision)))
     }
@@ -160,7 +158,7 @@ impl ItemStore {
         before: Option<String>,
         version: SettingVersion,
     ) -> Result<(), Error> {
-        let (bucket, mut tries) = (self.bucket(HISTORIES), 0);
+        let (bucket, mut tries) = (self.bucket(HISTORY_BUCKET), 0);
         loop {
             tries += 1;
             let (recorded, revision) = self.recorded(node, key).await?;

@@ -15,7 +15,7 @@ use callboard_actors::Error;
 use callboard_base::clock;
 use callboard_base::http::error::{ApiCode, ApiError};
 use callboard_base::metrics::components::ComponentKind;
-use callboard_engine::placement::bucket::StateBucket;
+use callboard_engine::placement::bucket::{StateBucket, is_reserved};
 use callboard_machine::limits;
 use callboard_machine::partition::StateValue;
 use callboard_proto::dapr::common::StateItem;
@@ -271,19 +271,28 @@ fn bucket_of(item: &StateItem) -> Option<String> {
     item.metadata.get(PARTITION_KEY).filter(|key| !key.is_empty()).cloned()
 }
 
-/// The bucket with this app's keys in a store.
-pub fn bucket_key(
+/// The bucket with this app's keys in a store. `partition_key` is not checked, so it must not come from a request.
+pub fn bucket_place(node: &NodeContext, store: &StateComponent, partition_key: &str) -> ActorKey {
+    StateBucket {
+        namespace: node.actors.namespace().to_owned(),
+        store: store.name.clone(),
+        prefix: store.prefix.clone(),
+        partition_key: partition_key.to_owned(),
+    }
+    .place()
+}
+
+/// The bucket that a request names. All reads and writes of the state API find their bucket here.
+fn bucket_key(
     node: &NodeContext,
     store: &StateComponent,
     partition_key: Option<&String>,
 ) -> Result<ActorKey, ApiError> {
-    let key = StateBucket {
-        namespace: node.actors.namespace().to_owned(),
-        store: store.name.clone(),
-        prefix: store.prefix.clone(),
-        partition_key: partition_key.cloned().unwrap_or_default(),
+    let partition_key = partition_key.map_or("", String::as_str);
+    if is_reserved(partition_key) {
+        return Err(ApiError::bad_request(format_args!("the {PARTITION_KEY} {partition_key} is reserved")));
     }
-    .place();
+    let key = bucket_place(node, store, partition_key);
     // The names of store and prefix were checked when the resources were read, so only the partition key can be too
     // long.
     callboard_machine::partition::check_actor(&key)

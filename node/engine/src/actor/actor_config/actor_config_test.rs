@@ -225,3 +225,10 @@ proptest! {
         crate::fuzz_bodies::engine_actor_config(format!(r#"{{"entities":{entities},"{field}":{value}}}"#).as_bytes());
     }
 }
+
+#[test]
+fn no_app_hosts_the_type_of_jobs() {
+    let hosted = parse(br#"{"entities":["dapr.internal.job.shop"]}"#).unwrap();
+    assert!(hosted.types.is_empty());
+    assert!(hosted.warnings[0].contains("reserved for jobs"));
+}

@@ -10,7 +10,7 @@ use callboard_base::clock;
 use callboard_base::problems::Problem;
 use callboard_base::tasks::Tasks;
 use callboard_machine::partition::idempotency::IdempotencyKey;
-use callboard_machine::partition::topic::{EventRecord, TopicOp};
+use callboard_machine::partition::topic::{EventRecord, GroupRecord, TopicOp};
 use callboard_network::node_client::NodeClient;
 use callboard_network::peer::PeerHandlers;
 use callboard_pubsub_core::component::BrokerSettings;
@@ -135,6 +135,15 @@ impl Broker {
         let since = starts_now.then(clock::wall);
         let op = TopicOp::Register { topic: topic.name.to_string(), group: group.to_owned(), since };
         self.0.change_registry(topic, op).await
+    }
+
+    /// The groups of all topics of this topic's component.
+    ///
+    /// # Errors
+    ///
+    /// The owner of the first partition does not answer.
+    pub async fn registered(&self, topic: &TopicKey) -> Result<Vec<GroupRecord>, Error> {
+        self.0.registry(topic).await
     }
 }
 

@@ -25,6 +25,7 @@ pub fn authorize(call: &Call<'_>, draft: &Draft<'_>) -> Result<CallerAccess, Fai
                 caller: Some(caller(call.request, settings, draft)?),
                 grant: ServiceGrant::Nothing,
                 changeable: ServiceGrant::Nothing,
+                namespace: None,
             });
         }
         AccessScope::Permission { resource, verb, reach } => (resource, verb, reach),
@@ -35,6 +36,7 @@ pub fn authorize(call: &Call<'_>, draft: &Draft<'_>) -> Result<CallerAccess, Fai
         caller: Some(caller),
         grant: grant_of(&permissions, resource, &[verb]),
         changeable: grant_of(&permissions, "service", &["create", "update"]),
+        namespace: None,
     };
     let check = |verb: &str, grant: &ServiceGrant, services: Vec<ServiceLabels>| {
         services.into_iter().find(|service| !grant.covers(service)).map_or(Ok(()), |service| {

@@ -72,7 +72,8 @@ fn describe(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<ServiceDetail, Ref
     let app_id = query::required(call, "AppId")?;
     let service_type = query::optional(call, "ServiceType").map(|value| query::one_of(value, &[DUBBO, SPRING_CLOUD]));
     let service_type = service_type.transpose()?;
-    let application = Application::find(app_id, draft)?.ok_or(CatalogueError::ApplicationNotFound)?;
+    let application =
+        Application::find(app_id, call.access.default_domain(), draft)?.ok_or(CatalogueError::ApplicationNotFound)?;
     let [name, group, version] =
         ["ServiceName", "ServiceGroup", "ServiceVersion"].map(|name| query::optional(call, name));
     let mut found = Vec::new();

@@ -64,7 +64,8 @@ fn instance_page(call: &Call<'_>, draft: &Draft<'_>) -> Result<InstancePage, Ref
     let page = Page::read(call, "CurrentPage", 1..=999_999_999)?;
     let reverse = query::boolean(call, "Reverse")?;
     let wanted = query::optional(call, "InstanceId");
-    let application = Application::find(app_id, draft)?.ok_or(CatalogueError::ApplicationNotFound)?;
+    let application =
+        Application::find(app_id, call.access.default_domain(), draft)?.ok_or(CatalogueError::ApplicationNotFound)?;
     let mut services = BTreeMap::new();
     for entry in entries::of_application(&application, call, draft)? {
         let entry = entry?;

@@ -59,7 +59,8 @@ fn listed_services(call: &Call<'_>, draft: &Draft<'_>) -> Result<Vec<ListedServi
     let page = Page::read(call, "PageNumber", 1..=9999)?;
     let entries: Vec<CatalogueEntry> = match owners {
         [Some(app_id), None, None] => {
-            let application = Application::find(app_id, draft)?.ok_or(CatalogueError::ApplicationNotFound)?;
+            let application = Application::find(app_id, call.access.default_domain(), draft)?
+                .ok_or(CatalogueError::ApplicationNotFound)?;
             chosen(entries::of_application(&application, call, draft)?, service_type, page)?
         }
         [None, Some(namespace), None] => {
@@ -146,7 +147,8 @@ fn service_page(call: &Call<'_>, draft: &Draft<'_>) -> Result<ServicePage, Refus
     let app_id = query::required(call, "AppId")?;
     let service_type = query::one_of(query::required(call, "ServiceType")?, &SERVICE_TYPES)?;
     let page = Page::read(call, "PageNumber", 0..=9999)?;
-    let application = Application::find(app_id, draft)?.ok_or(CatalogueError::ApplicationNotFound)?;
+    let application =
+        Application::find(app_id, call.access.default_domain(), draft)?.ok_or(CatalogueError::ApplicationNotFound)?;
     let all = Page { number: 1, size: u32::MAX };
     let entries = chosen(entries::of_application(&application, call, draft)?, Some(service_type), all)?;
     let shown = |entry: &CatalogueEntry| {

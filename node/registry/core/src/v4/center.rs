@@ -13,7 +13,7 @@ use crate::settings::RegistrySettings;
 use crate::tenant::Tenant;
 
 const APP: &str = "default";
-const NAME: &str = "SERVICECENTER";
+pub(crate) const NAME: &str = "SERVICECENTER";
 const ENVIRONMENT: &str = "production";
 
 /// A node that answers requests to the registry.

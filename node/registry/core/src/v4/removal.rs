@@ -139,7 +139,7 @@ pub(crate) fn restore_service(tenant: &Tenant, service: &MicroService, draft: &m
     Ok(())
 }
 
-fn delete_service(tenant: &Tenant, service: &MicroService, draft: &mut Draft<'_>) -> Result<(), Failure> {
+pub(crate) fn delete_service(tenant: &Tenant, service: &MicroService, draft: &mut Draft<'_>) -> Result<(), Failure> {
     delete_dependencies(tenant, service, draft)?;
     schemas::delete_all(tenant, &service.service_id, draft)?;
     delete_rows(tenant, service, draft);

@@ -4,8 +4,9 @@ use http::header::HeaderMap;
 use serde_json::Value;
 
 use crate::memory::MemoryRegistry;
+use crate::names::through_sidecar;
 use crate::store::RowChange;
-use crate::{RegistryAnswer, RegistryRequest};
+use crate::{RegistryAnswer, RegistryRequest, SidecarCaller};
 
 #[derive(Default)]
 pub struct TestClient {
@@ -14,6 +15,8 @@ pub struct TestClient {
     pub now: i64,
     /// Of every request.
     pub headers: HeaderMap,
+    /// The app whose sidecar takes the requests.
+    pub app: Option<SidecarCaller>,
     pub last: Option<RegistryAnswer>,
     /// What the last request has changed.
     pub changes: Vec<RowChange>,
@@ -34,6 +37,7 @@ impl TestClient {
         let (method, uri) = (method.parse().unwrap(), path.parse().unwrap());
         let body = body.to_owned().into();
         let request = RegistryRequest::new(&method, &uri, self.headers.clone(), body, self.now, self.sent);
+        let request = self.app.iter().fold(request, through_sidecar);
         let (answer, changes) = self.registry.run(&request);
         self.changes = changes;
         let body = serde_json::from_slice(&answer.body).unwrap_or(Value::Null);

@@ -11,6 +11,8 @@
 
 use std::sync::Arc;
 
+use callboard_engine::placement::bucket::RESERVED_STORES;
+
 use super::ResourceReader;
 use super::document::{ComponentSpec, ResourceDocument, ResourceValue, is_truthy};
 use super::encryption::{self, StateEncryption};
@@ -128,6 +130,9 @@ impl StateComponent {
         let spec: ComponentSpec = document.spec()?;
         if name.len() > MAX_NAME || name.contains('\0') {
             return Err(format!("its name has more than {MAX_NAME} bytes, or a NUL"));
+        }
+        if name.starts_with(RESERVED_STORES) {
+            return Err(format!("names that begin with {RESERVED_STORES} are reserved for the node's own stores"));
         }
         let prefix = prefix(&spec.setting(PREFIX, reader.env)?.unwrap_or_default(), &name, reader)?;
         let is_of_actors = spec.setting(OF_ACTORS, reader.env)?.is_some_and(|mark| is_truthy(&mark));

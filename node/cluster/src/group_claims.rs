@@ -1,0 +1,156 @@
+//! Which subscriptions the app of this node may have, if names have owners: it must own their consumer groups, and stay
+//! within its share of each Component.
+//!
+//! A Component stores one record for each topic and group, for seven days after their last use. So the share counts the
+//! stored records, and not the subscriptions that run. Instances that register at the same moment can pass it a little.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use callboard_actors::Error;
+use callboard_base::problems::{Problem, ProblemKind};
+use callboard_machine::limits::MAX_GROUPS;
+use callboard_machine::partition::topic::GroupRecord;
+use callboard_pubsub_server::broker::Broker;
+use callboard_registry_core::names::{ClaimVerdict, NameClaim, OwnedKind, OwnedName};
+use callboard_registry_server::NameKeeper;
+use callboard_types::TopicKey;
+use futures_util::FutureExt;
+
+use crate::joined_node::JoinedNode;
+
+/// The most records of one app in one Component.
+const APP_RECORDS: usize = 1_000;
+/// Only an app with fewer records gets one in the last quarter of a Component.
+const FEW_RECORDS: usize = 32;
+/// The subject of the problem of an app that has used its share.
+const SUBJECT: &str = "subscriptions";
+
+/// A consumer group of a topic.
+pub type RegisteredGroup = (TopicKey, String);
+/// The groups of a node's subscriptions, and whether each has `initialPosition: now`.
+pub type WantedGroups = BTreeMap<RegisteredGroup, bool>;
+
+/// Removes the subscriptions that the app may not have.
+#[derive(Clone)]
+pub struct GroupClaims {
+    pub joined: Arc<JoinedNode>,
+    pub names: Arc<NameKeeper>,
+    pub broker: Broker,
+}
+
+impl GroupClaims {
+    /// Keeps the groups that the app owns. False: the leader has not stored all claims, so call this again.
+    pub async fn keep_owned(&self, wanted: &mut WantedGroups) -> bool {
+        let resources = self.joined.local.process.resources.now();
+        let claim = |(topic, group): &RegisteredGroup| {
+            let is_in_file = resources.pubsubs.iter().any(|file| *file.name == *topic.pubsub && file.group == *group);
+            // A Component without a `consumerID` has the app id as its group.
+            let is_of_component = is_in_file && *group != self.joined.local.config.app_id;
+            NameClaim { name: OwnedName::new(OwnedKind::ConsumerGroup, group), is_of_component }
+        };
+        let claims = wanted.keys().map(claim).collect();
+        let Some(decided) = self.names.claim(OwnedKind::ConsumerGroup, &claims).await else { return true };
+        wanted.retain(|group, _| decided.verdicts.get(&claim(group)) == Some(&ClaimVerdict::Granted));
+        decided.is_stored
+    }
+
+    /// Takes the next `most` groups out of `due` that fit into the app's share. Those that do not fit go to `refused`.
+    pub async fn next_within_share(
+        &self,
+        due: &mut WantedGroups,
+        most: usize,
+        refused: &mut Vec<RegisteredGroup>,
+    ) -> Result<WantedGroups, Error> {
+        let mut shares = BTreeMap::new();
+        let mut next = WantedGroups::new();
+        while next.len() < most
+            && let Some(((topic, group), starts_now)) = due.pop_first()
+        {
+            if self.names.is_on() && !shares.contains_key(&topic.pubsub) {
+                let records = self.broker.registered(&topic).boxed().await?;
+                shares.insert(
+                    topic.pubsub.clone(),
+                    ComponentShare::new(records, self.names.owned(OwnedKind::ConsumerGroup)),
+                );
+            }
+            if shares.get_mut(&topic.pubsub).is_none_or(|share| share.take(&topic.name, &group)) {
+                next.insert((topic, group), starts_now);
+            } else {
+                refused.push((topic, group));
+            }
+        }
+        Ok(next)
+    }
+
+    /// Lists the subscriptions that do not fit as one problem. Without any, it clears that problem.
+    pub fn list_refused(&self, refused: &[RegisteredGroup]) {
+        let problems = self.joined.tasks().problems();
+        let Some((topic, _)) = refused.first() else { return problems.clear(ProblemKind::AppLimitReached, SUBJECT) };
+        let app_id = &self.joined.local.config.app_id;
+        let what = format!(
+            "the app {app_id} has used its share of the subscriptions of {:?}, so it gets no events of {:?}",
+            topic.pubsub, topic.name
+        );
+        let advice = "remove groups that it does not need, with `callboard topics remove-group`";
+        problems.raise(Problem::new(ProblemKind::AppLimitReached, what, advice).about(SUBJECT));
+    }
+}
+
+/// The records of a Component, and how many of them one app has.
+struct ComponentShare {
+    /// The topics of each group.
+    topics: BTreeMap<String, BTreeSet<String>>,
+    own_groups: BTreeSet<String>,
+    own: usize,
+    all: usize,
+}
+
+impl ComponentShare {
+    fn new(records: Vec<GroupRecord>, own_groups: BTreeSet<String>) -> Self {
+        let own = records.iter().filter(|record| own_groups.contains(&record.group)).count();
+        let mut share = Self { topics: BTreeMap::new(), own_groups, own, all: records.len() };
+        for GroupRecord { topic, group, .. } in records {
+            share.topics.entry(group).or_default().insert(topic);
+        }
+        share
+    }
+
+    /// Whether the app may register this record. A new one is counted.
+    fn take(&mut self, topic: &str, group: &str) -> bool {
+        let topics = self.topics.entry(group.to_owned()).or_default();
+        // A Component file may give the app a group of another app.
+        if self.own_groups.insert(group.to_owned()) {
+            self.own += topics.len();
+        }
+        let limit = if self.all < MAX_GROUPS / 4 * 3 { APP_RECORDS } else { FEW_RECORDS };
+        if self.own < limit && topics.insert(topic.to_owned()) {
+            self.own += 1;
+            self.all += 1;
+        }
+        topics.contains(topic)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use callboard_types::Timestamp;
+
+    use super::*;
+
+    #[test]
+    fn apps_that_subscribe_without_end_leave_room_for_others() {
+        let mut records = Vec::new();
+        let mut subscribe = |group: &str, owned: &[&str]| {
+            let mut share = ComponentShare::new(records.clone(), owned.iter().map(ToString::to_string).collect());
+            let topics: Vec<_> = (0..4_100).map(|n| n.to_string()).filter(|topic| share.take(topic, group)).collect();
+            let record = |topic| GroupRecord { topic, group: group.to_owned(), since: None, seen_at: Timestamp(0) };
+            records.extend(topics.iter().cloned().map(record));
+            topics.len()
+        };
+        assert_eq!(subscribe("a", &[]), APP_RECORDS);
+        assert_eq!(subscribe("second-of-a", &["a"]), 0, "the records of its earlier groups count");
+        assert_eq!(["b", "c", "d", "e"].map(|app| subscribe(app, &[])), [APP_RECORDS, APP_RECORDS, 72, FEW_RECORDS]);
+        assert_eq!(subscribe("a", &["a"]), APP_RECORDS, "an app keeps what it has");
+    }
+}

@@ -1,0 +1,222 @@
+//! Decides whether an app may use a name, and gives it a name that is free.
+//!
+//! A node first decides on its own rows ([`preview`]). It asks the leader only if that would write a row. So an app
+//! keeps its names while the registry has no leader.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::model::{
+    ClaimVerdict, MAX_NAMES, NameClaim, NameOwners, NameRefusal, OwnedKind, OwnedName, OwnerReason, PATH, app_key,
+};
+use super::services;
+use crate::answer::{Failure, Handled, RegistryAnswer};
+use crate::call::Call;
+use crate::draft::{Draft, encode, read};
+use crate::keys::{RegistryTable, RowKey, texts};
+use crate::request::{RegistryRequest, SidecarCaller, Verb};
+use crate::store::RowStore;
+
+const DAY: i64 = 24 * 3_600;
+/// A consumer group that was not used for so many seconds makes room for others. The broker forgets it after seven
+/// days. Some apps have another group at each start.
+const GROUP_UNUSED: i64 = 9 * DAY;
+
+/// The answers to claims, by the rows of one node.
+#[derive(Debug, Default)]
+pub struct ClaimPreview {
+    /// A claim that is missing here is not decided.
+    pub verdicts: BTreeMap<NameClaim, ClaimVerdict>,
+    /// Whether the leader has nothing to store for these claims.
+    pub is_stored: bool,
+}
+
+/// Decides claims without storing them. `now`: in seconds since the Unix epoch.
+///
+/// # Errors
+///
+/// [`Failure::Corrupt`]: a stored row cannot be read.
+pub fn preview(
+    rows: &RowStore,
+    app: &SidecarCaller,
+    claims: &BTreeSet<NameClaim>,
+    now: i64,
+) -> Result<ClaimPreview, Failure> {
+    let mut draft = Draft::new(rows, &|_| None, 0);
+    let verdicts = NameClaimant::new(app, now).claim_all(claims, &mut draft)?;
+    Ok(ClaimPreview { verdicts, is_stored: draft.writes().is_empty() })
+}
+
+/// The request that stores the app's id, and gives the app those of the names that are free.
+pub fn claim_request(app: &SidecarCaller, claims: &BTreeSet<NameClaim>, now: i64) -> RegistryRequest {
+    RegistryRequest::internal(Verb::Post, &PATH, "", encode(&(&app.namespace, &app.app_id, claims)), now)
+}
+
+pub fn post(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
+    let (namespace, app_id, claims) = read(&call.request.body)?;
+    NameClaimant::new(&SidecarCaller { namespace, app_id }, call.request.now).claim_all(&claims, draft)?;
+    Ok(RegistryAnswer::empty())
+}
+
+/// The stored names of one kind that an app has, alone or with others.
+pub fn names_of(rows: &RowStore, app: &SidecarCaller, kind: OwnedKind) -> BTreeSet<String> {
+    rows_of(rows, app, kind).into_keys().collect()
+}
+
+/// Whether a name such as `shop.prod` is the id and the namespace of a known app. A service may have such a name, but
+/// must not get the calls of that app while it is stopped.
+pub fn is_app_with_namespace(rows: &RowStore, name: &str) -> bool {
+    name.split_once('.').is_some_and(|(app_id, namespace)| rows.get(app_key(namespace, app_id).bytes()).is_some())
+}
+
+fn rows_of(rows: &RowStore, app: &SidecarCaller, kind: OwnedKind) -> BTreeMap<String, NameOwners> {
+    let prefix = RowKey::<()>::new(RegistryTable::NameOwner, &[&app.namespace, kind.word()]);
+    let all = rows
+        .below(prefix.bytes())
+        .filter_map(|row| Some((texts(row.key()).pop()?, read::<NameOwners>(row.value()).ok()?)));
+    all.filter(|(_, owners)| owners.apps.contains(&app.app_id)).collect()
+}
+
+/// The owners of a name, also if it has no row yet. `None`: it is free.
+pub fn owners_of(
+    namespace: &str,
+    name: &OwnedName,
+    now: i64,
+    draft: &mut Draft<'_>,
+) -> Result<Option<NameOwners>, Failure> {
+    let stored = draft.get(&name.key(namespace))?;
+    if stored.as_ref().is_none_or(NameOwners::is_by_use) && draft.get(&app_key(namespace, &name.text))?.is_some() {
+        return Ok(Some(NameOwners::only(&name.text, OwnerReason::AppId, now)));
+    }
+    if stored.is_some() {
+        return Ok(stored);
+    }
+    if name.kind == OwnedKind::Service && services::exists(draft.stored(), namespace, &name.text)? {
+        return Ok(Some(NameOwners { apps: BTreeSet::new(), reason: OwnerReason::FirstUse, written_at: now }));
+    }
+    Ok(name.first_host.as_ref().map(|app_id| NameOwners::only(app_id, OwnerReason::FirstUse, now)))
+}
+
+/// Gives a name to other owners.
+pub fn replace_owners(
+    namespace: &str,
+    name: &OwnedName,
+    owners: &NameOwners,
+    draft: &mut Draft<'_>,
+) -> Result<(), Failure> {
+    let key = name.key(namespace);
+    let has_loser = draft.get(&key)?.is_some_and(|before| !before.apps.is_subset(&owners.apps));
+    if has_loser && name.kind == OwnedKind::Service {
+        services::delete_all(namespace, &name.text, draft)?;
+    }
+    draft.put(&key, owners);
+    Ok(())
+}
+
+/// Makes the claims of one app in one draft.
+pub struct NameClaimant<'a> {
+    app: &'a SidecarCaller,
+    now: i64,
+    /// How many more names the app can take. Counted when it takes the first one of a kind.
+    room: BTreeMap<OwnedKind, usize>,
+}
+
+impl<'a> NameClaimant<'a> {
+    pub fn new(app: &'a SidecarCaller, now: i64) -> Self {
+        Self { app, now, room: BTreeMap::new() }
+    }
+
+    fn claim_all(
+        &mut self,
+        claims: &BTreeSet<NameClaim>,
+        draft: &mut Draft<'_>,
+    ) -> Result<BTreeMap<NameClaim, ClaimVerdict>, Failure> {
+        self.claim_id(draft)?;
+        claims.iter().map(|claim| Ok((claim.clone(), self.claim(claim, draft)?))).collect()
+    }
+
+    /// Stores the app's id, and takes that name from apps that have only used it first.
+    fn claim_id(&self, draft: &mut Draft<'_>) -> Result<(), Failure> {
+        let SidecarCaller { namespace, app_id } = self.app;
+        if draft.get(&app_key(namespace, app_id))?.is_none() {
+            self.write_app(draft)?;
+        }
+        for name in OwnedKind::ALL.map(|kind| OwnedName::new(kind, app_id)) {
+            if draft.get(&name.key(namespace))?.is_some_and(|owners| owners.is_by_use()) {
+                replace_owners(namespace, &name, &NameOwners::only(app_id, OwnerReason::AppId, self.now), draft)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub fn claim(&mut self, claim: &NameClaim, draft: &mut Draft<'_>) -> Result<ClaimVerdict, Failure> {
+        let NameClaim { name, is_of_component } = claim;
+        let Some(owners) = owners_of(&self.app.namespace, name, self.now, draft)? else {
+            return self.take(claim, BTreeSet::new(), draft);
+        };
+        let is_owner = owners.apps.contains(&self.app.app_id);
+        match (owners.reason, is_of_component) {
+            (OwnerReason::FirstUse, true) => self.take(claim, BTreeSet::new(), draft),
+            (OwnerReason::Component, true) if !is_owner => self.take(claim, owners.apps, draft),
+            (OwnerReason::Component, false) => Ok(ClaimVerdict::Refused(NameRefusal::OfComponent)),
+            (_, false) if !is_owner => Ok(ClaimVerdict::Refused(NameRefusal::OwnedBy(owners.apps))),
+            (_, _) => self.keep(name, owners, draft),
+        }
+    }
+
+    /// Grants a name that the app has. Writes its row if that is missing, or must show that a group is still used.
+    fn keep(&self, name: &OwnedName, owners: NameOwners, draft: &mut Draft<'_>) -> Result<ClaimVerdict, Failure> {
+        let key = name.key(&self.app.namespace);
+        let is_due = name.kind == OwnedKind::ConsumerGroup && self.now.saturating_sub(owners.written_at) >= DAY;
+        if is_due || draft.peek(&key)?.is_none() {
+            draft.put(&key, &NameOwners { written_at: self.now, ..owners });
+        }
+        Ok(ClaimVerdict::Granted)
+    }
+
+    /// Gives the name to the app, beside `apps`, unless the app has too many.
+    fn take(
+        &mut self,
+        claim: &NameClaim,
+        mut apps: BTreeSet<String>,
+        draft: &mut Draft<'_>,
+    ) -> Result<ClaimVerdict, Failure> {
+        let kind = claim.name.kind;
+        let room = match self.room.get(&kind) {
+            Some(room) => *room,
+            None => self.make_room(kind, draft)?,
+        };
+        self.room.insert(kind, room.saturating_sub(1));
+        if room == 0 {
+            return Ok(ClaimVerdict::Refused(NameRefusal::TooMany));
+        }
+        apps.insert(self.app.app_id.clone());
+        let reason = if claim.is_of_component { OwnerReason::Component } else { OwnerReason::FirstUse };
+        draft.put(&claim.name.key(&self.app.namespace), &NameOwners { apps, reason, written_at: self.now });
+        self.write_app(draft)?;
+        Ok(ClaimVerdict::Pending)
+    }
+
+    /// How many more names the app can take. At its limit, it loses the groups that it has not used for long.
+    fn make_room(&self, kind: OwnedKind, draft: &mut Draft<'_>) -> Result<usize, Failure> {
+        let mut taken = rows_of(draft.stored(), self.app, kind);
+        taken.retain(|_, owners| owners.is_by_use());
+        let mut count = taken.len();
+        if count >= MAX_NAMES && kind == OwnedKind::ConsumerGroup {
+            for key in taken.keys().map(|text| OwnedName::new(kind, text).key(&self.app.namespace)) {
+                if draft.get(&key)?.is_some_and(|owners| self.now.saturating_sub(owners.written_at) >= GROUP_UNUSED) {
+                    draft.delete(&key);
+                    count -= 1;
+                }
+            }
+        }
+        Ok(MAX_NAMES.saturating_sub(count))
+    }
+
+    /// Writes the app's row. Two requests that do this conflict, so they cannot pass a limit together.
+    pub fn write_app(&self, draft: &mut Draft<'_>) -> Result<(), Failure> {
+        let key = app_key(&self.app.namespace, &self.app.app_id);
+        draft.get(&key)?;
+        draft.put(&key, &());
+        Ok(())
+    }
+}

@@ -1,0 +1,174 @@
+//! Names, their owners, and the answers to a claim. The JSON of [`NameOwners`] is a part of the disk format.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::keys::{RegistryTable, RowKey};
+use crate::request::SidecarCaller;
+
+/// The path of the requests of nodes.
+pub const PATH: [&str; 2] = ["internal", "names"];
+/// How many names of one kind an app can take. Those that an operator gives it do not count.
+pub const MAX_NAMES: usize = 1_024;
+
+/// What a name stands for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum OwnedKind {
+    /// Its owners host the actors, and use their state and reminders.
+    ActorType,
+    /// Its owners get the group's events, of all topics and Components.
+    ConsumerGroup,
+    /// Its owners create and change the services with this name or alias, in all projects and applications.
+    Service,
+}
+
+impl OwnedKind {
+    /// Every kind.
+    pub const ALL: [Self; 3] = [Self::ActorType, Self::ConsumerGroup, Self::Service];
+
+    /// As in keys, in commands and in the cluster API.
+    pub const fn word(self) -> &'static str {
+        match self {
+            Self::ActorType => "actor-type",
+            Self::ConsumerGroup => "consumer-group",
+            Self::Service => "service",
+        }
+    }
+
+    /// The inverse of [`Self::word`].
+    pub fn of_word(word: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|kind| kind.word() == word)
+    }
+}
+
+/// A name within a namespace.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct OwnedName {
+    /// Each kind has its own names.
+    pub kind: OwnedKind,
+    /// Letter case counts.
+    pub text: String,
+    /// The app that has hosted an actor type first, by the meta group. That may have been before names had owners.
+    pub first_host: Option<String>,
+}
+
+impl OwnedName {
+    /// A name without a first host.
+    pub fn new(kind: OwnedKind, text: &str) -> Self {
+        Self { kind, text: text.to_owned(), first_host: None }
+    }
+
+    pub(super) fn key(&self, namespace: &str) -> RowKey<NameOwners> {
+        RowKey::new(RegistryTable::NameOwner, &[namespace, self.kind.word(), &self.text])
+    }
+}
+
+/// An app wants to use a name.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct NameClaim {
+    /// In the namespace of the app.
+    pub name: OwnedName,
+    /// The name is the `consumerID` of a Component file whose scopes have the app.
+    pub is_of_component: bool,
+}
+
+impl From<OwnedName> for NameClaim {
+    fn from(name: OwnedName) -> Self {
+        Self { name, is_of_component: false }
+    }
+}
+
+/// Why apps own a name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum OwnerReason {
+    /// An operator has shared or moved it.
+    Operator,
+    /// It is the id of the app.
+    AppId,
+    /// Their Component file names the group. They may use it for as long as the file does.
+    Component,
+    /// The app has used it first.
+    FirstUse,
+}
+
+/// The row of a name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct NameOwners {
+    /// Empty: a client without a sidecar has registered the service.
+    pub apps: BTreeSet<String>,
+    pub reason: OwnerReason,
+    /// When the row was written, in seconds since the Unix epoch. That happens daily for a consumer group in use.
+    pub written_at: i64,
+}
+
+impl NameOwners {
+    pub fn only(app_id: &str, reason: OwnerReason, now: i64) -> Self {
+        Self { apps: [app_id.to_owned()].into(), reason, written_at: now }
+    }
+
+    /// Whether the apps have got the name by using it. Only such names count for the limit.
+    pub fn is_by_use(&self) -> bool {
+        matches!(self.reason, OwnerReason::Component | OwnerReason::FirstUse)
+    }
+}
+
+/// The answer to a claim.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ClaimVerdict {
+    /// The app may use the name.
+    Granted,
+    /// The app may use the name when the claim is committed. Until then, another app can take it.
+    Pending,
+    /// The app must not use the name.
+    Refused(NameRefusal),
+}
+
+/// Why an app must not use a name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum NameRefusal {
+    /// These apps own it. Empty: it is a service that no app has registered through its sidecar.
+    OwnedBy(BTreeSet<String>),
+    /// It is a group of a Component file, and the subscription is not one of that Component.
+    OfComponent,
+    /// The app has taken as many names of this kind as one app may.
+    TooMany,
+}
+
+impl NameRefusal {
+    /// What is refused and why, and the command that allows it.
+    pub fn explain(&self, app: &SidecarCaller, name: &OwnedName) -> (String, String) {
+        let why = match self {
+            Self::OwnedBy(apps) if apps.is_empty() => "another client has registered it".to_owned(),
+            Self::OwnedBy(apps) => format!("it belongs to {}", Vec::from_iter(apps.iter().cloned()).join(", ")),
+            Self::OfComponent => "it belongs to the apps whose Component names it".to_owned(),
+            Self::TooMany => format!("the app has {MAX_NAMES} such names"),
+        };
+        let kind = name.kind.word();
+        let what =
+            format!("the app {} may not use the {} {:?}, because {why}", app.app_id, kind.replace('-', " "), name.text);
+        let [namespace, app_id, text] = [&app.namespace, &app.app_id, &name.text].map(|word| shell_word(word));
+        let end_of_flags = if name.text.starts_with('-') { "-- " } else { "" };
+        let command =
+            format!("callboard names share --namespace {namespace} --with {app_id} {kind} {end_of_flags}{text}");
+        (what, format!("if the app should have it, run `{command}`, or use `callboard names move`"))
+    }
+}
+
+/// Whether a change of this row can change the answer to a claim.
+pub fn decides_owners(key: &[u8]) -> bool {
+    [RegistryTable::NameOwner, RegistryTable::KnownApp].iter().any(|table| key.first() == Some(&(*table as u8)))
+}
+
+pub fn app_key(namespace: &str, app_id: &str) -> RowKey<()> {
+    RowKey::new(RegistryTable::KnownApp, &[namespace, app_id])
+}
+
+/// An app chooses its names, and an operator copies the command into a shell.
+fn shell_word(text: &str) -> String {
+    let is_plain = text.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_.:".contains(letter));
+    if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
+}

@@ -1,0 +1,113 @@
+//! What operators do with names: list them, share one with another app, or move it.
+
+use std::collections::BTreeSet;
+
+use http::StatusCode;
+use serde::{Deserialize, Serialize};
+
+use super::claims::{owners_of, replace_owners};
+use super::model::{NameOwners, OwnedName, OwnerReason, PATH};
+use crate::answer::{Failure, Handled, RegistryAnswer};
+use crate::bundles::refuse;
+use crate::call::Call;
+use crate::draft::{Draft, encode, read};
+use crate::keys::{RegistryTable, RowKey, texts};
+use crate::request::{RegistryRequest, Verb};
+use crate::store::RowStore;
+
+/// The longest name, namespace or app id in a change, in bytes.
+const MAX_TEXT: usize = 2_048;
+/// With how many apps an operator can share one name.
+const MAX_APPS: usize = 256;
+
+/// A name with its owners, as the cluster API shows it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OwnedNameLine {
+    /// Of the name and of its apps.
+    pub namespace: String,
+    /// `actor-type`, `consumer-group` or `service`.
+    pub kind: String,
+    /// As apps write it.
+    pub name: String,
+    /// The ids of the owners.
+    pub apps: BTreeSet<String>,
+    /// Why they own it.
+    pub reason: OwnerReason,
+}
+
+/// What happens to the present owners of a name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OwnerEdit {
+    /// They keep it.
+    Share,
+    /// They lose it, and the services with this name are deleted.
+    Move,
+}
+
+/// An operator gives a name to an app. Neither has to be in use yet. A repetition changes nothing.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct OwnerChange {
+    /// Of the name and of the app.
+    pub namespace: String,
+    /// What the app gets.
+    pub name: OwnedName,
+    /// The app that gets it.
+    pub app_id: String,
+    /// What happens to the present owners.
+    pub edit: OwnerEdit,
+}
+
+impl OwnerChange {
+    /// The answer is an [`OwnedNameLine`], or status 400 with a text. `now`: in seconds since the Unix epoch.
+    pub fn request(&self, now: i64) -> RegistryRequest {
+        RegistryRequest::internal(Verb::Put, &PATH, "", encode(self), now)
+    }
+}
+
+pub fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
+    let OwnerChange { namespace, name, app_id, edit } = read(&call.request.body)?;
+    if [&namespace, &name.text, &app_id].iter().any(|text| text.len() > MAX_TEXT) {
+        return Err(refuse(StatusCode::BAD_REQUEST, &format!("a name has at most {MAX_TEXT} bytes")));
+    }
+    if app_id.contains(['.', '/']) {
+        return Err(refuse(StatusCode::BAD_REQUEST, "an app id has no dots and no slashes"));
+    }
+    let mut owners = NameOwners::only(&app_id, OwnerReason::Operator, call.request.now);
+    if edit == OwnerEdit::Share
+        && let Some(present) = owners_of(&namespace, &name, call.request.now, draft)?
+    {
+        owners.apps.extend(present.apps);
+    }
+    if owners.apps.len() > MAX_APPS {
+        return Err(refuse(StatusCode::BAD_REQUEST, &format!("at most {MAX_APPS} apps share a name")));
+    }
+    replace_owners(&namespace, &name, &owners, draft)?;
+    Ok(RegistryAnswer::json(&line([namespace, name.kind.word().to_owned(), name.text], owners)))
+}
+
+/// Up to `limit` names of one namespace or of all, behind the namespace, kind and name in `after`.
+///
+/// # Errors
+///
+/// [`Failure::Corrupt`]: a stored row cannot be read.
+pub fn list(
+    rows: &RowStore,
+    namespace: Option<&str>,
+    after: Option<[String; 3]>,
+    limit: usize,
+) -> Result<Vec<OwnedNameLine>, Failure> {
+    let key = |texts: &[&str]| RowKey::<()>::new(RegistryTable::NameOwner, texts).bytes().clone();
+    let prefix = key(namespace.as_slice());
+    let after = key(&after.iter().flatten().map(String::as_str).collect::<Vec<_>>()).max(prefix.clone());
+    let mut lines = Vec::new();
+    for row in rows.below_from(&prefix, &after).filter(|row| *row.key() != *after).take(limit) {
+        if let Ok(texts) = texts(row.key()).try_into() {
+            lines.push(line(texts, read(row.value())?));
+        }
+    }
+    Ok(lines)
+}
+
+fn line([namespace, kind, name]: [String; 3], owners: NameOwners) -> OwnedNameLine {
+    OwnedNameLine { namespace, kind, name, apps: owners.apps, reason: owners.reason }
+}

@@ -1,0 +1,121 @@
+//! The services that have a name, in all projects of a namespace: finds, counts and deletes them.
+
+use std::collections::BTreeSet;
+
+use crate::answer::Failure;
+use crate::draft::{Draft, read};
+use crate::keys::{RegistryTable, RowKey, texts};
+use crate::model::MicroService;
+use crate::store::RowStore;
+use crate::tenant::Tenant;
+use crate::v4::removal::delete_service;
+
+/// The tables with the parts of a service. Their keys begin with domain, project and service id.
+pub const PARTS: [RegistryTable; 6] = [
+    RegistryTable::Service,
+    RegistryTable::Instance,
+    RegistryTable::Schema,
+    RegistryTable::Tags,
+    RegistryTable::Rule,
+    RegistryTable::Provider,
+];
+
+/// Each version counts.
+const MAX_SERVICES: usize = 256;
+const MAX_INSTANCES: usize = 5_000;
+/// All rows in [`PARTS`], which every node has in memory.
+const MAX_MEBIBYTES: usize = 16;
+
+/// What the services of one app use of the registry.
+#[derive(Default)]
+pub struct ServiceUsage {
+    services: usize,
+    instances: usize,
+    bytes: usize,
+}
+
+impl ServiceUsage {
+    /// Of the stored services with these names.
+    pub fn of(rows: &RowStore, namespace: &str, names: &BTreeSet<String>) -> Result<Self, Failure> {
+        let mut usage = Self::default();
+        for (tenant, service_id) in find(rows, namespace, |name| names.contains(name))? {
+            for table in PARTS {
+                let prefix = RowKey::<()>::new(table, &[namespace, &tenant.project, &service_id]);
+                rows.below(prefix.bytes()).for_each(|row| usage.add(row.key(), row.value(), None));
+            }
+        }
+        Ok(usage)
+    }
+
+    /// Counts a row. `replaced`: its former value, which is counted already.
+    pub fn add(&mut self, key: &[u8], value: &[u8], replaced: Option<&[u8]>) {
+        if let Some(replaced) = replaced {
+            self.bytes += value.len().saturating_sub(replaced.len());
+            return;
+        }
+        self.services += usize::from(is_in(key, RegistryTable::Service));
+        self.instances += usize::from(is_in(key, RegistryTable::Instance));
+        self.bytes += key.len() + value.len();
+    }
+
+    /// The limit of one app that this exceeds, such as `256 services`.
+    pub fn exceeded(&self) -> Option<String> {
+        let limits = [
+            (self.services, MAX_SERVICES, "services"),
+            (self.instances, MAX_INSTANCES, "instances"),
+            (self.bytes.div_ceil(1 << 20), MAX_MEBIBYTES, "MiB"),
+        ];
+        limits.into_iter().find(|(used, limit, _)| used > limit).map(|(_, limit, unit)| format!("{limit} {unit}"))
+    }
+}
+
+pub fn is_in(key: &[u8], table: RegistryTable) -> bool {
+    key.first() == Some(&(table as u8))
+}
+
+/// The names under which callers find a service: its own, and that in its alias.
+pub fn names_in(service: &MicroService) -> impl Iterator<Item = String> {
+    [&*service.service_name, without_application(&service.alias)]
+        .into_iter()
+        .filter(|name| !name.is_empty())
+        .map(str::to_owned)
+}
+
+/// Whether a stored service has this name.
+pub fn exists(rows: &RowStore, namespace: &str, name: &str) -> Result<bool, Failure> {
+    Ok(!find(rows, namespace, |found| found == name)?.is_empty())
+}
+
+/// Deletes the services of a name that an app has lost. Otherwise its instances would still get the calls.
+pub fn delete_all(namespace: &str, name: &str, draft: &mut Draft<'_>) -> Result<(), Failure> {
+    for (tenant, service_id) in find(draft.stored(), namespace, |found| found == name)? {
+        if let Some(service) = draft.get(&tenant.service(&service_id))? {
+            delete_service(&tenant, &service, draft)?;
+        }
+    }
+    Ok(())
+}
+
+/// Tenant and id of each service with a wanted name or alias.
+fn find(
+    rows: &RowStore,
+    namespace: &str,
+    is_wanted: impl Fn(&str) -> bool,
+) -> Result<BTreeSet<(Tenant, String)>, Failure> {
+    let mut found = BTreeSet::new();
+    for table in [RegistryTable::ServiceName, RegistryTable::ServiceAlias] {
+        for row in rows.below(RowKey::<()>::new(table, &[namespace]).bytes()) {
+            if let Ok([domain, project, _, _, name, _]) = <[String; 6]>::try_from(texts(row.key()))
+                && is_wanted(without_application(&name))
+            {
+                found.insert((Tenant { domain, project }, read(row.value())?));
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// Clients give the service `stock` of the application `shop` the alias `shop:stock`.
+fn without_application(alias: &str) -> &str {
+    alias.split_once(':').map_or(alias, |(_, name)| name)
+}

@@ -1,0 +1,209 @@
+//! Claims names for the app of this node, and lists those that are refused as problems.
+//!
+//! [`callboard_registry_core::names`] decides. Without `--name-owners` in the cluster, nothing is claimed or stored.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use callboard_base::clock;
+use callboard_base::problems::{Problem, ProblemKind};
+use callboard_registry_core::names::{
+    self, ClaimPreview, ClaimVerdict, LIMIT_REACHED, NameClaim, OwnedKind, OwnedName, REFUSED_NAME,
+};
+use callboard_registry_core::{RegistryAnswer, RegistryRequest, RowChange};
+use futures_util::FutureExt;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, OnceCell, watch};
+use tokio::time::Instant;
+
+use crate::context::RegistryContext;
+use crate::requests::RequestRouter;
+use crate::rows::LocalRows;
+use crate::watchers::WatcherTable;
+
+/// How long a refused service is listed after the app's last attempt.
+const LISTED_FOR: Duration = Duration::from_secs(3_600);
+/// How many refused names of one kind are listed.
+const MAX_LISTED: usize = 10;
+
+/// The names of one node's app.
+pub struct NameKeeper {
+    context: Arc<RegistryContext>,
+    rows: Arc<LocalRows>,
+    router: Arc<RequestRouter>,
+    changes: watch::Sender<()>,
+    /// Set after the first attempt to catch up. Names may have moved while this node was down.
+    caught_up: OnceCell<bool>,
+    /// The services that the app has tried to change, and until when each is listed.
+    refused_services: Mutex<BTreeMap<String, Instant>>,
+    service_refused: Notify,
+    listed: Mutex<BTreeMap<OwnedKind, Vec<Problem>>>,
+}
+
+impl NameKeeper {
+    pub(crate) fn new(context: Arc<RegistryContext>, rows: Arc<LocalRows>, router: Arc<RequestRouter>) -> Self {
+        Self {
+            context,
+            rows,
+            router,
+            changes: watch::Sender::new(()),
+            caught_up: OnceCell::new(),
+            refused_services: Mutex::default(),
+            service_refused: Notify::new(),
+            listed: Mutex::default(),
+        }
+    }
+
+    /// Whether names have owners in this cluster.
+    pub fn is_on(&self) -> bool {
+        self.context.has_name_owners()
+    }
+
+    /// Wakes when a claim may get another answer: an owner has changed, or the setting.
+    pub fn changes(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
+    }
+
+    /// A name, with what the meta group knows of its earlier use.
+    pub fn name(&self, namespace: &str, kind: OwnedKind, text: &str) -> OwnedName {
+        let first_host = match kind {
+            OwnedKind::ActorType => self.context.meta.state().types.get(&(namespace.into(), text.into())).cloned(),
+            OwnedKind::ConsumerGroup | OwnedKind::Service => None,
+        };
+        OwnedName { first_host, ..OwnedName::new(kind, text) }
+    }
+
+    /// Claims all names of one kind that the app uses at the moment, and lists the refused ones. Without a leader this
+    /// takes some seconds, and free names stay pending: call it again then. `None`: names have no owners.
+    pub async fn claim(&self, kind: OwnedKind, claims: &BTreeSet<NameClaim>) -> Option<ClaimPreview> {
+        let decided = self.store(claims).await;
+        self.list(kind, decided.as_ref());
+        decided
+    }
+
+    /// The stored names of one kind that the app has.
+    pub fn owned(&self, kind: OwnedKind) -> BTreeSet<String> {
+        names::names_of(&self.rows.read(), &self.context.app, kind)
+    }
+
+    /// Marks a request as one of this node's app, if names have owners.
+    pub fn of_app(&self, request: RegistryRequest) -> RegistryRequest {
+        if self.is_on() { names::through_sidecar(request, &self.context.app) } else { request }
+    }
+
+    /// Lists the name or the limit for which this answer refuses the app, if it does.
+    pub(crate) fn on_answer(&self, answer: &RegistryAnswer) {
+        let header = |name| answer.headers.get(name).and_then(|value| value.to_str().ok());
+        if let Some(name) = header(REFUSED_NAME) {
+            let mut refused = self.refused_services.lock();
+            if refused.len() < MAX_LISTED || refused.contains_key(name) {
+                refused.insert(name.to_owned(), clock::runtime() + LISTED_FOR);
+                self.service_refused.notify_one();
+            }
+        }
+        if let Some(limit) = header(LIMIT_REACHED) {
+            let what = format!("the registry refuses the app {}: it has {limit}", self.context.app.app_id);
+            let advice = "find its services with `callboard services`, and let the app delete some";
+            self.context
+                .tasks
+                .problems()
+                .record(Problem::new(ProblemKind::AppLimitReached, what, advice).about("registry"), 1);
+        }
+    }
+
+    /// Stores the id of the app, so that it has this name. False: the leader has not confirmed that.
+    pub(crate) async fn claim_id(&self) -> bool {
+        self.store(&BTreeSet::new()).await.is_none_or(|decided| decided.is_stored)
+    }
+
+    pub(crate) fn on_changes(&self, changes: &[RowChange]) {
+        if changes.iter().any(|change| names::decides_owners(&change.key)) {
+            self.changes.send_replace(());
+        }
+    }
+
+    /// Tells the users of [`Self::changes`] when the setting changes. `was_on`: the setting before they have begun.
+    pub(crate) async fn follow_setting(&self, mut was_on: bool, watchers: &WatcherTable) {
+        let mut meta = self.context.meta.watch();
+        loop {
+            if self.is_on() != was_on {
+                was_on = !was_on;
+                self.changes.send_replace(());
+                // Apps that watch must connect again, because they may have another domain.
+                watchers.end_all();
+            }
+            if meta.changed().await.is_err() {
+                return std::future::pending().await;
+            }
+        }
+    }
+
+    /// Lists each refused service until the app may use it, or has not tried for an hour.
+    pub(crate) async fn follow_refused_services(&self) {
+        let mut changes = self.changes();
+        loop {
+            let claim = |name: &String| NameClaim::from(OwnedName::new(OwnedKind::Service, name));
+            self.refused_services.lock().retain(|_, until| *until > clock::runtime());
+            let refused = self.refused_services.lock().clone();
+            let decided = self.is_on().then(|| self.preview(&refused.keys().map(claim).collect()));
+            self.list(OwnedKind::Service, decided.as_ref());
+            let first_end = refused.into_values().min();
+            tokio::select! {
+                biased;
+                _ = changes.changed(), if first_end.is_some() => {}
+                () = self.service_refused.notified() => {}
+                () = tokio::time::sleep_until(first_end.unwrap_or_else(clock::runtime)), if first_end.is_some() => {}
+            }
+        }
+    }
+
+    async fn store(&self, claims: &BTreeSet<NameClaim>) -> Option<ClaimPreview> {
+        if !self.is_on() {
+            return None;
+        }
+        // Both requests are boxed, because their futures are large and rare.
+        self.caught_up.get_or_init(|| self.router.leader.catch_up().boxed()).await;
+        let known = self.preview(claims);
+        if known.is_stored {
+            return Some(known);
+        }
+        let request = names::claim_request(&self.context.app, claims, clock::wall().as_secs());
+        let answer = self.router.answer(request).boxed().await;
+        if !answer.status.is_success() {
+            let why = String::from_utf8_lossy(&answer.body);
+            tracing::warn!(%why, "the names of the app are not stored yet, so it cannot use new ones");
+        }
+        Some(self.preview(claims))
+    }
+
+    /// Decides nothing before this node has the rows.
+    fn preview(&self, claims: &BTreeSet<NameClaim>) -> ClaimPreview {
+        if self.rows.index() == 0 {
+            return ClaimPreview::default();
+        }
+        names::preview(&self.rows.read(), &self.context.app, claims, clock::wall().as_secs())
+            .inspect_err(|failure| tracing::error!(?failure, "the owners of a name cannot be read"))
+            .unwrap_or_default()
+    }
+
+    /// Replaces the problems about names of this kind.
+    fn list(&self, kind: OwnedKind, decided: Option<&ClaimPreview>) {
+        let problem = |(NameClaim { name, .. }, verdict): (&NameClaim, &ClaimVerdict)| {
+            let ClaimVerdict::Refused(refusal) = verdict else { return None };
+            let app = &self.context.app;
+            let (what, advice) = refusal.explain(app, name);
+            let subject = format!("{}/{}/{}/{}", app.namespace, app.app_id, kind.word(), name.text);
+            Some(Problem::new(ProblemKind::NameRefused, what, advice).about(subject))
+        };
+        let verdicts = decided.into_iter().flat_map(|decided| &decided.verdicts);
+        let problems: Vec<_> = verdicts.filter_map(problem).take(MAX_LISTED).collect();
+        let mut listed = self.listed.lock();
+        let of_kind = listed.entry(kind).or_default();
+        for problem in problems.iter().filter(|problem| !of_kind.contains(problem)) {
+            tracing::warn!("{problem}");
+        }
+        *of_kind = problems;
+        self.context.tasks.problems().set(ProblemKind::NameRefused, listed.values().flatten().cloned());
+    }
+}
