@@ -49,6 +49,7 @@ mod usage_errors;
 mod wait;
 
 use app_process::AppOutput;
+use callboard_ingress_server::script_process;
 use callboard_network::discovery::{RunningNode, UNIX_SOCKET};
 use callboard_sidecar::os::{app_dir, app_process, data_dir, env, listeners, port_holder, shell, supervisor};
 use command::{CliAction, ParseStop};
@@ -77,6 +78,9 @@ pub fn main() -> ExitCode {
     }
     if argv.get(1).is_some_and(|word| word == supervisor::SUBCOMMAND) {
         return supervisor::main(argv.into_iter().skip(2));
+    }
+    if argv.get(1).is_some_and(|word| word == script_process::SUBCOMMAND) {
+        return script_process::main();
     }
     let program = ProgramName::of(argv.first().map_or("callboard".as_ref(), OsString::as_os_str));
     let env = ProcessEnv::of_process();

@@ -1,9 +1,10 @@
-//! Scripts on the threads of a node.
+//! Scripts in the child processes of a node.
 
 use std::path::Path;
 
 use callboard_tests::app::App;
 use callboard_tests::ingress::{IngressNode, hosts, write_proxy};
+use callboard_tests::wait::{TIMEOUT, eventually};
 use futures_util::future::join_all;
 use serde_json::json;
 use tempfile::TempDir;
@@ -60,5 +61,86 @@ async fn scripts_call_servers_and_harm_no_other_request() {
     join_all(asked).await;
     for _ in 0..50 {
         assert_eq!(node.get("/count").send().await.expect(200).text(), "2", "a request sees nothing of earlier ones");
+    }
+}
+
+/// The engine does not interrupt these, or only after minutes.
+const ENDLESS: [&str; 7] = [
+    "Array.prototype.slice.call({length: 4294967295})",
+    "Array.prototype.reverse.call({get length() { return 2 ** 53 - 1 }})",
+    "Array(4294967295).join('')",
+    "'a'.repeat(2e6).indexOf('a'.repeat(1e6) + 'b')",
+    "for (var big = 1n << 500000n; ; ) big * big",
+    "for (;;) new Promise(() => { for (;;) {} })",
+    "for (;;) { try { context.getVariable('a') } catch (error) {} }",
+];
+
+/// A node whose proxies `/short` and `/long` run the body of a request as a script.
+async fn evaluating(folder: &Path, flags: &[&str]) -> IngressNode {
+    for (name, time_limit) in [("short", 100), ("long", 300_000)] {
+        write_scripts(folder, name, time_limit, &["response.content = eval(String(request.content))"]);
+    }
+    let proxies = format!("--proxies-path={}", folder.display());
+    IngressNode::start(&json!({}), |setup| setup.arg(proxies).args(flags)).await
+}
+
+/// The state and the parent of a process. See `proc_pid_stat(5)`.
+fn state_and_parent(id: u32) -> Option<(String, u32)> {
+    let stat = std::fs::read_to_string(format!("/proc/{id}/stat")).ok()?;
+    let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
+    Some((fields.next()?.to_owned(), fields.next()?.parse().ok()?))
+}
+
+fn children(node: &IngressNode) -> Vec<u32> {
+    let entries = std::fs::read_dir("/proc").expect("list the processes").flatten();
+    let ids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    ids.filter(|id| state_and_parent(*id).is_some_and(|(_, parent)| parent == node.node.id())).collect()
+}
+
+async fn all_end(ids: &[u32]) {
+    let has_ended = |id: &u32| state_and_parent(*id).is_none_or(|(state, _)| state == "Z");
+    eventually(TIMEOUT, "the scripts end", async || ids.iter().all(has_ended).then_some(())).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_script_ends_at_its_time_limit_and_with_its_client_and_with_its_node() {
+    let folder = TempDir::new().expect("make a folder");
+    let node = &evaluating(folder.path(), &[]).await;
+    for source in ENDLESS {
+        let text = node.post("/short").body(source).send().await.expect(500).text();
+        assert!(text.contains("exceeded limit of 100ms"), "{source}: {text}");
+        assert!(children(node).is_empty(), "{source}");
+    }
+
+    let share = std::thread::available_parallelism().map_or(2, |count| count.get().clamp(2, 8));
+    for kills_node in [false, true] {
+        let endless = || tokio::spawn(node.post("/long").body(ENDLESS[1]).try_send());
+        let clients: Vec<_> = std::iter::repeat_with(endless).take(share).collect();
+        let all_run = async || Some(children(node)).filter(|ids| ids.len() >= share);
+        let running = eventually(TIMEOUT, "the scripts run", all_run).await;
+        assert_eq!(node.post("/long").body("6 * 7").send().await.expect(200).text(), "42", "long scripts take turns");
+        if kills_node {
+            node.node.kill_alone();
+        } else {
+            clients.iter().for_each(tokio::task::JoinHandle::abort);
+        }
+        all_end(&running).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_memory_of_a_script_counts_as_body_memory() {
+    let folder = TempDir::new().expect("make a folder");
+    let node = evaluating(folder.path(), &["--max-body-memory=24Mi"]).await;
+    for source in [
+        "context.session.kept = new Uint8Array(40 << 20).fill(1); 0",
+        "var held = new Uint8Array(40 << 20).fill(1); for (;;) {}",
+        "for (var at = 0; at < 400; at++) context.setVariable('v' + at, 'x'.repeat(1e5))",
+    ] {
+        let text = node.post("/long").body(source).send().await.expect(503).text();
+        assert!(text.contains("--max-body-memory"), "{source}: {text}");
+        let fits =
+            async || node.post("/long").body("context.session.a = 'x'.repeat(8e6); 0").send().await.status == 200;
+        eventually(TIMEOUT, "the memory is free again", async || fits().await.then_some(())).await;
     }
 }

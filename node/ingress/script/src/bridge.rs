@@ -35,16 +35,33 @@ const SHORT_ZONES: [(&str, &str); 5] = [
     ("AET", "Australia/Sydney"),
 ];
 
+/// Where the calls of the model go: to a [`ScriptHost`], or to the process that has it.
+pub(crate) trait ModelHost {
+    fn interrupts(&self) -> bool;
+
+    fn call(&self, operation: String, arguments: Vec<ScriptValue>) -> Result<ScriptValue, String>;
+}
+
+impl ModelHost for Rc<dyn ScriptHost> {
+    fn interrupts(&self) -> bool {
+        self.must_end()
+    }
+
+    fn call(&self, operation: String, arguments: Vec<ScriptValue>) -> Result<ScriptValue, String> {
+        dispatch(&**self, &operation, &arguments)
+    }
+}
+
 /// The host of the step that runs. Clones share it.
 #[derive(Clone, Default)]
-pub(crate) struct HostSlot(Rc<RefCell<Option<Rc<dyn ScriptHost>>>>);
+pub(crate) struct HostSlot(Rc<RefCell<Option<Rc<dyn ModelHost>>>>);
 
 impl HostSlot {
-    pub(crate) fn get(&self) -> Option<Rc<dyn ScriptHost>> {
+    pub(crate) fn get(&self) -> Option<Rc<dyn ModelHost>> {
         self.0.borrow().clone()
     }
 
-    pub(crate) fn set(&self, host: Option<Rc<dyn ScriptHost>>) {
+    pub(crate) fn set(&self, host: Option<Rc<dyn ModelHost>>) {
         *self.0.borrow_mut() = host;
     }
 }
@@ -56,10 +73,9 @@ pub(crate) fn function<'js>(ctx: &Ctx<'js>, slot: HostSlot) -> rquickjs::Result<
             return ctx.eval::<Value<'js>, _>(*text);
         }
         let arguments = given.0.iter().map(from_script).collect::<rquickjs::Result<Vec<_>>>()?;
-        let waits = operation == "wait" && arguments != [ScriptValue::Number(0.0)];
-        let answer = match slot.get().filter(|host| !host.must_end()) {
-            Some(host) if waits && !host.may_wait(held_mebibytes(&ctx)) => Err("too many scripts wait".to_owned()),
-            Some(host) => dispatch(&*host, &operation, &arguments),
+        let answer = match slot.get().filter(|host| !host.interrupts()) {
+            Some(_) if operation == "digest" => digest_text(&arguments),
+            Some(host) => host.call(operation, arguments),
             None => Err("the script must end".to_owned()),
         };
         match answer {
@@ -70,18 +86,6 @@ pub(crate) fn function<'js>(ctx: &Ctx<'js>, slot: HostSlot) -> rquickjs::Result<
     Function::new(ctx.clone(), call)
 }
 
-/// An upper bound of what a realm holds, for [`ScriptHost::may_wait`]. The library cannot say this while a script runs.
-/// So this tries which buffer still fits. Its pages are never touched.
-pub(crate) fn held_mebibytes(ctx: &Ctx<'_>) -> u32 {
-    let is_within = |mebibytes: usize| {
-        let rest = MAX_MEMORY - (mebibytes << 20);
-        ctx.eval::<(), _>(format!("void new ArrayBuffer({rest})")).map_err(|_| ctx.catch()).is_ok()
-    };
-    let levels: [(usize, u32); 3] = [(1, 0), (4, 4), (16, 16)];
-    let found = levels.into_iter().find(|(mebibytes, _)| is_within(*mebibytes));
-    found.map_or((MAX_MEMORY >> 20) as u32, |(_, counted)| counted)
-}
-
 fn dispatch(host: &dyn ScriptHost, operation: &str, arguments: &[ScriptValue]) -> Result<ScriptValue, String> {
     use ScriptValue::{Null, Number, Text};
     let invalid = |error: serde_json::Error| error.to_string();
@@ -89,7 +93,7 @@ fn dispatch(host: &dyn ScriptHost, operation: &str, arguments: &[ScriptValue]) -
         ("flow", []) => Text(host.flow().to_owned()),
         ("get", [Text(name)]) => host.variable(name),
         ("set", [Text(name), value]) => host.set_variable(name, value.clone()).map(|()| Null)?,
-        ("fields", [Text(message), Text(kind)]) => Text(json!(host.fields(message, family(kind))).to_string()),
+        ("fields", [Text(message), Text(kind)]) => Text(json!(host.fields(message, family(kind))?).to_string()),
         ("setField", [Text(message), Text(kind), Text(name), Text(values)]) => {
             let values: Vec<String> = serde_json::from_str(values).map_err(invalid)?;
             host.set_field(message, family(kind), name, &values).map(|()| Null)?
@@ -103,11 +107,6 @@ fn dispatch(host: &dyn ScriptHost, operation: &str, arguments: &[ScriptValue]) -
             Some(answer) => Text(json!(answer).to_string()),
             None => Null,
         },
-        ("digest", [Text(algorithm), Text(text), Text(form)]) => {
-            let hash = digest(algorithm, text.as_bytes())?;
-            let hex = || hash.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-            Text(if form == "hex" { hex() } else { BASE64_STANDARD.encode(&hash) })
-        }
         ("formatTime", [Text(pattern), Text(zone), Number(time)]) => {
             let time = local_time(pattern, zone, *time as i64)?;
             Text(host.format_time(pattern, time).ok_or_else(|| format!("{pattern:?} is no pattern of a time"))?)
@@ -122,6 +121,16 @@ fn family(kind: &str) -> FieldFamily {
         "query" => FieldFamily::Query,
         _ => FieldFamily::Form,
     }
+}
+
+fn digest_text(arguments: &[ScriptValue]) -> Result<ScriptValue, String> {
+    use ScriptValue::Text;
+    let [Text(algorithm), Text(text), Text(form)] = arguments else {
+        return Err("digest has got a value of the wrong type".to_owned());
+    };
+    let hash = digest(algorithm, text.as_bytes())?;
+    let hex = || hash.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    Ok(Text(if form == "hex" { hex() } else { BASE64_STANDARD.encode(&hash) }))
 }
 
 fn digest(algorithm: &str, bytes: &[u8]) -> Result<Vec<u8>, String> {

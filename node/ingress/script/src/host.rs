@@ -67,7 +67,7 @@ pub enum ScriptAnswer {
 
 /// The flow in which a script runs. The script gets the text of an error as an exception.
 pub trait ScriptHost {
-    /// Whether the script must end. The engine asks every few thousand instructions, and before each other method.
+    /// Whether the script must end. A realm on this thread asks every few thousand instructions.
     fn must_end(&self) -> bool;
 
     /// `context.flow`, such as `PROXY_REQ_FLOW`.
@@ -84,7 +84,11 @@ pub trait ScriptHost {
     fn set_variable(&self, name: &str, value: ScriptValue) -> Result<(), String>;
 
     /// Decoded names and values of the message in the variable `message`. Empty if there is no such message.
-    fn fields(&self, message: &str, family: FieldFamily) -> Vec<(String, String)>;
+    ///
+    /// # Errors
+    ///
+    /// There are too many.
+    fn fields(&self, message: &str, family: FieldFamily) -> Result<Vec<(String, String)>, String>;
 
     /// Replaces all values of a name.
     ///
@@ -105,9 +109,6 @@ pub trait ScriptHost {
     ///
     /// The request is not valid, or the script has made too many calls.
     fn send(&self, request: ScriptRequest) -> Result<u32, String>;
-
-    /// Whether the realm may wait, for a call or for its next step, while it holds up to so many MiB. 0: at most one.
-    fn may_wait(&self, mebibytes: u32) -> bool;
 
     /// Waits until one of the calls ends, and returns its number. `None`: the time has passed, or the script must end.
     fn next_answer(&self, longest: Duration) -> Option<(u32, ScriptAnswer)>;

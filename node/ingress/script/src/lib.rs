@@ -1,7 +1,7 @@
 //! Runs the JavaScript of API proxies on QuickJS. The objects follow Apigee's "JavaScript object model".
 //!
 //! A script has the language and a [`ScriptHost`], and nothing else: no files, no sockets, no timers. This crate starts
-//! no thread. The caller chooses where a script runs, and the host says when it must end.
+//! no thread and no process. The caller chooses where a script runs, and ends it.
 //!
 //! | module | what |
 //! |---|---|
@@ -9,6 +9,8 @@
 //! | `check` | checks them when they are deployed |
 //! | `survey` | what a script may use, by its text |
 //! | `realm` | the engine of one request, and its limits |
+//! | `remote` | a realm in another process |
+//! | `wire` | the messages to and from that process |
 //! | `model/*.js` | `context`, `request`, `response`, `httpClient` and `crypto` |
 //! | `bridge` | takes the calls of these objects to the host |
 //! | `host` | what a script asks of its flow |
@@ -18,9 +20,12 @@ mod check;
 mod host;
 mod program;
 mod realm;
+mod remote;
 mod survey;
+mod wire;
 
 pub use host::{FieldFamily, ScriptAnswer, ScriptHost, ScriptRequest, ScriptValue};
 pub use program::{ScriptFile, ScriptProgram};
-pub use realm::{ScriptFailure, ScriptRealm};
+pub use realm::{ScriptEngine, ScriptFailure, ScriptRealm};
+pub use remote::{RemoteRealm, serve_realms};
 pub use survey::ScriptSurvey;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use rquickjs::context::EvalOptions;
 use rquickjs::{Coerced, Context, Ctx, Function, Object, Persistent, Runtime, Value};
 
-use crate::bridge::{self, HostSlot, MAX_MEMORY};
+use crate::bridge::{self, HostSlot, MAX_MEMORY, ModelHost};
 use crate::host::ScriptHost;
 use crate::program::ScriptProgram;
 
@@ -32,18 +32,36 @@ pub enum ScriptFailure {
     /// The engine has thrown an error, also for the limits of memory and stack: its text, with the place.
     #[error("Javascript runtime error: \"{0}\"")]
     Engine(String),
-    /// The host has ended the script.
+    /// The host has ended the script, or its process has ended.
     #[error("Javascript runtime was interrupted")]
     Interrupted,
-    /// The node has stopped waiting for the script after this time.
+    /// The node has ended the script after this time.
     #[error("Javascript runtime exceeded limit of {}ms", .0.as_millis())]
     TimeLimit(Duration),
-    /// The node has found no thread for the script in time, or has no memory for the objects that it has stored.
+    /// The node has found no process or no processor for the script in time.
     #[error("too many scripts are running")]
     Busy,
+    /// The node has no body memory left for the realm, or for what the script writes.
+    #[error("the scripts and bodies in progress need too much memory: --max-body-memory sets the limit")]
+    NoMemory,
+}
+
+/// A realm, on this thread or in another process.
+pub trait ScriptEngine {
+    /// Runs the files of a step, and then the callbacks of its calls.
+    ///
+    /// # Errors
+    ///
+    /// The script throws, passes a limit, or is ended.
+    fn run(&mut self, program: &ScriptProgram, host: Rc<dyn ScriptHost>) -> Result<(), ScriptFailure>;
+
+    /// Whether a step has stored an object for later steps. Otherwise these can run in another realm.
+    fn keeps_objects(&self) -> bool;
 }
 
 /// Runs the scripts of one request. It stays on the thread that has made it, which needs 2 MiB of stack.
+///
+/// Its host can interrupt only simple loops. A node uses it through a [`RemoteRealm`](crate::RemoteRealm).
 pub struct ScriptRealm {
     // Values are dropped before their contexts, and these before the runtime.
     /// What `model/context.js` has returned for the next step.
@@ -69,18 +87,13 @@ impl ScriptRealm {
         runtime.set_max_stack_size(MAX_STACK);
         let host = HostSlot::default();
         let asked = host.clone();
-        runtime.set_interrupt_handler(Some(Box::new(move || asked.get().is_some_and(|host| host.must_end()))));
+        runtime.set_interrupt_handler(Some(Box::new(move || asked.get().is_some_and(|host| host.interrupts()))));
         let mut realm = Self { next: None, shared: None, contexts: Vec::new(), runtime, host, keeps_objects: false };
         realm.next = Some(realm.prepare()?);
         Ok(realm)
     }
 
-    /// Runs the files of a step, and then the callbacks of its calls.
-    ///
-    /// # Errors
-    ///
-    /// The script throws, passes a limit, or is ended by the host.
-    pub fn run(&mut self, program: &ScriptProgram, host: Rc<dyn ScriptHost>) -> Result<(), ScriptFailure> {
+    pub(crate) fn run_for(&mut self, program: &ScriptProgram, host: Rc<dyn ModelHost>) -> Result<(), ScriptFailure> {
         let model = match self.next.take() {
             Some(model) => model,
             None => self.prepare()?,
@@ -91,19 +104,11 @@ impl ScriptRealm {
             let ended = run_step(&ctx, model, program).map_err(|_| failure(&ctx));
             let shared = self.shared.clone().and_then(|shared| shared.restore(&ctx).ok());
             let keeps_objects = shared.is_some_and(|shared| shared.get::<_, bool>("isUsed").unwrap_or(false));
-            if keeps_objects && !host.may_wait(bridge::held_mebibytes(&ctx)) {
-                return (ended.and(Err(ScriptFailure::Busy)), false);
-            }
             (ended, keeps_objects)
         });
         self.keeps_objects = keeps_objects;
         self.host.set(None);
-        if host.must_end() { Err(ScriptFailure::Interrupted) } else { ended }
-    }
-
-    /// Whether a step has stored an object for later steps. Otherwise these can run in another realm.
-    pub fn keeps_objects(&self) -> bool {
-        self.keeps_objects
+        if host.interrupts() { Err(ScriptFailure::Interrupted) } else { ended }
     }
 
     /// Makes the global variables for a step.
@@ -114,6 +119,16 @@ impl ScriptRealm {
         let (model, shared) = context.with(|ctx| install(&ctx, host, known).map_err(|_| failure(&ctx)))?;
         self.shared = Some(shared);
         Ok(model)
+    }
+}
+
+impl ScriptEngine for ScriptRealm {
+    fn run(&mut self, program: &ScriptProgram, host: Rc<dyn ScriptHost>) -> Result<(), ScriptFailure> {
+        self.run_for(program, Rc::new(host))
+    }
+
+    fn keeps_objects(&self) -> bool {
+        self.keeps_objects
     }
 }
 

@@ -29,7 +29,7 @@ use super::maps::KeyValueMaps;
 use super::memory::FlowMemory;
 use super::oauth_tokens::ReplicatedTokens;
 use super::quotas::SharedQuotas;
-use super::scripts::ScriptThreads;
+use super::scripts::ScriptPool;
 use super::syslog::SyslogQueues;
 use super::traces::TraceRequests;
 
@@ -73,7 +73,7 @@ pub struct Ingress {
     pub(crate) deployments: Arc<LiveDeployments>,
     pub(crate) client: OutboundClient,
     pub(crate) memory: FlowMemory,
-    pub(crate) scripts: ScriptThreads,
+    pub(crate) scripts: ScriptPool,
     pub(crate) maps: KeyValueMaps,
     pub(crate) oauth_tokens: ReplicatedTokens,
     /// Users who wait for the trace of a request.
@@ -97,7 +97,7 @@ impl Ingress {
             deployments: Arc::new(LiveDeployments::new(&context)),
             client: OutboundClient::start(&context.tasks),
             memory: FlowMemory::default(),
-            scripts: ScriptThreads::default(),
+            scripts: ScriptPool::default(),
             maps: KeyValueMaps::new(context.store.clone()),
             oauth_tokens: ReplicatedTokens::new(context.store.clone()),
             traces: TraceRequests::default(),

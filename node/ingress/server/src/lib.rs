@@ -8,7 +8,7 @@
 //!   forwarded    what the ingress believes of a client, and tells a target
 //!   flows        runs the flow of a request, and the steps that follow its answer
 //!   outside      sends the calls that flows ask for
-//!   scripts      the threads that run scripts
+//!   scripts      the processes that run scripts
 //!   bodies       reads the bodies that flows need
 //!   gzip         compresses the answers of routes
 //!   background   limits the work after clients have their answers
@@ -69,3 +69,4 @@ pub mod traces;
 
 pub use deployments::ServedProxies;
 pub use ingress::{ActorCaller, Ingress, IngressContext};
+pub use scripts::process as script_process;

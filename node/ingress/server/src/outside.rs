@@ -71,7 +71,7 @@ pub struct RequestOutside {
     pub websocket: Mutex<Option<OnUpgrade>>,
     /// The memory for the bodies that the flow has read.
     pub memory: Mutex<Vec<Arc<HeldMemory>>>,
-    /// The thread that has the objects which scripts have stored for later steps.
+    /// The process that has the objects which scripts have stored for later steps.
     pub script: Mutex<Option<ScriptLease>>,
 }
 

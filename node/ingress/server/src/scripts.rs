@@ -1,156 +1,130 @@
-//! The threads that run scripts, so that no script blocks a worker of the node.
+//! Runs scripts in child processes, because only a kill ends every script.
 //!
-//! A request borrows a thread, with a realm that the thread has made in advance. It keeps both only while its scripts
-//! store objects for later steps. Then the thread drops the realm, makes the next one, and waits. A node without
-//! scripts has no such thread.
+//! Each process belongs to a thread of the node, which answers its questions and watches its limits (`step`). A
+//! request borrows both, with a realm that the process has made in advance. It keeps them only while its scripts store
+//! objects for later steps. Then the process makes the next realm, and waits. A node without scripts has no such process.
 //!
-//! Each policy has its own share of threads and of processors, so one that loops does not delay the others. A script
-//! that waits for a call holds its thread, but no processor.
+//! A script computes with a permit of the compute pool, in the share of its proxy. One that waits for a call holds its
+//! process, but no permit. The memory of a borrowed process counts as body memory.
 
-use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
+pub mod process;
+mod step;
+
+use std::io;
 use std::rc::Rc;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Weak};
+use std::thread::ThreadId;
 use std::time::Duration;
 
-use callboard_base::tasks::TaskKind;
-use callboard_ingress_core::message::HttpMessage;
-use callboard_ingress_core::outside::scripts::{ScriptOutside, ScriptRunner, ScriptStep, ScriptWork};
-use callboard_ingress_core::outside::{CallError, OutboundCall, Outside};
-use callboard_ingress_script::{ScriptFailure, ScriptRealm};
-use futures_util::future::BoxFuture;
+use callboard_base::compute::lower_priority;
+use callboard_base::descriptors;
+use callboard_base::http::held::HeldMemory;
+use callboard_base::shares::PermitShares;
+use callboard_ingress_core::outside::scripts::{ScriptOutside, ScriptStep};
+use callboard_ingress_script::ScriptFailure;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio_util::sync::CancellationToken;
 
+use self::process::{FRESH_BYTES, ScriptProcess};
+use self::step::{AdmittedScript, RequestRealm};
 use super::outside::RequestOutside;
 
-/// Threads that requests hold, in total and for one policy.
-const MAX_THREADS: usize = 512;
-const MAX_THREADS_OF_POLICY: usize = 128;
-/// MiB for all realms that hold more than one MiB while they wait. The processors limit those that compute.
-const WAITING_MEBIBYTES: usize = 512;
-/// Further threads end when their request does.
+/// So many processes are allowed, however small the node is.
+const FEWEST_PROCESSES: usize = 16;
+/// Further processes end when their request does.
 const MAX_IDLE: usize = 32;
-/// The longest wait for a thread and a processor.
+/// So does a process that still has more bytes with its next realm.
+const MAX_IDLE_BYTES: u64 = 8 << 20;
+const LONGEST_IDLE: Duration = Duration::from_secs(60);
+/// The longest wait for a process and a permit.
 const LONGEST_WAIT: Duration = Duration::from_secs(10);
-/// Calls that the scripts in one realm may make.
-const MAX_CALLS: u32 = 100;
-/// Bytes. The engine ends a script long before it has used them.
-const STACK: usize = 4 << 20;
-/// Scripts have a lower priority than the rest of the node, see nice(2).
-const NICENESS: i32 = 5;
 
-/// A call's number, and how it has ended.
-type EndedScriptCall = (u32, Result<HttpMessage, CallError>);
-type IdleScriptThreads = Mutex<Vec<oneshot::Sender<ScriptSession>>>;
+type IdleScriptThreads = Mutex<Vec<(ThreadId, SyncSender<ScriptSession>)>>;
 
-/// The script threads of a node.
-pub struct ScriptThreads {
+/// The script processes of a node.
+pub struct ScriptPool {
     idle: Arc<IdleScriptThreads>,
-    threads: Arc<Semaphore>,
-    /// A permit for each of [`WAITING_MEBIBYTES`].
-    memory: Arc<Semaphore>,
-    /// By `proxy/policy`.
-    shares: Mutex<HashMap<String, ScriptShare>>,
-    /// How many scripts of one policy compute at the same time.
-    processors: usize,
+    processes: Arc<Semaphore>,
+    /// One proxy cannot hold all processes.
+    shares: PermitShares,
 }
 
-/// What the runs of one policy may hold together.
-#[derive(Clone)]
-struct ScriptShare {
-    threads: Arc<Semaphore>,
-    processors: Arc<Semaphore>,
-}
-
-/// The thread of a request. It becomes free when this is dropped.
-pub struct ScriptLease(mpsc::Sender<QueuedScript>);
+/// The process of a request. It becomes free when this is dropped.
+pub struct ScriptLease(SyncSender<QueuedScript>);
 
 /// What a thread gets with a request.
 struct ScriptSession {
-    steps: mpsc::Receiver<QueuedScript>,
-    /// Sends the calls, and accounts for the memory of their answers.
+    steps: Receiver<QueuedScript>,
     outside: Arc<RequestOutside>,
     runtime: Handle,
-    places: [OwnedSemaphorePermit; 2],
+    _places: [OwnedSemaphorePermit; 2],
 }
 
 struct QueuedScript {
-    work: ScriptWork,
-    processor: OwnedSemaphorePermit,
-    ended: CancellationToken,
-    /// Gets the result, and whether the thread waits for further steps.
+    step: AdmittedScript,
+    /// Gets the result of [`RequestRealm::run`].
     done: oneshot::Sender<(Result<(), ScriptFailure>, bool)>,
 }
 
-impl Default for ScriptThreads {
+impl Default for ScriptPool {
     fn default() -> Self {
-        Self {
-            idle: Arc::default(),
-            threads: Arc::new(Semaphore::new(MAX_THREADS)),
-            memory: Arc::new(Semaphore::new(WAITING_MEBIBYTES)),
-            shares: Mutex::default(),
-            processors: std::thread::available_parallelism().map_or(2, |count| count.get().max(2)),
-        }
+        // Small scripts that wait for a slow server must leave half of the body memory to bodies.
+        let by_memory = usize::try_from(HeldMemory::default().limit() / 2 / FRESH_BYTES).unwrap_or(usize::MAX);
+        let most = descriptors::budget().scripts.min(by_memory).max(FEWEST_PROCESSES);
+        let shares = PermitShares::reserving(most / 2, most / 8);
+        Self { idle: Arc::default(), processes: Arc::new(Semaphore::new(most)), shares }
     }
 }
 
-impl ScriptThreads {
-    fn share(&self, policy: &str) -> ScriptShare {
-        let mut shares = self.shares.lock();
-        if let Some(share) = shares.get(policy) {
-            return share.clone();
-        }
-        // A permit holds its semaphore.
-        shares.retain(|_, share| Arc::strong_count(&share.threads) > 1 || Arc::strong_count(&share.processors) > 1);
-        let threads = Arc::new(Semaphore::new(MAX_THREADS_OF_POLICY));
-        let processors = Arc::new(Semaphore::new(self.processors));
-        shares.entry(policy.to_owned()).or_insert(ScriptShare { threads, processors }).clone()
+impl ScriptPool {
+    async fn places(&self, user: &str) -> Option<[OwnedSemaphorePermit; 2]> {
+        Some([self.shares.permit(user).await?, self.processes.clone().acquire_owned().await.ok()?])
     }
 
-    /// Waits for a processor, and for a thread if the request has none. `None`: no thread can be started.
-    async fn admit(&self, policy: &str, outside: &RequestOutside) -> Option<(ScriptLease, OwnedSemaphorePermit)> {
-        let ScriptShare { threads, processors } = self.share(policy);
-        if outside.script.lock().is_some() {
-            let processor = processors.acquire_owned().await.ok()?;
-            return outside.script.lock().take().map(|lease| (lease, processor));
-        }
-        let of_policy = threads.acquire_owned().await.ok()?;
-        let processor = processors.acquire_owned().await.ok()?;
-        let places = [of_policy, self.threads.clone().acquire_owned().await.ok()?];
-        let (sender, steps) = mpsc::channel(1);
+    /// Gives the request to an idle thread, or starts one. `None`: that has failed.
+    fn lease(&self, outside: &RequestOutside, places: [OwnedSemaphorePermit; 2]) -> Option<ScriptLease> {
+        let (lease, steps) = sync_channel(1);
         let outside = Arc::new(outside.without_bodies());
-        self.hand_over(ScriptSession { steps, outside, runtime: Handle::current(), places })?;
-        Some((ScriptLease(sender), processor))
-    }
-
-    fn hand_over(&self, session: ScriptSession) -> Option<()> {
+        let session = ScriptSession { steps, outside, runtime: Handle::current(), _places: places };
         let waiting = self.idle.lock().pop();
-        if let Some(thread) = waiting {
-            return thread.send(session).ok();
+        if let Some((_, thread)) = waiting {
+            thread.try_send(session).ok()?;
+        } else {
+            let idle = Arc::downgrade(&self.idle);
+            let warn = |error: io::Error| tracing::warn!(%error, "cannot start a process for scripts");
+            let thread = std::thread::Builder::new().name("script".to_owned());
+            thread.spawn(move || serve_requests(session, &idle).unwrap_or_else(warn)).map_err(warn).ok()?;
         }
-        let idle = Arc::downgrade(&self.idle);
-        let builder = std::thread::Builder::new().name("script".to_owned()).stack_size(STACK);
-        let started = builder.spawn(move || serve_requests(session, &idle));
-        started.map(drop).map_err(|error| tracing::warn!(%error, "cannot start a thread for scripts")).ok()
+        Some(ScriptLease(lease))
     }
 }
 
 impl ScriptOutside for RequestOutside {
     async fn run_script(&self, step: ScriptStep) -> Result<(), ScriptFailure> {
-        let ScriptStep { policy, time_limit, work } = step;
-        let admitted = tokio::time::timeout(LONGEST_WAIT, self.ingress.scripts.admit(&policy, self)).await;
-        let (lease, processor) = admitted.ok().flatten().ok_or(ScriptFailure::Busy)?;
-        let ((done, result), ended) = (oneshot::channel(), CancellationToken::new());
-        // The script ends with this function, also if the client leaves.
-        let _ends = ended.clone().drop_guard();
-        lease.0.try_send(QueuedScript { work, processor, ended, done }).map_err(|_| ScriptFailure::Busy)?;
-        let Ok(result) = tokio::time::timeout(time_limit, result).await else {
-            return Err(ScriptFailure::TimeLimit(time_limit));
+        let ScriptStep { proxy, time_limit, work } = step;
+        let user = format!("proxy/{proxy}");
+        let admission = async {
+            let processor = self.ingress.context.tasks.compute().admit(&user);
+            if self.script.lock().is_some() {
+                return Some((processor.await.ok()?, self.script.lock().take()?));
+            }
+            let places = self.ingress.scripts.places(&user).await?;
+            Some((processor.await.ok()?, self.ingress.scripts.lease(self, places)?))
         };
-        let (result, is_kept) = result.map_err(|_| ScriptFailure::Interrupted)?;
+        let admitted = tokio::time::timeout(LONGEST_WAIT, admission).await;
+        let (processor, lease) = admitted.ok().flatten().ok_or(ScriptFailure::Busy)?;
+        let written = HeldMemory::unread();
+        self.memory.lock().push(written.clone());
+        let client_left = CancellationToken::new();
+        let _client = client_left.clone().drop_guard();
+        let (done, result) = oneshot::channel();
+        let step = AdmittedScript { user, work, time_limit, processor, client_left, written };
+        lease.0.try_send(QueuedScript { step, done }).map_err(|_no_process| ScriptFailure::Busy)?;
+        // The thread keeps the time limit, which does not include the start of a process.
+        let (result, is_kept) = result.await.map_err(|_no_process| ScriptFailure::Busy)?;
         if is_kept {
             *self.script.lock() = Some(lease);
         }
@@ -158,113 +132,39 @@ impl ScriptOutside for RequestOutside {
     }
 }
 
-/// The life of a thread. It ends with the ingress, or if enough others are idle.
-fn serve_requests(first: ScriptSession, idle: &Weak<IdleScriptThreads>) {
-    // On Linux this changes only the calling thread. Scripts also work with the usual priority.
-    let _ = rustix::process::nice(NICENESS);
-    let (mut session, mut prepared) = (first, ScriptRealm::new());
+/// The life of a thread. It ends with its process, with the ingress, or when it is not needed.
+fn serve_requests(mut session: ScriptSession, idle: &Weak<IdleScriptThreads>) -> io::Result<()> {
+    lower_priority();
+    let mut process = Rc::new(ScriptProcess::start()?);
     loop {
-        let Ok(realm) = prepared else { return };
-        // The permits also cover the next realm. Otherwise a busy policy would start more and more threads.
-        let permits = serve_steps(session, realm);
-        prepared = ScriptRealm::new();
-        let (sender, next) = oneshot::channel();
-        match idle.upgrade() {
-            Some(idle) if idle.lock().len() < MAX_IDLE => idle.lock().push(sender),
-            Some(_) | None => return,
+        let realm = RequestRealm::new(process.clone(), session.outside.clone(), session.runtime.clone());
+        for QueuedScript { step, done } in &session.steps {
+            let (result, is_kept) = realm.run(step);
+            if done.send((result, is_kept)).is_err() || !is_kept {
+                break;
+            }
         }
-        drop(permits);
-        let Ok(next) = next.blocking_recv() else { return };
+        let is_fit = process.renew().and_then(|()| process.memory()).is_ok_and(|bytes| bytes <= MAX_IDLE_BYTES);
+        let (sender, next) = sync_channel(1);
+        match idle.upgrade().filter(|_| is_fit) {
+            Some(idle) if idle.lock().len() < MAX_IDLE => idle.lock().push((std::thread::current().id(), sender)),
+            Some(_) | None => return Ok(()),
+        }
+        // The permits have also covered the next realm. Otherwise a busy proxy would start more and more processes.
+        drop((realm, session));
+        let Some(next) = next_session(&next, idle) else { return Ok(()) };
         session = next;
-    }
-}
-
-/// Runs the steps of one request, and drops their realm. Returns the permits that the thread still has.
-fn serve_steps(session: ScriptSession, mut realm: ScriptRealm) -> Vec<OwnedSemaphorePermit> {
-    let ScriptSession { mut steps, outside, runtime, places } = session;
-    let (sender, answers) = mpsc::channel(MAX_CALLS as usize);
-    let (answers, memory) = (RefCell::new(answers), RefCell::default());
-    let calls = Rc::new(ScriptCalls { outside, runtime, count: Cell::new(0), sender, answers, memory });
-    let mut permits = Vec::from(places);
-    while let Some(QueuedScript { work, processor, ended, done }) = steps.blocking_recv() {
-        let processors = processor.semaphore().clone();
-        let processor = RefCell::new(Some(processor));
-        let running = Rc::new(RunningScript { calls: calls.clone(), processors, processor, ended });
-        let result = work(&mut realm, running.clone());
-        let is_kept = realm.keeps_objects();
-        if done.send((result, is_kept)).is_err() || !is_kept {
-            permits.extend(running.processor.take());
-            break;
+        if !process.is_running() {
+            process = Rc::new(ScriptProcess::start()?);
         }
     }
-    permits
 }
 
-/// The calls of the scripts in one realm. They go on if no script waits for them.
-struct ScriptCalls {
-    outside: Arc<RequestOutside>,
-    runtime: Handle,
-    count: Cell<u32>,
-    /// It has a place for the answer to every call.
-    sender: mpsc::Sender<EndedScriptCall>,
-    answers: RefCell<mpsc::Receiver<EndedScriptCall>>,
-    /// What the realm held when it last began to wait.
-    memory: RefCell<Option<OwnedSemaphorePermit>>,
-}
-
-struct RunningScript {
-    calls: Rc<ScriptCalls>,
-    processors: Arc<Semaphore>,
-    /// `None`: the script waits for a call.
-    processor: RefCell<Option<OwnedSemaphorePermit>>,
-    ended: CancellationToken,
-}
-
-impl ScriptRunner for RunningScript {
-    fn must_end(&self) -> bool {
-        self.ended.is_cancelled()
-    }
-
-    fn begin_call(&self, call: OutboundCall) -> Option<u32> {
-        let ScriptCalls { outside, runtime, count, sender, .. } = &*self.calls;
-        let number = Some(count.get()).filter(|number| *number < MAX_CALLS)?;
-        count.set(number + 1);
-        let Some(slot) = outside.ingress.detached.begin(&format!("{:?}", call.destination)) else {
-            let refused = CallError::Refused("too many calls to this server are in progress".to_owned());
-            return sender.try_send((number, Err(refused))).ok().map(|()| number);
-        };
-        let (sending, sender) = (outside.clone(), sender.clone());
-        let task: BoxFuture<'static, ()> = Box::pin(async move {
-            let answer = Outside::send(&*sending, call).await;
-            drop(slot);
-            // The request may have ended.
-            let _ = sender.try_send((number, answer));
-        });
-        let _entered = runtime.enter();
-        outside.ingress.context.tasks.spawn(TaskKind::Work, "script-call", task);
-        Some(number)
-    }
-
-    fn may_wait(&self, mebibytes: u32) -> bool {
-        let mut held = self.calls.memory.borrow_mut();
-        drop(held.take());
-        *held = self.calls.outside.ingress.scripts.memory.clone().try_acquire_many_owned(mebibytes).ok();
-        held.is_some()
-    }
-
-    fn next_answer(&self, longest: Duration) -> Option<EndedScriptCall> {
-        let mut answers = self.calls.answers.borrow_mut();
-        let ready = answers.try_recv().ok();
-        if ready.is_some() || longest.is_zero() {
-            return ready;
-        }
-        drop(self.processor.take());
-        let waiting = async {
-            let answer = tokio::time::timeout(longest, answers.recv()).await.ok().flatten();
-            (answer, self.processors.clone().acquire_owned().await.ok())
-        };
-        let (answer, processor) = self.calls.runtime.block_on(self.ended.run_until_cancelled(waiting))?;
-        *self.processor.borrow_mut() = processor;
-        answer
-    }
+fn next_session(next: &Receiver<ScriptSession>, idle: &Weak<IdleScriptThreads>) -> Option<ScriptSession> {
+    next.recv_timeout(LONGEST_IDLE).ok().or_else(|| {
+        let own = std::thread::current().id();
+        idle.upgrade()?.lock().retain(|(thread, _)| *thread != own);
+        // This fails at once, unless a request has just taken the sender from the list.
+        next.recv().ok()
+    })
 }

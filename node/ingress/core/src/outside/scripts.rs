@@ -1,20 +1,20 @@
-//! What scripts need from the node: a thread, an end, and calls that go on while the script does.
+//! What scripts need from the node: a realm, an end, and calls that go on while the script does.
 
 use std::rc::Rc;
 use std::time::Duration;
 
-use callboard_ingress_script::{ScriptFailure, ScriptRealm};
+use callboard_ingress_script::{ScriptEngine, ScriptFailure};
 
 use super::{CallError, OutboundCall};
 use crate::message::HttpMessage;
 
-/// Runs a script in a realm, on the thread of that realm.
-pub type ScriptWork = Box<dyn FnOnce(&mut ScriptRealm, Rc<dyn ScriptRunner>) -> Result<(), ScriptFailure> + Send>;
+/// Runs a script in a realm, on the thread that has that realm.
+pub type ScriptWork = Box<dyn FnOnce(&mut dyn ScriptEngine, Rc<dyn ScriptRunner>) -> Result<(), ScriptFailure> + Send>;
 
 /// One run of a `Javascript` policy.
 pub struct ScriptStep {
-    /// `proxy/policy`. Each policy has its own share of the node's threads.
-    pub policy: String,
+    /// The name of the proxy. Each proxy has its own share of the node's processors.
+    pub proxy: String,
     /// It counts from the start of the script, and includes the waits for calls.
     pub time_limit: Duration,
     /// It blocks its thread.
@@ -23,14 +23,18 @@ pub struct ScriptStep {
 
 /// The node, as the thread of a script sees it.
 pub trait ScriptRunner {
-    /// Whether the time limit has passed, or the client has left.
+    /// Whether the script has passed a limit, or the client has left.
     fn must_end(&self) -> bool;
 
     /// Begins a call, and returns its number. `None`: the scripts of this request have made too many calls.
     fn begin_call(&self, call: OutboundCall) -> Option<u32>;
 
-    /// Whether the node has so many MiB for a realm that waits. They replace those that the realm had.
-    fn may_wait(&self, mebibytes: u32) -> bool;
+    /// Counts what the step has written so far as body memory, until the request ends.
+    ///
+    /// # Errors
+    ///
+    /// There is no room. The script must end.
+    fn hold_written(&self, bytes: u64) -> Result<(), ScriptFailure>;
 
     /// Blocks until a call of this request ends. `None`: the time has passed, or the script must end.
     fn next_answer(&self, longest: Duration) -> Option<(u32, Result<HttpMessage, CallError>)>;
@@ -42,6 +46,6 @@ pub trait ScriptOutside {
     ///
     /// # Errors
     ///
-    /// The script fails, its time limit passes, or no thread becomes free.
+    /// The script fails, its time limit passes, or the node has no room for it.
     fn run_script(&self, step: ScriptStep) -> impl Future<Output = Result<(), ScriptFailure>> + Send;
 }

@@ -35,8 +35,8 @@ impl ScriptRunner for TestScriptRunner {
         Some(number)
     }
 
-    fn may_wait(&self, _: u32) -> bool {
-        true
+    fn hold_written(&self, _: u64) -> Result<(), ScriptFailure> {
+        Ok(())
     }
 
     fn next_answer(&self, _: Duration) -> Option<(u32, Result<HttpMessage, CallError>)> {

@@ -57,15 +57,6 @@
   const print = (...values) => { host('print', values.map(String).join(' ')); };
   Object.assign(globalThis, { context, properties, print });
 
-  // The constructor of promises swallows the error with which the engine ends a script. This loop gets the next one.
-  hide(globalThis, 'Promise', new Proxy(Promise, {
-    construct(...given) {
-      const promise = Reflect.construct(...given);
-      try { host('flow'); } catch { for (;;); }
-      return promise;
-    },
-  }));
-
   // The vendor's engine, Rhino, has these methods of strings.
   hide(String.prototype, 'equals', function (other) { return String(this) === String(other); });
   hide(String.prototype, 'equalsIgnoreCase', function (other) {

@@ -22,6 +22,8 @@ use crate::variable::{FlowState, FlowValue, VariableId};
 const MAX_WRITTEN: usize = 64 << 20;
 /// What each written value costs besides its bytes.
 const ENTRY_BYTES: usize = 128;
+/// Parameters of a query or a form that a script can list. The list is many times larger than its text.
+const MAX_PARAMETERS: usize = 10_000;
 /// The time limit of a call. It may outlast its script.
 const CALL_TIMEOUT: Duration = Duration::from_secs(55);
 /// Up to this number, a float has every whole number.
@@ -43,7 +45,7 @@ impl FlowHost {
         if self.written.get() > MAX_WRITTEN {
             return Err(format!("the script has written more than {} MiB", MAX_WRITTEN >> 20));
         }
-        Ok(())
+        self.runner.hold_written(self.written.get() as u64).map_err(|failure| failure.to_string())
     }
 
     /// Whether the bundle names this destination: in a literal, or as the URL of the current target.
@@ -121,14 +123,19 @@ impl ScriptHost for FlowHost {
         state.write_named(name, value).map_err(|error| format!("{name}: {error}"))
     }
 
-    fn fields(&self, message: &str, family: FieldFamily) -> Vec<(String, String)> {
+    fn fields(&self, message: &str, family: FieldFamily) -> Result<Vec<(String, String)>, String> {
         let state = self.state.lock();
-        let Some(message) = message_named(&state, message) else { return Vec::new() };
-        match family {
-            FieldFamily::Headers => headers_of(message),
-            FieldFamily::Query => pairs::pairs(&message.query).collect(),
-            FieldFamily::Form => pairs::pairs(message.form().unwrap_or_default()).collect(),
+        let Some(message) = message_named(&state, message) else { return Ok(Vec::new()) };
+        let text = match family {
+            FieldFamily::Headers => return Ok(headers_of(message)),
+            FieldFamily::Query => message.query.as_str(),
+            FieldFamily::Form => message.form().unwrap_or_default(),
+        };
+        let fields: Vec<_> = pairs::pairs(text).take(MAX_PARAMETERS + 1).collect();
+        if fields.len() > MAX_PARAMETERS {
+            return Err(format!("the message has more than {MAX_PARAMETERS} parameters"));
         }
+        Ok(fields)
     }
 
     fn set_field(&self, message: &str, family: FieldFamily, name: &str, values: &[String]) -> Result<(), String> {
@@ -172,10 +179,6 @@ impl ScriptHost for FlowHost {
         let call = PreparedCall::of_url(url.clone(), message, answer).outbound(&url, CALL_TIMEOUT);
         let number = self.runner.begin_call(call.map_err(|error| error.to_string())?);
         number.ok_or_else(|| "the scripts of this request have made too many calls".to_owned())
-    }
-
-    fn may_wait(&self, mebibytes: u32) -> bool {
-        self.runner.may_wait(mebibytes)
     }
 
     fn next_answer(&self, longest: Duration) -> Option<(u32, ScriptAnswer)> {

@@ -108,6 +108,7 @@ fn a_script_that_fails_is_a_fault() {
         ("request.headers.a = 'b\\r\\nEvil: 1'", "a header cannot have this value"),
         ("request.headers.a = Array(2000).fill('b')", "at most 1000 headers"),
         ("httpClient.get('http://stub/a/../../b')", "ScriptExecutionFailed"),
+        ("request.queryParams.a = Array(10001).fill('b'); request.queryParams.a", "more than 10000 parameters"),
         (flood, "has written more than 64 MiB"),
     ] {
         let fault = value_in(&TestIngress::default(), source, "1");

@@ -1,7 +1,7 @@
 //! `Javascript`: runs scripts of the bundle on the variables of the flow.
 //!
-//! The node runs a script on another thread. The flow lends its variables to that thread, and takes them back when the
-//! script ends or its time is over. A script that still runs after this sees only empty variables.
+//! The node serves a script on another thread. The flow lends its variables to that thread, and takes them back when the
+//! script has ended.
 
 mod host;
 
@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_ingress_script::{ScriptFailure, ScriptFile, ScriptProgram, ScriptRealm, ScriptSurvey};
+use callboard_ingress_script::{ScriptEngine, ScriptFailure, ScriptFile, ScriptProgram, ScriptSurvey};
 use http::StatusCode;
 use parking_lot::Mutex;
 
@@ -34,8 +34,7 @@ const OF_FLOW: &str = "target.url target.copy.pathsuffix target.copy.queryparams
 
 #[derive(Debug, Clone)]
 pub struct JavascriptPolicy {
-    /// `proxy/policy`
-    name: String,
+    proxy: String,
     program: Arc<ScriptProgram>,
     time_limit: Duration,
 }
@@ -68,7 +67,7 @@ impl JavascriptPolicy {
         announce(&survey, compiler);
         let time_limit = time_limit(element, compiler)?;
         let program = Arc::new(ScriptProgram { files: files.into_iter().collect::<Option<Vec<_>>>()?, properties });
-        Some(Self { name: format!("{}{}", compiler.owner, compiler.step), program, time_limit })
+        Some(Self { proxy: compiler.owner.trim_end_matches('/').to_owned(), program, time_limit })
     }
 
     pub async fn run(&self, step: &str, state: &mut FlowState, outside: &impl Outside) -> Result<(), FlowFault> {
@@ -77,15 +76,15 @@ impl JavascriptPolicy {
         let empty = FlowState::new(state.shared_names(), FlowFacts::default(), state.clock.clone(), false);
         let lent = Arc::new(Mutex::new(std::mem::replace(state, empty)));
         let (program, variables) = (self.program.clone(), lent.clone());
-        let work = Box::new(move |realm: &mut ScriptRealm, runner: Rc<dyn ScriptRunner>| {
+        let work = Box::new(move |realm: &mut dyn ScriptEngine, runner: Rc<dyn ScriptRunner>| {
             realm.run(&program, Rc::new(FlowHost::new(variables, runner)))
         });
-        let ended = outside.run_script(ScriptStep { policy: self.name.clone(), time_limit, work }).await;
+        let ended = outside.run_script(ScriptStep { proxy: self.proxy.clone(), time_limit, work }).await;
         std::mem::swap(state, &mut *lent.lock());
         ended.map_err(|failure| {
             let text = format!("Execution of {step} failed with error: {failure}");
             let mut fault = FlowFault::of_step("javascript", "ScriptExecutionFailed", text);
-            if failure == ScriptFailure::Busy {
+            if matches!(failure, ScriptFailure::Busy | ScriptFailure::NoMemory) {
                 fault.status = StatusCode::SERVICE_UNAVAILABLE;
             }
             fault

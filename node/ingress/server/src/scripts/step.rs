@@ -1,0 +1,211 @@
+//! One step of a script, on the thread that watches its process: its time, processor, memory and calls.
+
+use std::cell::{Cell, OnceCell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use callboard_base::clock;
+use callboard_base::compute::ComputePermit;
+use callboard_base::http::held::HeldMemory;
+use callboard_base::tasks::TaskKind;
+use callboard_ingress_core::message::HttpMessage;
+use callboard_ingress_core::outside::scripts::{ScriptRunner, ScriptWork};
+use callboard_ingress_core::outside::{CallError, OutboundCall, Outside};
+use callboard_ingress_script::{ScriptEngine, ScriptFailure};
+use futures_util::future::BoxFuture;
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::process::{CHECK_EVERY, ScriptProcess};
+use crate::outside::RequestOutside;
+
+/// Calls that the scripts in one realm may make.
+const MAX_CALLS: u32 = 100;
+/// After so long, a script lets the work go first that waits for its permit. A time limit can be minutes.
+const TIME_SLICE: Duration = Duration::from_millis(250);
+
+/// A call's number, and how it has ended.
+type EndedScriptCall = (u32, Result<HttpMessage, CallError>);
+
+/// A step that has its permit.
+pub struct AdmittedScript {
+    /// Whose share of the compute pool it takes.
+    pub user: String,
+    pub work: ScriptWork,
+    pub time_limit: Duration,
+    pub processor: ComputePermit,
+    pub client_left: CancellationToken,
+    /// Counts what the script writes into its flow.
+    pub written: Arc<HeldMemory>,
+}
+
+/// What the steps of one request share. Their calls go on if no script waits for them.
+pub struct RequestRealm {
+    process: Rc<ScriptProcess>,
+    memory: HeldMemory,
+    /// `None`: the realm waits for a call or for its next step.
+    processor: RefCell<Option<ComputePermit>>,
+    /// Sends the calls, and accounts for the memory of their answers.
+    outside: Arc<RequestOutside>,
+    runtime: Handle,
+    calls: Cell<u32>,
+    /// It has a place for the answer to every call.
+    sender: mpsc::Sender<EndedScriptCall>,
+    answers: RefCell<mpsc::Receiver<EndedScriptCall>>,
+}
+
+impl RequestRealm {
+    pub fn new(process: Rc<ScriptProcess>, outside: Arc<RequestOutside>, runtime: Handle) -> Rc<Self> {
+        let (sender, answers) = mpsc::channel(MAX_CALLS as usize);
+        Rc::new(Self {
+            process,
+            memory: HeldMemory::default(),
+            processor: RefCell::default(),
+            outside,
+            runtime,
+            calls: Cell::new(0),
+            sender,
+            answers: RefCell::new(answers),
+        })
+    }
+
+    /// Returns the result of the step, and whether the realm waits for further steps. If the script has not reached
+    /// its end, its process has been killed.
+    pub fn run(self: &Rc<Self>, step: AdmittedScript) -> (Result<(), ScriptFailure>, bool) {
+        let AdmittedScript { user, work, time_limit, processor, client_left, written } = step;
+        self.processor.replace(Some(processor));
+        let began = clock::runtime();
+        let running = Rc::new(RunningScript {
+            realm: self.clone(),
+            user,
+            time_limit,
+            deadline: began + time_limit,
+            client_left,
+            written,
+            measured: Cell::new(began),
+            admitted: Cell::new(began),
+            failure: OnceCell::new(),
+        });
+        let must_end = || running.must_end();
+        let mut engine = self.process.realm(&must_end);
+        let result = work(&mut engine, running.clone());
+        if result == Err(ScriptFailure::Interrupted) {
+            running.failure.get_or_init(|| ScriptFailure::Interrupted);
+        } else if engine.keeps_objects() {
+            running.or_end(running.leave_processor());
+        }
+        if let Some(failure) = running.failure.get() {
+            self.process.kill();
+            return (Err(failure.clone()), false);
+        }
+        (result, engine.keeps_objects())
+    }
+
+    fn count_memory(&self) -> Result<(), ScriptFailure> {
+        let bytes = self.process.memory().map_err(|_ended| ScriptFailure::Interrupted)?;
+        self.memory.resize(bytes).map_err(|_full| ScriptFailure::NoMemory)
+    }
+}
+
+struct RunningScript {
+    realm: Rc<RequestRealm>,
+    user: String,
+    time_limit: Duration,
+    deadline: Instant,
+    client_left: CancellationToken,
+    written: Arc<HeldMemory>,
+    /// When the memory was last counted.
+    measured: Cell<Instant>,
+    /// When the script got its current permit.
+    admitted: Cell<Instant>,
+    /// Why the script must end.
+    failure: OnceCell<ScriptFailure>,
+}
+
+impl RunningScript {
+    /// Ends the script if `result` is an error.
+    fn or_end<T>(&self, result: Result<T, ScriptFailure>) -> Option<T> {
+        result.map_err(|failure| self.failure.get_or_init(|| failure)).ok()
+    }
+
+    fn supervise(&self) -> Result<(), ScriptFailure> {
+        let now = clock::runtime();
+        if self.client_left.is_cancelled() {
+            return Err(ScriptFailure::Interrupted);
+        }
+        if now >= self.deadline {
+            return Err(ScriptFailure::TimeLimit(self.time_limit));
+        }
+        if now >= self.admitted.get() + TIME_SLICE {
+            return self.realm.process.paused(|| self.wait_for(std::future::ready(())));
+        }
+        if now >= self.measured.get() + CHECK_EVERY {
+            self.measured.set(now);
+            self.realm.count_memory()?;
+        }
+        Ok(())
+    }
+
+    /// The permits limit the memory that is not counted yet. So a realm is measured before it gives its permit back.
+    fn leave_processor(&self) -> Result<(), ScriptFailure> {
+        self.realm.count_memory()?;
+        drop(self.realm.processor.take());
+        Ok(())
+    }
+
+    /// Waits for `event` without a permit, and then for the next permit.
+    fn wait_for<T>(&self, event: impl Future<Output = T>) -> Result<T, ScriptFailure> {
+        self.leave_processor()?;
+        let pool = self.realm.outside.ingress.context.tasks.compute();
+        let waiting = async { (event.await, pool.admit(&self.user).await) };
+        let limited = async { tokio::time::timeout_at(self.deadline, waiting).await };
+        let waited = self.realm.runtime.block_on(self.client_left.run_until_cancelled(limited));
+        let (output, permit) =
+            waited.ok_or(ScriptFailure::Interrupted)?.map_err(|_late| ScriptFailure::TimeLimit(self.time_limit))?;
+        self.realm.processor.replace(Some(permit.map_err(|_busy| ScriptFailure::Busy)?));
+        self.admitted.set(clock::runtime());
+        Ok(output)
+    }
+}
+
+impl ScriptRunner for RunningScript {
+    fn must_end(&self) -> bool {
+        self.failure.get().is_some() || self.or_end(self.supervise()).is_none()
+    }
+
+    fn begin_call(&self, call: OutboundCall) -> Option<u32> {
+        let RequestRealm { outside, runtime, calls, sender, .. } = &*self.realm;
+        let number = Some(calls.get()).filter(|number| *number < MAX_CALLS)?;
+        calls.set(number + 1);
+        let Some(slot) = outside.ingress.detached.begin(&format!("{:?}", call.destination)) else {
+            let refused = CallError::Refused("too many calls to this server are in progress".to_owned());
+            return sender.try_send((number, Err(refused))).ok().map(|()| number);
+        };
+        let (sending, sender) = (outside.clone(), sender.clone());
+        let task: BoxFuture<'static, ()> = Box::pin(async move {
+            let answer = Outside::send(&*sending, call).await;
+            drop(slot);
+            // The request may have ended.
+            let _ = sender.try_send((number, answer));
+        });
+        let _entered = runtime.enter();
+        outside.ingress.context.tasks.spawn(TaskKind::Work, "script-call", task);
+        Some(number)
+    }
+
+    fn hold_written(&self, bytes: u64) -> Result<(), ScriptFailure> {
+        self.written.grow_to(bytes).map_err(|_full| self.failure.get_or_init(|| ScriptFailure::NoMemory).clone())
+    }
+
+    fn next_answer(&self, longest: Duration) -> Option<EndedScriptCall> {
+        let mut answers = self.realm.answers.borrow_mut();
+        let ready = answers.try_recv().ok();
+        if ready.is_some() || longest.is_zero() {
+            return ready;
+        }
+        self.or_end(self.wait_for(async { tokio::time::timeout(longest, answers.recv()).await.ok().flatten() }))?
+    }
+}
