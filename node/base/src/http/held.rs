@@ -15,6 +15,8 @@ const USUAL_LIMIT: u64 = 1 << 30;
 
 /// Smaller answers do not count: the number of concurrent requests is limited, so they need little memory.
 const SMALL_ANSWER: usize = 64 << 10;
+/// See [`HeldMemory::with_headroom`].
+const LARGE_BODY: u64 = 1 << 20;
 
 /// The bodies of this process.
 static BODIES: BodyMemory = BodyMemory { held: AtomicU64::new(0), limit: AtomicU64::new(u64::MAX) };
@@ -52,6 +54,7 @@ pub fn usual_limit(memory: u64) -> u64 {
 pub struct HeldMemory {
     of: &'static BodyMemory,
     bytes: AtomicU64,
+    leaves_headroom: bool,
 }
 
 impl Default for HeldMemory {
@@ -64,6 +67,12 @@ impl HeldMemory {
     /// For a body from which nothing has been read yet.
     pub fn unread() -> Arc<Self> {
         Arc::default()
+    }
+
+    /// For a body from outside, or for a tree, which a few packed bytes can ask for. These leave a sixteenth of the
+    /// limit to the calls of apps, and the large ones a quarter.
+    pub fn with_headroom() -> Self {
+        Self { of: &BODIES, bytes: AtomicU64::new(0), leaves_headroom: true }
     }
 
     /// For a body whose length is known.
@@ -89,11 +98,11 @@ impl HeldMemory {
     /// that new bodies are refused.
     pub fn without_limit(bytes: u64) -> Self {
         BODIES.held.fetch_add(bytes, Ordering::Relaxed);
-        Self { of: &BODIES, bytes: AtomicU64::new(bytes) }
+        Self { of: &BODIES, bytes: AtomicU64::new(bytes), leaves_headroom: false }
     }
 
     const fn within(of: &'static BodyMemory) -> Self {
-        Self { of, bytes: AtomicU64::new(0) }
+        Self { of, bytes: AtomicU64::new(0), leaves_headroom: false }
     }
 
     /// How many bytes count.
@@ -125,6 +134,15 @@ impl HeldMemory {
         self.of.limit.load(Ordering::Relaxed)
     }
 
+    /// How many bytes all bodies together may have when this one has grown to `bytes`.
+    pub(crate) fn limit_at(&self, bytes: u64) -> u64 {
+        let limit = self.of.limit.load(Ordering::Relaxed);
+        if !self.leaves_headroom {
+            return limit;
+        }
+        limit - limit / if bytes > LARGE_BODY { 4 } else { 16 }
+    }
+
     pub(crate) fn shrink_by(&self, less: u64) {
         self.bytes.fetch_sub(less, Ordering::Relaxed);
         self.of.held.fetch_sub(less, Ordering::Relaxed);
@@ -134,7 +152,7 @@ impl HeldMemory {
         if more == 0 {
             return Ok(());
         }
-        let limit = self.limit();
+        let limit = self.limit_at(self.bytes().saturating_add(more));
         let grown = |held: u64| held.checked_add(more).filter(|held| *held <= limit);
         self.of.held.fetch_update(Ordering::Relaxed, Ordering::Relaxed, grown).map_err(|_held| BodyMemoryFull)?;
         self.bytes.fetch_add(more, Ordering::Relaxed);
@@ -192,6 +210,18 @@ impl AsRef<[u8]> for HeldAnswer {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn large_inputs_leave_room_for_small_ones_and_those_for_apps() {
+        static MEMORY: BodyMemory = BodyMemory { held: AtomicU64::new(0), limit: AtomicU64::new(16 << 20) };
+        let fill = |mebibytes: u64, leaves_headroom: bool| -> Vec<HeldMemory> {
+            let bodies =
+                std::iter::repeat_with(|| HeldMemory { of: &MEMORY, bytes: AtomicU64::new(0), leaves_headroom });
+            bodies.take_while(|body| body.grow_to(mebibytes << 20).is_ok()).collect()
+        };
+        let held = [fill(2, true), fill(1, true), fill(1, false)];
+        assert_eq!(held.map(|bodies| bodies.len()), [6, 3, 1]);
+    }
 
     #[test]
     fn bodies_have_one_limit_together_and_count_until_they_are_dropped() {

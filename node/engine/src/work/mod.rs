@@ -1,8 +1,8 @@
 //! The budget for work whose amount a client or an app chooses: parsers, queries, expressions, conversions.
 //!
 //! A limit on the bytes of an input does not limit the work that it causes. So such code counts its steps, and asks for
-//! the memory of a tree before it builds it. Steps do not depend on the load of the machine: an input that is over its
-//! budget on one node is over it on all nodes.
+//! the memory of a tree before it builds it. Counted steps do not depend on the machine: an input that is over its
+//! budget on one node is over it on all nodes. Only [`WorkBudget::isolate`] pays with processor time.
 //!
 //! A budget keeps its first error. Code that can only say "nothing found" thus hides no limit: the owner of the budget
 //! asks [`WorkBudget::check`] before it trusts a result.
@@ -24,6 +24,8 @@ pub const INLINE_BYTES: usize = 8 << 10;
 pub const NODE_STEPS: u64 = 64;
 /// The steps for one request. They take a few seconds at most.
 pub const REQUEST_STEPS: u64 = 1 << 30;
+/// The steps for the way to a child process and back.
+const ISOLATE_STEPS: u64 = 1 << 15;
 
 /// Why work has ended without a result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -89,6 +91,13 @@ pub trait WorkHost: Debug + Send + Sync {
 
     /// Ready on a thread that may compute for long. After `Pending`, the host polls the work again on such a thread.
     fn poll_offload(&self) -> Poll<Result<(), OverBudget>>;
+
+    /// Blocks while a child process answers `request`. Its processor time and its memory count for `budget`.
+    ///
+    /// # Errors
+    ///
+    /// The budget has ended, or [`OverBudget::Busy`] if the process has failed.
+    fn isolate(&self, request: &[&str], budget: &WorkBudget) -> Result<Vec<String>, OverBudget>;
 }
 
 /// What one piece of work may still use. Clones share it.
@@ -185,6 +194,17 @@ impl WorkBudget {
         let shape = JsonShape::of(text).map_err(|error| self.fail(error))?;
         self.spend(shape.values * NODE_STEPS)?;
         self.hold(shape.tree_bytes)
+    }
+
+    /// Runs an evaluation that cannot count its own steps in a child process. Call [`offload`](Self::offload) first.
+    ///
+    /// # Errors
+    ///
+    /// As [`WorkHost::isolate`]; [`OverBudget::Busy`] without a host.
+    pub fn isolate(&self, request: &[&str]) -> Result<Vec<String>, OverBudget> {
+        self.spend(ISOLATE_STEPS + request.iter().map(|text| text.len() as u64).sum::<u64>())?;
+        let host = self.0.host.as_ref().ok_or(OverBudget::Busy);
+        host.and_then(|host| host.isolate(request, self)).map_err(|error| self.fail(error))
     }
 
     /// Leaves the node's workers. The code after this runs in the compute pool, until it waits for something.

@@ -7,6 +7,9 @@
 //! Work has a [`WorkBudget`]. Its memory counts as body memory, and its budget ends when its caller leaves. It keeps
 //! its thread and its memory until it has really ended.
 
+pub mod child;
+pub mod evaluator;
+
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,6 +32,8 @@ const FULL_SHARES: usize = 4;
 const LONGEST_WAIT: Duration = Duration::from_secs(10);
 /// Bytes. Parsers and evaluators recurse up to their limits of depth.
 const STACK: usize = 16 << 20;
+/// The steps of an evaluation for which a worker waits: about 30 ms.
+const WORKER_STEPS: u64 = 1 << 23;
 /// See nice(2).
 const NICENESS: i32 = 5;
 
@@ -96,13 +101,18 @@ impl ComputePool {
         steps: u64,
         start: impl FnOnce(WorkBudget) -> BoxFuture<'static, T>,
     ) -> T {
-        let job = Arc::new(ComputeJob::default());
+        let job = Arc::new(ComputeJob {
+            place: Mutex::default(),
+            is_cancelled: AtomicBool::new(false),
+            memory: HeldMemory::with_headroom(),
+        });
         let mut work = start(WorkBudget::new(steps, Some(job.clone())));
         let _caller = JobCaller(&job);
         loop {
             let until_offload = std::future::poll_fn(|cx| match work.as_mut().poll(cx) {
                 Poll::Pending if *job.place.lock() == JobPlace::Queue => Poll::Ready(None),
-                polled => polled.map(Some),
+                Poll::Pending => Poll::Pending,
+                Poll::Ready(done) => Poll::Ready(Some(done)),
             });
             if let Some(done) = until_offload.await {
                 return done;
@@ -167,7 +177,7 @@ async fn poll_on<T: Send + 'static>(
 }
 
 /// What a piece of work and its caller share.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct ComputeJob {
     place: Mutex<JobPlace>,
     is_cancelled: AtomicBool,
@@ -200,7 +210,7 @@ impl WorkHost for ComputeJob {
 
     fn reserve(&self, bytes: u64) -> Result<(), OverBudget> {
         let total = self.memory.bytes().saturating_add(bytes);
-        if total > self.memory.limit() {
+        if total > self.memory.limit_at(total) {
             return Err(OverBudget::TooLarge);
         }
         self.memory.grow_by(bytes).map_err(|_full| OverBudget::NoMemory)
@@ -224,6 +234,14 @@ impl WorkHost for ComputeJob {
                 Poll::Pending
             }
         }
+    }
+
+    fn isolate(&self, request: &[&str], budget: &WorkBudget) -> Result<Vec<String>, OverBudget> {
+        if *self.place.lock() == JobPlace::Pool {
+            return evaluator::ask(request, budget);
+        }
+        // The work has waited since its last offload. It blocks a worker here, so it gets only a moment.
+        evaluator::ask(request, &budget.renewed(WORKER_STEPS))
     }
 }
 

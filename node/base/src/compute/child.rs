@@ -1,0 +1,148 @@
+//! A child process for work that only a kill can end. It is this program, with a socket as its input.
+
+use std::cell::RefCell;
+use std::io::{self, Read, Write};
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt;
+use std::process::{Child, Command, ExitCode, Stdio};
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, kill_process};
+
+/// How often the node looks at a child that computes.
+pub const CHECK_EVERY: Duration = Duration::from_millis(10);
+/// A child gets only these variables. Others may hold tokens.
+const INHERITED: [&str; 3] = ["TZ", "TZDIR", "LD_LIBRARY_PATH"];
+
+/// The life of a child. `serve` gets the socket to the node.
+pub fn main(serve: impl FnOnce(UnixStream) -> io::Result<()>) -> ExitCode {
+    // If the machine has no memory left, the kernel should end a child and not the node. It also runs without this.
+    let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
+    let served = io::stdin().as_fd().try_clone_to_owned().map(UnixStream::from).and_then(serve);
+    served.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+}
+
+/// The node's handle of a child. Dropping it kills the child.
+#[derive(Debug)]
+pub struct ComputeChild {
+    child: RefCell<Child>,
+    socket: UnixStream,
+}
+
+impl ComputeChild {
+    /// Starts this program with one argument, and with the priority of the calling thread.
+    ///
+    /// # Errors
+    ///
+    /// The system has no room for another socket or process.
+    pub fn start(subcommand: &str) -> io::Result<Self> {
+        let (socket, other_end) = UnixStream::pair()?;
+        socket.set_read_timeout(Some(CHECK_EVERY))?;
+        socket.set_write_timeout(Some(CHECK_EVERY))?;
+        // This path names the running program even after an upgrade has replaced its file.
+        let child = Command::new("/proc/self/exe")
+            .arg0("callboard")
+            .arg(subcommand)
+            .env_clear()
+            .envs(INHERITED.into_iter().filter_map(|name| Some((name, std::env::var_os(name)?))))
+            .stdin(OwnedFd::from(other_end))
+            .stdout(Stdio::null())
+            // After Ctrl-C, the node still finishes its requests.
+            .process_group(0)
+            .spawn()?;
+        Ok(Self { child: RefCell::new(child), socket })
+    }
+
+    /// The socket to the child. It asks `must_end` before each transfer and after [`CHECK_EVERY`], and then fails.
+    pub fn socket<'a>(&'a self, must_end: impl FnMut() -> bool + 'a) -> impl Read + Write + 'a {
+        SupervisedSocket { socket: &self.socket, must_end }
+    }
+
+    /// Its memory in bytes, without the pages of files if the kernel tells them apart. See `proc_pid_status(5)`.
+    ///
+    /// # Errors
+    ///
+    /// The child has ended.
+    pub fn resident(&self) -> io::Result<u64> {
+        let status = self.read("status")?;
+        let field = |name: &str| status.split_once(name)?.1.split_whitespace().next()?.parse::<u64>().ok();
+        let kibibytes = field("RssAnon:").or_else(|| field("VmRSS:")).ok_or(io::ErrorKind::NotFound)?;
+        Ok(kibibytes << 10)
+    }
+
+    /// Its processor time in ticks of 10 ms: `utime` and `stime` of `proc_pid_stat(5)`.
+    pub(super) fn ticks(&self) -> io::Result<u64> {
+        let stat = self.read("stat")?;
+        // The name in parentheses may have spaces.
+        let times = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11).take(2);
+        times.map(str::parse::<u64>).sum::<Result<u64, _>>().map_err(io::Error::other)
+    }
+
+    fn read(&self, file: &str) -> io::Result<String> {
+        let mut text = String::with_capacity(4 << 10);
+        std::fs::File::open(format!("/proc/{}/{file}", self.child.borrow().id()))?.read_to_string(&mut text)?;
+        Ok(text)
+    }
+
+    /// `false`: it has crashed, or was killed.
+    pub fn is_running(&self) -> bool {
+        matches!(self.child.borrow_mut().try_wait(), Ok(None))
+    }
+
+    /// Keeps the child off the processors while `wait` runs.
+    pub fn paused<T>(&self, wait: impl FnOnce() -> T) -> T {
+        let pid = Pid::from_child(&self.child.borrow());
+        // If the child has ended, the next read fails.
+        let _ = kill_process(pid, Signal::STOP);
+        let result = wait();
+        let _ = kill_process(pid, Signal::CONT);
+        result
+    }
+
+    /// Returns when the child has ended.
+    pub fn kill(&self) {
+        let mut child = self.child.borrow_mut();
+        // An error means that it has ended before.
+        let _ = child.kill().and_then(|()| child.wait());
+    }
+}
+
+impl Drop for ComputeChild {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}
+
+struct SupervisedSocket<'a, F> {
+    socket: &'a UnixStream,
+    must_end: F,
+}
+
+impl<F: FnMut() -> bool> SupervisedSocket<'_, F> {
+    fn transfer(&mut self, mut attempt: impl FnMut(&UnixStream) -> io::Result<usize>) -> io::Result<usize> {
+        while !(self.must_end)() {
+            match attempt(self.socket) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                result => return result,
+            }
+        }
+        Err(io::ErrorKind::TimedOut.into())
+    }
+}
+
+impl<F: FnMut() -> bool> Read for SupervisedSocket<'_, F> {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        self.transfer(|mut socket| socket.read(buf))
+    }
+}
+
+impl<F: FnMut() -> bool> Write for SupervisedSocket<'_, F> {
+    fn write(&mut self, buf: &[u8]) -> io::Result<usize> {
+        self.transfer(|mut socket| socket.write(buf))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
