@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context;
+use callboard_base::compute::evaluator;
 use callboard_base::descriptors::{self, OptionalParts};
 use callboard_base::tasks::ShutdownSignal;
 use callboard_cluster::damaged_data;
@@ -81,6 +82,9 @@ pub fn main() -> ExitCode {
     }
     if argv.get(1).is_some_and(|word| word == script_process::SUBCOMMAND) {
         return script_process::main();
+    }
+    if argv.get(1).is_some_and(|word| word == evaluator::SUBCOMMAND) {
+        return evaluator::main(callboard_ingress_core::extract::evaluate);
     }
     let program = ProgramName::of(argv.first().map_or("callboard".as_ref(), OsString::as_os_str));
     let env = ProcessEnv::of_process();

@@ -43,5 +43,5 @@ pub fn ingress_texts(data: &[u8]) {
         let _ = condition::parse(&text, precedence, &mut names);
     }
     let _ = XmlElement::of_bundle(&text);
-    let _ = xml::parse(&text);
+    let _ = xml::parse(&text, &Default::default());
 }

@@ -12,3 +12,4 @@ mod owners;
 mod paths;
 mod pipelines;
 mod secrets;
+mod work;

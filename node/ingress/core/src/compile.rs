@@ -54,7 +54,13 @@ impl BundleCompiler<'_> {
         self.names.id(&full)
     }
 
-    /// A template that a variable holds may name any property or body, so all of them are registered.
+    /// A template that a variable holds may have any variable and any function.
+    pub fn expect_any_template(&mut self) {
+        self.names.is_costly = true;
+        self.expect_any_variable();
+    }
+
+    /// A name that a request computes may be that of any property or body, so all of them are registered.
     pub fn expect_any_variable(&mut self) {
         for message in [VariableId::REQUEST, VariableId::MESSAGE] {
             self.names.read_body(message);

@@ -1,8 +1,9 @@
 //! Faults: what ends a flow, and the answer that the client gets if no fault rule makes another one.
 
 use callboard_engine::policy::path_readings::AmbiguousPath;
+use callboard_engine::work::OverBudget;
 use http::StatusCode;
-use http::header::{CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE};
+use http::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
 use serde_json::json;
 
 use crate::message::HttpMessage;
@@ -33,6 +34,15 @@ impl From<AmbiguousPath> for FlowFault {
     }
 }
 
+impl From<OverBudget> for FlowFault {
+    fn from(error: OverBudget) -> Self {
+        if error.is_transient() {
+            return Self::overloaded(&error.to_string());
+        }
+        Self::new(StatusCode::PAYLOAD_TOO_LARGE, "ingress.OverBudget", format!("The message is refused: {error}"))
+    }
+}
+
 impl FlowFault {
     /// A fault with the usual answer, and without a `reason`.
     pub fn new(status: StatusCode, code: impl Into<String>, text: impl Into<String>) -> Self {
@@ -47,6 +57,14 @@ impl FlowFault {
     /// A target was not reached, or has not answered in time.
     pub fn unavailable(code: &str, status: StatusCode, text: &str, reason: Option<&'static str>) -> Self {
         Self { reason, ..Self::new(status, format!("messaging.adaptors.http.flow.{code}"), text) }
+    }
+
+    /// The node lacks memory or threads at the moment: 503 with `Retry-After`.
+    pub fn overloaded(why: &str) -> Self {
+        let fault = Self::unavailable("ServiceUnavailable", StatusCode::SERVICE_UNAVAILABLE, why, None);
+        let mut answer = fault.message();
+        answer.headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
+        Self { answer: Some(Box::new(answer)), ..fault }
     }
 
     /// The time limit of the whole request has passed.

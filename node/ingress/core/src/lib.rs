@@ -20,6 +20,7 @@
 //! | [`target`] | URLs, connections and load balancers |
 //! | `policy` | what steps do: ServiceCallout, AssignMessage and others |
 //! | [`flow`] | proxies, their endpoints, and the way of a request |
+//! | `xml_shape` | how large an XML document may be |
 //! | [`quota`] | counts requests |
 //! | [`concurrency`] | caps the calls that run at the same time |
 //! | [`route_settings`], `route_policies` | what a route without a bundle asks of a request; the policies for it |
@@ -52,3 +53,6 @@ pub mod target;
 pub mod template;
 pub mod testing;
 pub mod variable;
+mod xml_shape;
+
+pub use policy::POLICY_TYPES;

@@ -2,6 +2,7 @@
 
 mod scripts;
 pub mod tokens;
+pub mod work;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -84,6 +85,8 @@ pub struct TestIngress {
     pub tokens: Mutex<tokens::MemoryTokens>,
     /// The apps whose keys are valid.
     pub directory: ClientDirectory,
+    /// What flows get that leave the workers.
+    pub pool: work::TestPool,
 }
 
 /// What the stub of the conformance cases answers.
@@ -114,6 +117,7 @@ impl TestIngress {
             quotas: Mutex::default(),
             tokens: Mutex::default(),
             directory: ClientDirectory::default(),
+            pool: work::TestPool::Free,
         }
     }
 
@@ -170,7 +174,7 @@ impl TestIngress {
         let host = message.header_values(&http::header::HOST).collect();
         let client = ClientFacts { ip: "127.0.0.1".to_owned(), host, ..ClientFacts::default() };
         let request = ClientRequest { message, client, path_suffix: suffix, is_traced };
-        let flow = run(proxy, 0, request, self.clock.clone(), self);
+        let flow = run(proxy, 0, request, self.clock.clone(), self.pool.budget(), self);
         flow.now_or_never().expect("nothing waits in tests")
     }
 

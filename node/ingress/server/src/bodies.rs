@@ -1,14 +1,17 @@
 //! Bodies that flows read. They count against the memory for all bodies of the node until their flow has ended.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use callboard_base::http::body::{self, Body};
 use callboard_base::http::compression::{self, DecodeError};
 use callboard_base::http::held::HeldMemory;
+use callboard_engine::work::{OverBudget, REQUEST_STEPS};
 use callboard_ingress_core::fault::FlowFault;
 use callboard_ingress_core::message::{HttpMessage, MessageContent};
 use callboard_ingress_core::outside::CallError;
 use callboard_ingress_core::routing::RoutedEndpoint;
-use http::header::{HeaderValue, RETRY_AFTER};
+use http::header::CONTENT_ENCODING;
 use http::{HeaderMap, StatusCode};
 
 use super::outside::RequestOutside;
@@ -20,6 +23,8 @@ pub enum UnreadBody {
     Transfer(#[from] body::Error),
     #[error(transparent)]
     Coding(#[from] DecodeError),
+    #[error(transparent)]
+    Budget(#[from] OverBudget),
 }
 
 impl RequestOutside {
@@ -77,12 +82,26 @@ impl RequestOutside {
     ///
     /// It is larger than `limit`, ends too early, cannot be unpacked, or the node has no memory for it.
     pub async fn read(&self, body: Body, headers: &mut HeaderMap, limit: u64) -> Result<Bytes, UnreadBody> {
-        let memory = HeldMemory::unread();
+        let memory = Arc::new(HeldMemory::with_headroom());
         let whole = body.counted(memory.clone()).collect(limit).await?;
-        let decoded = compression::decode(headers, whole, limit)?;
-        memory.grow_to(decoded.len() as u64).map_err(body::Error::from)?;
+        memory.grow_to(whole.len() as u64).map_err(body::Error::from)?;
         self.memory.lock().push(memory);
-        Ok(decoded)
+        if headers.contains_key(CONTENT_ENCODING) { self.unpack(whole, headers, limit).await } else { Ok(whole) }
+    }
+
+    /// A small body can be a thousand times larger when it is unpacked, so this always leaves the workers.
+    async fn unpack(&self, packed: Bytes, headers: &mut HeaderMap, limit: u64) -> Result<Bytes, UnreadBody> {
+        let mut plain_headers = headers.clone();
+        let unpacking = self.compute().run(&self.user, REQUEST_STEPS, move |budget| {
+            let counted = packed.len();
+            let plain = compression::decode(&mut plain_headers, packed, limit)?;
+            let memory = budget.hold(plain.len().saturating_sub(counted) as u64)?;
+            Ok::<_, UnreadBody>((plain, plain_headers, memory))
+        });
+        let (plain, plain_headers, memory) = unpacking.await??;
+        *headers = plain_headers;
+        self.unpacked.lock().push(memory);
+        Ok(plain)
     }
 }
 
@@ -90,6 +109,7 @@ impl RequestOutside {
 fn of_client(error: UnreadBody) -> FlowFault {
     let refused = |status, code: &str| FlowFault::new(status, format!("protocol.http.{code}"), error.to_string());
     let error = match error {
+        UnreadBody::Budget(error) => return error.into(),
         UnreadBody::Coding(DecodeError::Damaged) => return refused(StatusCode::BAD_REQUEST, "DecompressionFailure"),
         UnreadBody::Coding(DecodeError::Unsupported) => {
             return refused(StatusCode::UNSUPPORTED_MEDIA_TYPE, "UnsupportedEncoding");
@@ -106,13 +126,7 @@ fn of_client(error: UnreadBody) -> FlowFault {
             let (status, text) = (StatusCode::BAD_REQUEST, format!("The body of the request cannot be read: {error}"));
             FlowFault::new(status, "messaging.adaptors.http.flow.UnexpectedEOFAtClient", text)
         }
-        body::Error::NoMemory(full) => {
-            let status = StatusCode::SERVICE_UNAVAILABLE;
-            let fault = FlowFault::unavailable("ServiceUnavailable", status, &full.to_string(), None);
-            let mut answer = fault.message();
-            answer.headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
-            FlowFault { answer: Some(Box::new(answer)), ..fault }
-        }
+        body::Error::NoMemory(full) => FlowFault::overloaded(&full.to_string()),
     }
 }
 
@@ -120,6 +134,7 @@ fn of_client(error: UnreadBody) -> FlowFault {
 pub fn of_answer(error: UnreadBody) -> CallError {
     let error = match error {
         UnreadBody::Coding(DecodeError::TooLarge) => body::Error::TooLarge,
+        UnreadBody::Budget(error) => return CallError::Refused(error.to_string()),
         UnreadBody::Coding(error) => return CallError::Broken(error.to_string()),
         UnreadBody::Transfer(error) => error,
     };

@@ -9,6 +9,7 @@ use callboard_base::clock;
 use callboard_base::http::body::{self, Body};
 use callboard_base::http::compression::accepts_gzip;
 use callboard_base::tasks::TaskKind;
+use callboard_engine::work::REQUEST_STEPS;
 use callboard_ingress_core::flow::{ClientRequest, FinishedFlow, run};
 use callboard_ingress_core::routing::RoutedEndpoint;
 use http::Response;
@@ -23,13 +24,18 @@ use super::traces::RequestTrace;
 impl RequestOutside {
     /// The answer of an endpoint, for a client or for another proxy.
     pub async fn run_flow(self: Arc<Self>, routed: &RoutedEndpoint, mut request: ClientRequest) -> Response<Body> {
-        let RoutedEndpoint { proxy, endpoint } = routed;
+        let proxy = &routed.proxy;
         request.is_traced = self.ingress.traces.wants(&proxy.name);
         let line = request.is_traced.then(|| format!("{} {}", request.message.verb, request.message.path));
         let is_head = request.message.verb == "HEAD";
         let wants_gzip = routed.entry().compresses.then(|| accepts_gzip(&request.message.headers) && !is_head);
         let started = clock::monotonic();
-        let finished = run(proxy, *endpoint, request, Arc::new(NodeClock), &*self).await;
+        let flow = self.compute().drive(&self.user, REQUEST_STEPS, |budget| {
+            let RoutedEndpoint { proxy, endpoint } = routed.clone();
+            let outside = self.clone();
+            Box::pin(async move { run(&proxy, endpoint, request, Arc::new(NodeClock), budget, &*outside).await })
+        });
+        let finished = flow.await;
         let trace = line.map(|request| RequestTrace {
             proxy: proxy.name.clone(),
             revision: proxy.revision,
@@ -70,7 +76,11 @@ impl RequestOutside {
             // A place is taken only after the answer was sent. Otherwise slow clients could use up all places.
             let trace = match ingress.after_answers.begin(finished.proxy_name()) {
                 Some(_running) => {
-                    let steps = finished.after_client(&*self).await.steps;
+                    let outside = self.clone();
+                    let flow = self.compute().drive(&self.user, REQUEST_STEPS, |budget| {
+                        Box::pin(async move { finished.after_client(budget, &*outside).await })
+                    });
+                    let steps = flow.await.steps;
                     trace.map(|trace| RequestTrace { steps, ..trace })
                 }
                 None => trace,

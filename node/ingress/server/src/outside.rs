@@ -7,14 +7,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_base::clock;
+use callboard_base::compute::ComputePool;
 use callboard_base::http::body::Body;
 use callboard_base::http::client::http1::{OPEN, SendError};
 use callboard_base::http::client::net::DialError;
 use callboard_base::http::error::ApiError;
-use callboard_base::http::held::HeldMemory;
+use callboard_base::http::held::{HeldAnswer, HeldMemory};
 use callboard_base::http::internal_headers;
 use callboard_base::http::tunnel::{self, ClientTunnel};
 use callboard_base::tasks::TaskKind;
+use callboard_engine::work::WorkMemory;
 use callboard_ingress_core::directory::ClientDirectory;
 use callboard_ingress_core::fault::FlowFault;
 use callboard_ingress_core::flow::ClientRequest;
@@ -58,6 +60,8 @@ pub struct RequestOutside {
     pub ingress: Arc<Ingress>,
     pub served: Arc<ServedProxies>,
     pub client: ClientFacts,
+    /// Whose share of the compute pool this request takes: `proxy/` and the proxy that the client has called.
+    pub user: String,
     /// How many proxies have called each other for this request.
     pub depth: u8,
     pub hops: u32,
@@ -71,6 +75,8 @@ pub struct RequestOutside {
     pub websocket: Mutex<Option<OnUpgrade>>,
     /// The memory for the bodies that the flow has read.
     pub memory: Mutex<Vec<Arc<HeldMemory>>>,
+    /// The same for what these bodies have gained when they were unpacked.
+    pub unpacked: Mutex<Vec<WorkMemory>>,
     /// The process that has the objects which scripts have stored for later steps.
     pub script: Mutex<Option<ScriptLease>>,
 }
@@ -172,10 +178,34 @@ impl TokenStore for RequestOutside {
 }
 
 impl RequestOutside {
-    pub fn new(ingress: Arc<Ingress>, served: Arc<ServedProxies>, client: ClientFacts, depth: u8, hops: u32) -> Self {
+    pub fn new(
+        ingress: Arc<Ingress>,
+        served: Arc<ServedProxies>,
+        client: ClientFacts,
+        user: String,
+        hops: u32,
+    ) -> Self {
         let (request_body, answer_body, websocket) = (Mutex::default(), Mutex::default(), Mutex::default());
         let (memory, script, trace) = (Mutex::default(), Mutex::default(), TraceHeaders::default());
-        Self { ingress, served, client, depth, hops, trace, request_body, answer_body, websocket, memory, script }
+        Self {
+            ingress,
+            served,
+            client,
+            user,
+            depth: 0,
+            hops,
+            trace,
+            request_body,
+            answer_body,
+            websocket,
+            memory,
+            unpacked: Mutex::default(),
+            script,
+        }
+    }
+
+    pub fn compute(&self) -> &ComputePool {
+        self.ingress.context.tasks.compute()
     }
 
     /// What a map has under a key that no flow has written. It fails if this node lacks the named secret.
@@ -429,9 +459,9 @@ impl RequestOutside {
 
     /// The same without the bodies, for another call of this request.
     pub fn without_bodies(&self) -> Self {
-        let Self { ingress, served, client, depth, hops, trace, .. } = self;
-        let other = Self::new(ingress.clone(), served.clone(), client.clone(), *depth, *hops);
-        Self { trace: trace.clone(), ..other }
+        let Self { ingress, served, client, user, depth, hops, trace, .. } = self;
+        let other = Self::new(ingress.clone(), served.clone(), client.clone(), user.clone(), *hops);
+        Self { depth: *depth, trace: trace.clone(), ..other }
     }
 
     /// The request with its body. The headers are moved out of the message.
@@ -444,7 +474,7 @@ impl RequestOutside {
             MessageContent::Whole(bytes) => Body::full(bytes.clone()),
             // Some receivers need the whole body in memory.
             MessageContent::Streamed => {
-                let memory = HeldMemory::unread();
+                let memory = Arc::new(HeldMemory::with_headroom());
                 self.memory.lock().push(memory.clone());
                 self.request_body.lock().take().unwrap_or_default().counted(memory)
             }
@@ -470,7 +500,8 @@ impl RequestOutside {
         strip(&mut message.headers, is_head && message.content == MessageContent::Absent);
         let mut response = Response::new(match message.content {
             MessageContent::Absent => Body::empty(),
-            MessageContent::Whole(bytes) => Body::full(bytes),
+            // A slow client keeps it after the flow has ended.
+            MessageContent::Whole(bytes) => Body::full(HeldAnswer::hold(bytes, None)),
             MessageContent::Streamed => self.answer_body.lock().take().unwrap_or_default(),
         });
         *response.status_mut() = message.status;

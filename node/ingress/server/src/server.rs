@@ -121,7 +121,8 @@ impl IngressServer {
             host: host.clone(),
             network: Some(network),
         };
-        let mut outside = RequestOutside::new(self.ingress.clone(), served.clone(), client.clone(), 0, hops);
+        let user = ["proxy/", &routed.proxy.name].concat();
+        let mut outside = RequestOutside::new(self.ingress.clone(), served.clone(), client.clone(), user, hops);
         if tunnel::is_wanted(&request) {
             *outside.websocket.lock() = Some(hyper::upgrade::on(&mut request));
         }

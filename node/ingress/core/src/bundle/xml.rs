@@ -2,10 +2,13 @@
 //!
 //! Documents with a DTD are refused, since a DTD can define entities that grow without limit or read other files.
 
+use callboard_engine::work::{NODE_STEPS, WorkBudget, WorkMemory};
 use uppsala::{Document, NodeId, NodeKind, Parser};
 
-/// The deepest nesting of elements.
-const MAX_DEPTH: u32 = 64;
+use crate::xml_shape::{MAX_DEPTH, XmlShape};
+
+/// The bytes of an element in this tree, and in a JSON tree that is made from it.
+const ELEMENT_BYTES: u64 = 512;
 /// The content of this element may be XML. Then it is kept as text.
 const LITERAL: &str = "Payload";
 
@@ -30,20 +33,29 @@ impl XmlElement {
     ///
     /// The text is no XML document, or has a DTD.
     pub fn of_bundle(text: &str) -> Result<Self, String> {
-        Self::parse_with(text, Some(LITERAL))
+        Ok(Self::parse_with(text, Some(LITERAL), &WorkBudget::default())?.0)
     }
 
     /// As [`XmlElement::of_bundle`], for a document that is not part of a bundle.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        Self::parse_with(text, None)
+        Ok(Self::of_message(text, &WorkBudget::default())?.0)
     }
 
-    fn parse_with(text: &str, literal: Option<&str>) -> Result<Self, String> {
+    /// As [`XmlElement::parse`], within a budget. Keep the memory as long as the tree.
+    pub(crate) fn of_message(text: &str, budget: &WorkBudget) -> Result<(Self, [WorkMemory; 2]), String> {
+        Self::parse_with(text, None, budget)
+    }
+
+    fn parse_with(text: &str, literal: Option<&str>, budget: &WorkBudget) -> Result<(Self, [WorkMemory; 2]), String> {
         let text = without_late_prolog(text);
+        let (shape, of_parser) = XmlShape::paid(&text, budget).map_err(|error| error.to_string())?;
+        let paid = budget.spend(4 * NODE_STEPS * shape.nodes);
+        let of_tree = paid.and_then(|()| budget.hold(2 * text.len() as u64 + ELEMENT_BYTES * shape.nodes));
+        let memory = [of_parser, of_tree.map_err(|error| error.to_string())?];
         let parser = Parser::with_namespace_aware(false).with_max_depth(MAX_DEPTH).with_forbid_dtd(true);
-        let document = parser.parse(&text).map_err(|error| error.to_string())?;
+        let document = parser.parse(shape.text).map_err(|error| error.to_string())?;
         let root = document.document_element().ok_or("the document has no element")?;
-        Ok(read(&document, root, literal))
+        Ok((read(&document, root, literal, &mut LineCounter::default()), memory))
     }
 
     /// The first child with this name.
@@ -117,7 +129,23 @@ fn without_late_prolog(text: &str) -> String {
     format!("{}{}{}", &text[..begin], "\n".repeat(lines), &text[end..])
 }
 
-fn read(document: &Document<'_>, id: NodeId, literal: Option<&str>) -> XmlElement {
+/// Finds the lines of elements in the order of the document. The library would count from the start for each one.
+#[derive(Default)]
+struct LineCounter {
+    position: usize,
+    breaks: usize,
+}
+
+impl LineCounter {
+    fn line_of(&mut self, document: &Document<'_>, id: NodeId) -> usize {
+        let start = document.node_range(id).map_or(self.position, |range| range.start);
+        self.breaks += document.input_text().get(self.position..start).unwrap_or_default().matches('\n').count();
+        self.position = start;
+        self.breaks + 1
+    }
+}
+
+fn read(document: &Document<'_>, id: NodeId, literal: Option<&str>, lines: &mut LineCounter) -> XmlElement {
     let Some(element) = document.element(id) else { return XmlElement::default() };
     let mut read_element = XmlElement {
         name: element.name.prefixed_name().into_owned(),
@@ -131,7 +159,7 @@ fn read(document: &Document<'_>, id: NodeId, literal: Option<&str>) -> XmlElemen
             .iter()
             .map(|(prefix, uri)| (prefix.clone().into_owned(), uri.clone().into_owned()))
             .collect(),
-        line: document.node_line(id),
+        line: lines.line_of(document, id),
         ..XmlElement::default()
     };
     let children = document.children(id);
@@ -140,9 +168,10 @@ fn read(document: &Document<'_>, id: NodeId, literal: Option<&str>) -> XmlElemen
         read_element.text = children.iter().map(|child| document.node_to_xml(*child)).collect();
         return read_element;
     }
+    read_element.children.reserve_exact(children.iter().copied().filter(is_element).count());
     for child in children {
         match document.node_kind(child) {
-            Some(NodeKind::Element(_)) => read_element.children.push(read(document, child, literal)),
+            Some(NodeKind::Element(_)) => read_element.children.push(read(document, child, literal, lines)),
             Some(NodeKind::Text(text) | NodeKind::CData(text)) => read_element.text.push_str(text),
             Some(
                 NodeKind::Document
@@ -166,6 +195,13 @@ mod tests {
         let root = XmlElement::parse(text).unwrap();
         assert_eq!((&*root.name, root.attribute("x"), root.text_of("B")), ("A", Some("1"), Some("b && c")));
         assert_eq!((root.text_of("C"), root.trimmed()), (Some("<d>"), "a  z"));
+    }
+
+    #[test]
+    fn elements_know_their_lines() {
+        let root = XmlElement::parse("<a>\n<b\n><c/></b>\n\n<d/></a>").unwrap();
+        let [b, d] = &*root.children else { panic!("{root:?}") };
+        assert_eq!([root.line, b.line, b.children[0].line, d.line], [1, 2, 3, 5]);
     }
 
     #[test]

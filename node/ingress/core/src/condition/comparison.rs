@@ -1,10 +1,11 @@
 //! One comparison of a condition, in all readings of the request.
 
 use callboard_engine::policy::path_readings::folded;
+use callboard_engine::work::{INLINE_BYTES, OverBudget, WorkBudget};
 
 use super::readings::{RequestName, RequestReadings};
 use super::{CompareOperator, ConditionOperand, UndecidedCondition, ValueMatcher};
-use crate::extract::java_regex::TooManySteps;
+use crate::extract::java_regex::pay_for_pattern;
 use crate::message::HttpMessage;
 use crate::message::host::host_name;
 use crate::variable::{FlowState, FlowValue, VariableId};
@@ -27,6 +28,7 @@ struct TextRule<'a> {
     operator: CompareOperator,
     is_left: bool,
     other: &'a FlowValue,
+    budget: &'a WorkBudget,
 }
 
 impl ValueComparison {
@@ -36,13 +38,18 @@ impl ValueComparison {
     pub fn new(left: ConditionOperand, operator: CompareOperator, right: ConditionOperand) -> Result<Self, String> {
         let mut comparison = Self { left, operator, right, matcher: None, folded_matcher: None };
         if let ConditionOperand::Literal(Some(pattern)) = &comparison.right
-            && matches!(operator, CompareOperator::Matches | CompareOperator::JavaRegex | CompareOperator::MatchesPath)
+            && has_pattern(operator)
         {
             let pattern = pattern.to_text();
             comparison.matcher = Some(ValueMatcher::new(operator, &pattern)?);
             comparison.folded_matcher = Some(ValueMatcher::new(operator, &folded_pattern(operator, &pattern))?);
         }
         Ok(comparison)
+    }
+
+    /// Whether it can take long even for short values.
+    pub fn is_costly(&self) -> bool {
+        has_pattern(self.operator) && self.matcher.as_ref().is_none_or(ValueMatcher::is_costly)
     }
 
     /// The readings in which it holds.
@@ -64,7 +71,7 @@ impl ValueComparison {
             let (Some((variable, text)), Some(other)) = (operand.variable_text(value.as_ref()), other) else {
                 continue;
             };
-            let rule = TextRule { comparison: self, operator, is_left, other };
+            let rule = TextRule { comparison: self, operator, is_left, other, budget: &state.budget };
             if let Some(path) = &state.facts.unclear_path {
                 path.check(text, |text| rule.holds(text) == Ok(true))?;
             }
@@ -78,7 +85,9 @@ impl ValueComparison {
         Ok(match of_name {
             Some(readings) if is_negated => !readings,
             Some(readings) => readings,
-            None => RequestReadings::ALL.when(compare(self.operator, left, right, self.matcher.as_ref())?),
+            None => {
+                RequestReadings::ALL.when(compare(self.operator, left, right, self.matcher.as_ref(), &state.budget)?)
+            }
         })
     }
 }
@@ -120,7 +129,7 @@ impl TextRule<'_> {
         if others.next().is_some() { Err(UndecidedCondition::Readings) } else { Ok(readings) }
     }
 
-    fn of_host(&self, host: &str) -> Result<RequestReadings, TooManySteps> {
+    fn of_host(&self, host: &str) -> Result<RequestReadings, OverBudget> {
         let name = host_name(host);
         // The client chooses the port in its header, so it may have left out the one that the rule names.
         let rule = self.other.to_text();
@@ -130,8 +139,8 @@ impl TextRule<'_> {
             | RequestReadings::ANY_PORT.when(self.holds_in_any_case(&with_port_of_rule)?))
     }
 
-    fn of_path(&self, text: &str) -> Result<RequestReadings, TooManySteps> {
-        let by_case = |text: &str| -> Result<_, TooManySteps> {
+    fn of_path(&self, text: &str) -> Result<RequestReadings, OverBudget> {
+        let by_case = |text: &str| -> Result<_, OverBudget> {
             let exact = (!RequestReadings::ANY_CASE).when(self.holds(text)?);
             Ok(exact | RequestReadings::ANY_CASE.when(self.holds_in_any_case(text)?))
         };
@@ -153,11 +162,11 @@ impl TextRule<'_> {
         names_path && self.operator != CompareOperator::StartsWith
     }
 
-    fn holds(&self, text: &str) -> Result<bool, TooManySteps> {
+    fn holds(&self, text: &str) -> Result<bool, OverBudget> {
         self.compare_with(text, self.other.clone(), self.comparison.matcher.as_ref())
     }
 
-    fn holds_in_any_case(&self, text: &str) -> Result<bool, TooManySteps> {
+    fn holds_in_any_case(&self, text: &str) -> Result<bool, OverBudget> {
         let matcher = self.comparison.folded_matcher.as_ref();
         let other = if let (FlowValue::Text(other), None) = (self.other, matcher) {
             FlowValue::Text(folded_pattern(self.operator, other))
@@ -171,13 +180,17 @@ impl TextRule<'_> {
             || self.compare_with(&small, other, matcher)?)
     }
 
-    fn compare_with(&self, text: &str, other: FlowValue, matcher: Option<&ValueMatcher>) -> Result<bool, TooManySteps> {
+    fn compare_with(&self, text: &str, other: FlowValue, matcher: Option<&ValueMatcher>) -> Result<bool, OverBudget> {
         if self.is_left {
-            compare(self.operator, Some(text.into()), Some(other), matcher)
+            compare(self.operator, Some(text.into()), Some(other), matcher, self.budget)
         } else {
-            compare(self.operator, Some(other), Some(text.into()), matcher)
+            compare(self.operator, Some(other), Some(text.into()), matcher, self.budget)
         }
     }
+}
+
+fn has_pattern(operator: CompareOperator) -> bool {
+    matches!(operator, CompareOperator::Matches | CompareOperator::JavaRegex | CompareOperator::MatchesPath)
 }
 
 fn is_order(operator: CompareOperator) -> bool {
@@ -222,7 +235,8 @@ fn compare(
     left: Option<FlowValue>,
     right: Option<FlowValue>,
     matcher: Option<&ValueMatcher>,
-) -> Result<bool, TooManySteps> {
+    budget: &WorkBudget,
+) -> Result<bool, OverBudget> {
     use CompareOperator as Is;
     let (left, right) = match (left, right) {
         (Some(left), Some(right)) => (left, right),
@@ -243,11 +257,17 @@ fn compare(
         Is::Less => order(&left, &right).is_lt(),
         Is::LessOrEqual => order(&left, &right).is_le(),
         Is::Matches | Is::JavaRegex | Is::MatchesPath => match matcher {
-            Some(matcher) => matcher.matches(&left.to_text())?,
-            None => match ValueMatcher::new(operator, &right.to_text()) {
-                Ok(matcher) => matcher.matches(&left.to_text())?,
-                Err(_) => false,
-            },
+            Some(matcher) => matcher.matches(&left.to_text(), budget)?,
+            None => {
+                let pattern = right.to_text();
+                if operator == Is::JavaRegex || pattern.len() > INLINE_BYTES {
+                    pay_for_pattern(&pattern, budget)?;
+                }
+                match ValueMatcher::new(operator, &pattern) {
+                    Ok(matcher) => matcher.matches(&left.to_text(), budget)?,
+                    Err(_) => false,
+                }
+            }
         },
     })
 }

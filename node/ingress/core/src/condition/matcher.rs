@@ -1,7 +1,9 @@
 //! Patterns of conditions. A value must match as a whole.
 
+use callboard_engine::work::{OverBudget, WorkBudget};
+
 use super::CompareOperator;
-use crate::extract::java_regex::{JavaRegex, TooManySteps};
+use crate::extract::java_regex::JavaRegex;
 use crate::extract::pattern::TextPattern;
 use crate::variable::VariableId;
 
@@ -41,11 +43,18 @@ impl ValueMatcher {
         }
     }
 
-    pub fn matches(&self, text: &str) -> Result<bool, TooManySteps> {
+    /// Whether a match can take long even for a short text.
+    pub fn is_costly(&self) -> bool {
+        matches!(self, Self::Regex(regex) if regex.is_costly())
+    }
+
+    pub fn matches(&self, text: &str, budget: &WorkBudget) -> Result<bool, OverBudget> {
         match self {
             Self::Glob(parts) => Ok(matches_glob(parts, text)),
-            Self::Regex(regex) => regex.is_match(text),
-            Self::Path(path) => Ok(path.captures(text).is_some()),
+            Self::Regex(regex) => regex.is_match(text, budget),
+            Self::Path(path) => {
+                budget.spend((path.segments() * text.len()) as u64).map(|()| path.captures(text).is_some())
+            }
         }
     }
 }

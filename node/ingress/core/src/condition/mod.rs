@@ -10,13 +10,13 @@ mod parse;
 mod readings;
 
 use callboard_engine::policy::path_readings::AmbiguousPath;
+use callboard_engine::work::OverBudget;
 use comparison::ValueComparison;
 use http::StatusCode;
 pub(crate) use matcher::ValueMatcher;
 pub use parse::{ConditionPrecedence, ParsedCondition, parse};
 pub(crate) use readings::{RequestName, RequestReadings};
 
-use crate::extract::java_regex::TooManySteps;
 use crate::fault::FlowFault;
 use crate::variable::{FlowState, FlowValue, VariableId};
 
@@ -26,7 +26,7 @@ pub(crate) enum UndecidedCondition {
     #[error(transparent)]
     Path(#[from] AmbiguousPath),
     #[error(transparent)]
-    Steps(#[from] TooManySteps),
+    Budget(#[from] OverBudget),
     #[error("Servers may read the path, the verb or the host of this request in different ways")]
     Readings,
 }
@@ -38,9 +38,7 @@ impl From<UndecidedCondition> for FlowFault {
             UndecidedCondition::Readings => {
                 Self::new(StatusCode::BAD_REQUEST, "protocol.http.AmbiguousRequest", undecided.to_string())
             }
-            UndecidedCondition::Steps(error) => {
-                Self::new(StatusCode::INTERNAL_SERVER_ERROR, "messaging.runtime.ConditionFailed", error.to_string())
-            }
+            UndecidedCondition::Budget(error) => error.into(),
         }
     }
 }

@@ -141,7 +141,9 @@ impl ConditionParser<'_> {
             }
             (operand, _) => operand,
         };
-        let compared = FlowCondition::Compare(Box::new(ValueComparison::new(left, operator, right)?));
+        let comparison = ValueComparison::new(left, operator, right)?;
+        self.names.is_costly |= comparison.is_costly();
+        let compared = FlowCondition::Compare(Box::new(comparison));
         Ok(if is_negated { FlowCondition::Not(Box::new(compared)) } else { compared })
     }
 

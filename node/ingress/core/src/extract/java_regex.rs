@@ -1,25 +1,35 @@
 //! Regular expressions of bundles, which are written for Java.
 //!
 //! Most of them run in linear time. Look-around and back-references need backtracking. A client chooses the text, so
-//! the length of the text and the number of steps have limits. A search runs on the thread that serves all requests.
+//! the length of the text and the number of steps have limits. Linear time also grows with the size of the expression,
+//! so a long text is searched in a child process.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+
+use callboard_engine::work::{INLINE_BYTES, OverBudget, WorkBudget};
+use parking_lot::Mutex;
+
+use super::isolated::IsolatedEvaluation;
 
 /// The largest compiled expression, in bytes. A request may wait while it is compiled.
 const REGEX_BYTES: usize = 1 << 20;
 /// How often one search may backtrack.
 const MAX_STEPS: usize = 10_000;
-/// The longest text for backtracking, in bytes. One step may read the whole text, and other requests wait meanwhile.
+/// The longest text for backtracking, in bytes. One step may read the whole text.
 const LONGEST_TEXT: usize = 4 << 10;
-/// The most matches that are replaced with backtracking. The search for each one has its own steps.
-const MAX_MATCHES: usize = 500;
 /// The most instructions of an expression that backtracks.
 const MAX_INSTRUCTIONS: usize = 10_000;
-
-/// A search has ended without a result. The caller must not take this for "no match".
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a regular expression needs too many steps")]
-pub struct TooManySteps;
+/// How many expressions that requests have chosen are kept. Each can hold some MiB.
+const MAX_CACHED: usize = 16;
+/// The steps of a budget for each byte that a search reads.
+const BYTE_STEPS: usize = 16;
+/// A longer text is searched in a child process. A message that stays on a worker is shorter, also after decoding.
+const SMALL_SEARCH: usize = 4 * INLINE_BYTES;
+/// A replacement whose worst case reads and writes more bytes runs in a child process.
+const SMALL_REPLACEMENT: usize = 1 << 20;
+/// The steps of a budget to compile an expression that a request has chosen.
+const COMPILE_STEPS: u64 = 1 << 22;
 
 /// A compiled expression.
 #[derive(Debug, Clone)]
@@ -41,38 +51,74 @@ impl JavaRegex {
         builder.build().map(|built| Self::Backtracking(Arc::new(built))).map_err(|error| error.to_string())
     }
 
-    /// Whether a part of the text matches.
-    ///
-    /// # Errors
-    ///
-    /// The expression backtracks, and has reached a limit.
-    pub fn is_match(&self, text: &str) -> Result<bool, TooManySteps> {
+    /// As [`JavaRegex::new`]. Requests reuse a few patterns, so the compiled ones are kept.
+    pub fn cached(pattern: &str) -> Result<Self, String> {
+        static KNOWN: Mutex<BTreeMap<String, JavaRegex>> = Mutex::new(BTreeMap::new());
+        if let Some(known) = KNOWN.lock().get(pattern) {
+            return Ok(known.clone());
+        }
+        let made = Self::new(pattern)?;
+        let mut known = KNOWN.lock();
+        if known.len() >= MAX_CACHED {
+            known.clear();
+        }
+        known.insert(pattern.to_owned(), made.clone());
+        Ok(made)
+    }
+
+    /// Whether a search can take long even in a short text.
+    pub fn is_costly(&self) -> bool {
+        matches!(self, Self::Backtracking(_))
+    }
+
+    /// Whether a part of the text matches. The caller must not take an error for "no match".
+    pub fn is_match(&self, text: &str, budget: &WorkBudget) -> Result<bool, OverBudget> {
+        if text.len() > SMALL_SEARCH && !self.is_costly() {
+            let found = IsolatedEvaluation::Search { pattern: self.pattern() }.run(text, budget);
+            return found.map(|found| !found.is_empty()).map_err(|_| budget.fail(OverBudget::Steps));
+        }
+        budget.spend((BYTE_STEPS * (1 + text.len() + self.extra_work(text))) as u64)?;
+        self.is_match_here(text).map_err(|error| budget.fail(error))
+    }
+
+    pub(super) fn is_match_here(&self, text: &str) -> Result<bool, OverBudget> {
         match self {
             Self::Linear(regex) => Ok(regex.is_match(text)),
-            Self::Backtracking(regex) => regex.is_match(short(text)?).map_err(|_| TooManySteps),
+            Self::Backtracking(regex) => regex.is_match(short(text)?).map_err(|_| OverBudget::Steps),
         }
     }
 
     /// Replaces the first `count` matches, or all if it is 0. `with` names groups as `${1}`.
-    ///
-    /// # Errors
-    ///
-    /// As [`JavaRegex::is_match`].
-    pub fn replace(&self, text: &str, count: usize, with: &str) -> Result<String, TooManySteps> {
+    pub fn replace(&self, text: &str, count: usize, with: &str, budget: &WorkBudget) -> Result<String, OverBudget> {
+        // Each position can have a match, whose search reads the rest of the text.
+        let worst = (text.len() + 1).saturating_mul(text.len() + with.len());
+        if worst > SMALL_REPLACEMENT || self.is_costly() {
+            let evaluation = IsolatedEvaluation::Replace { pattern: self.pattern(), count, with: with.to_owned() };
+            return evaluation.run(text, budget).map(String::from_iter).map_err(|_| budget.fail(OverBudget::Steps));
+        }
+        budget.spend(worst as u64)?;
+        self.replace_here(text, count, with)
+    }
+
+    pub(super) fn replace_here(&self, text: &str, count: usize, with: &str) -> Result<String, OverBudget> {
         let replaced = match self {
             Self::Linear(regex) => regex.replacen(text, count, with),
             Self::Backtracking(regex) => {
-                if count == 0 && regex.find_iter(short(text)?).nth(MAX_MATCHES).is_some() {
-                    return Err(TooManySteps);
-                }
-                regex.try_replacen(short(text)?, count, with).map_err(|_| TooManySteps)?
+                regex.try_replacen(short(text)?, count, with).map_err(|_| OverBudget::Steps)?
             }
         };
         Ok(replaced.into_owned())
     }
 
-    /// What backtracking may add to a search, in bytes that are read. A caller with many texts must limit the sum.
-    pub fn extra_work(&self, text: &str) -> usize {
+    fn pattern(&self) -> String {
+        match self {
+            Self::Linear(regex) => regex.as_str().to_owned(),
+            Self::Backtracking(regex) => regex.as_str().to_owned(),
+        }
+    }
+
+    /// What backtracking may add to a search, in bytes that are read.
+    fn extra_work(&self, text: &str) -> usize {
         match self {
             Self::Linear(_) => 0,
             Self::Backtracking(_) => 2 * MAX_STEPS + text.len().min(LONGEST_TEXT).pow(2) / 2,
@@ -88,23 +134,38 @@ impl JavaRegex {
     }
 }
 
-fn short(text: &str) -> Result<&str, TooManySteps> {
-    if text.len() > LONGEST_TEXT { Err(TooManySteps) } else { Ok(text) }
+/// Pays for an expression that a request has chosen, before it is compiled.
+pub fn pay_for_pattern(pattern: &str, budget: &WorkBudget) -> Result<(), OverBudget> {
+    OverBudget::at_most(pattern.len() as u64, LONGEST_TEXT as u64, "bytes in an expression")
+        .map_err(|error| budget.fail(error))?;
+    budget.spend(COMPILE_STEPS)
+}
+
+fn short(text: &str) -> Result<&str, OverBudget> {
+    OverBudget::at_most(text.len() as u64, LONGEST_TEXT as u64, "bytes for a pattern that backtracks").map(|()| text)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::work::budget;
 
     #[test]
     fn look_around_works_within_its_limits() {
         let regex = |pattern: &str| JavaRegex::new(pattern).unwrap();
-        let public = regex("^/(?!admin).*$");
-        assert_eq!([public.is_match("/shop"), public.is_match("/admin")], [Ok(true), Ok(false)]);
-        assert_eq!(regex(r"(\d)(?=\d{2})").replace("12345", 0, "${1}.").as_deref(), Ok("1.2.3.45"));
-        let long = "/".repeat(LONGEST_TEXT + 1);
-        assert_eq!([public.is_match(&long), regex("^/+$").is_match(&long)], [Err(TooManySteps), Ok(true)]);
-        assert_eq!(regex("a(?!b)").replace(&"a".repeat(MAX_MATCHES + 1), 0, ""), Err(TooManySteps));
+        let is_public = |path: &str| regex("^/(?!admin).*$").is_match(path, &budget()).ok();
+        assert_eq!(["/shop", "/admin", &"/".repeat(LONGEST_TEXT + 1)].map(is_public), [Some(true), Some(false), None]);
+        assert_eq!(regex(r"(\d)(?=\d{2})").replace("12345", 0, "${1}.", &budget()).as_deref(), Ok("1.2.3.45"));
         assert!(JavaRegex::new("(").is_err());
+    }
+
+    #[test]
+    fn a_long_text_gives_the_same_results_as_a_short_one() {
+        let regex = JavaRegex::new("(?i)B$").unwrap();
+        for length in [1, SMALL_SEARCH] {
+            let text = |end: &str| "a".repeat(length) + end;
+            assert_eq!(["b", "c"].map(|end| regex.is_match(&text(end), &budget())), [Ok(true), Ok(false)]);
+            assert_eq!(regex.replace(&text("b"), 0, "c", &budget()), Ok(text("c")));
+        }
     }
 }

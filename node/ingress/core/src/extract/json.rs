@@ -1,13 +1,42 @@
 //! JSONPath (RFC 9535), also in the spellings that bundles use: `$.a.b`, `$.[0].lat`, `list[*].x`.
 
+use callboard_engine::work::{OverBudget, WorkBudget, WorkMemory};
 use serde_json::Value;
 use serde_json_path::JsonPath;
 
-use super::LimitedText;
+use super::error::ReadError;
+use super::isolated::{IsolatedEvaluation, JsonResult};
+use super::limited::{self, LimitedText};
+
+/// In bytes. A request may choose a part of the path.
+const LONGEST_PATH: usize = 4 << 10;
+/// Of brackets and parentheses. The time of the path's parser is exponential in it.
+const MAX_NESTING: usize = 7;
+
+/// A parsed message. Its tree counts as body memory.
+pub struct JsonDocument<'a> {
+    pub root: Value,
+    text: &'a str,
+    budget: WorkBudget,
+    _memory: WorkMemory,
+}
+
+impl<'a> JsonDocument<'a> {
+    /// Its queries use the same budget.
+    pub fn parse(text: &'a str, budget: &WorkBudget) -> Result<Self, ReadError> {
+        let memory = budget.hold_json(text.as_bytes())?;
+        let root = serde_json::from_str(text).map_err(ReadError::invalid)?;
+        Ok(Self { root, text, budget: budget.clone(), _memory: memory })
+    }
+}
 
 #[derive(Debug, Clone)]
 pub struct JsonQuery {
+    /// As the bundle writes it.
+    text: String,
     path: JsonPath,
+    /// It may visit a value many times, so its cost is not known in advance.
+    pub is_costly: bool,
     /// It can find one value at most.
     is_definite: bool,
     /// The path ends with `length()`: the result is the number of items, members or characters.
@@ -54,6 +83,7 @@ impl JsonQuery {
     ///
     /// The text is no JSONPath.
     pub fn parse(text: &str) -> Result<Self, String> {
+        let written = text.to_owned();
         let (text, counts) = match text.trim().strip_suffix(".length()") {
             Some(counted) => (counted, true),
             None => (text.trim(), false),
@@ -62,33 +92,52 @@ impl JsonQuery {
             return Err(format!("{text}: the only function is length()"));
         }
         let path = standard(text);
+        if path.len() > LONGEST_PATH || nesting(&path) > MAX_NESTING {
+            return Err(format!(
+                "{text:.40}: a path has at most {LONGEST_PATH} bytes and {MAX_NESTING} levels of brackets"
+            ));
+        }
         let is_definite = is_single(&path);
+        let is_costly = path.contains(['?', ',']) || path.matches("..").count() > 1;
         let parsed = JsonPath::parse(&path).map_err(|error| format!("{text}: {}", error.message()))?;
-        Ok(Self { path: parsed, is_definite, counts, object_filter: ObjectFilter::of(&path).map(Box::new) })
-    }
-
-    /// What the path finds, as text. If the path can find several values, this is a JSON array, even for one value.
-    /// `None`: the path finds nothing or null, or the text would be too large.
-    pub fn text_in(&self, document: &Value) -> Option<String> {
-        self.with_found(document, |all, is_definite| {
-            if is_definite || self.counts || all.is_empty() {
-                return self.first_of(all);
-            }
-            // `..` returns a nested value once for each level above it, so the result can be very large.
-            let mut text = LimitedText::default();
-            serde_json::to_writer(&mut text, all).ok()?;
-            Some(text.into_text())
+        Ok(Self {
+            text: written,
+            path: parsed,
+            is_costly,
+            is_definite,
+            counts,
+            object_filter: ObjectFilter::of(&path).map(Box::new),
         })
     }
 
-    /// The first value that the path finds.
-    pub fn first_in(&self, document: &Value) -> Option<String> {
-        self.with_found(document, |all, _| self.first_of(all))
+    /// The one result. `None`: the path finds nothing or null, or is over the budget.
+    pub fn text_in(&self, document: &JsonDocument<'_>, wanted: JsonResult) -> Option<String> {
+        self.find(document, wanted).ok()?.pop()
     }
 
-    /// `read` gets each value that the path finds as a text, one after another.
-    pub fn with_texts<T>(&self, document: &Value, read: impl FnOnce(&mut dyn Iterator<Item = String>) -> T) -> T {
-        self.with_found(document, |all, _| read(&mut all.iter().copied().filter_map(text_of)))
+    pub fn find(&self, document: &JsonDocument<'_>, wanted: JsonResult) -> Result<Vec<String>, ReadError> {
+        let JsonDocument { root, text, budget, .. } = document;
+        if self.is_costly {
+            return IsolatedEvaluation::JsonPath { path: self.text.clone(), wanted }.run(text, budget);
+        }
+        budget.spend(if self.is_definite { 0 } else { 4 * text.len() as u64 })?;
+        Ok(self.find_here(root, wanted, budget)?)
+    }
+
+    pub(super) fn find_here(
+        &self,
+        root: &Value,
+        wanted: JsonResult,
+        budget: &WorkBudget,
+    ) -> Result<Vec<String>, OverBudget> {
+        // `..` returns a nested value once for each level above it, so the result can be very large.
+        self.with_found(root, |all, is_definite| match wanted {
+            JsonResult::Each => limited::collect(all.iter().copied().filter_map(text_of), budget),
+            JsonResult::All if !is_definite && !self.counts && !all.is_empty() => {
+                Ok(vec![LimitedText::of_json(&all, budget)?])
+            }
+            JsonResult::All | JsonResult::First => limited::collect(self.first_of(all), budget),
+        })
     }
 
     fn first_of(&self, all: &[&Value]) -> Option<String> {
@@ -129,25 +178,36 @@ fn text_of(value: &Value) -> Option<String> {
 
 /// Whether the path can find one value at most.
 fn is_single(path: &str) -> bool {
-    !path.contains("..") && !has_choice(path)
+    !path.contains("..") && !unquoted(path).any(|(_, letter)| ['*', '?', ',', ':'].contains(&letter))
 }
 
-/// Whether the path can select several members.
-fn has_choice(path: &str) -> bool {
+/// The characters outside of string literals, with their positions.
+fn unquoted(path: &str) -> impl Iterator<Item = (usize, char)> {
     let mut quote = None;
-    path.chars().any(|letter| match quote {
-        Some(open) => {
-            if letter == open {
-                quote = None;
-            }
-            false
+    let mut is_escaped = false;
+    path.char_indices().filter(move |(_, letter)| {
+        match (quote, *letter) {
+            (Some(_), _) if is_escaped => is_escaped = false,
+            (Some(_), '\\') => is_escaped = true,
+            (Some(open), letter) => quote = quote.filter(|_| letter != open),
+            (None, '\'' | '"') => quote = Some(*letter),
+            (None, _) => return true,
         }
-        None if letter == '\'' || letter == '"' => {
-            quote = Some(letter);
-            false
-        }
-        None => ['*', '?', ',', ':'].contains(&letter),
+        false
     })
+}
+
+/// The deepest nesting of brackets and parentheses.
+fn nesting(path: &str) -> usize {
+    let depths = unquoted(path).scan(0_usize, |depth, (_, letter)| {
+        match letter {
+            '[' | '(' => *depth += 1,
+            ']' | ')' => *depth = depth.saturating_sub(1),
+            _ => {}
+        }
+        Some(*depth)
+    });
+    depths.max().unwrap_or(0)
 }
 
 /// The path as the standard (RFC 9535) spells it.
@@ -190,16 +250,13 @@ fn is_plain(name: &str) -> bool {
 
 /// The position after the closing bracket. The text begins with the opening one.
 fn end_of_bracket(text: &str) -> usize {
-    let (mut depth, mut quote) = (0_usize, None);
-    for (at, letter) in text.char_indices() {
-        match (quote, letter) {
-            (Some(open), _) if letter == open => quote = None,
-            (Some(_), _) => {}
-            (None, '\'' | '"') => quote = Some(letter),
-            (None, '[') => depth += 1,
-            (None, ']') if depth <= 1 => return at + 1,
-            (None, ']') => depth -= 1,
-            (None, _) => {}
+    let mut depth = 0_usize;
+    for (at, letter) in unquoted(text) {
+        match letter {
+            '[' => depth += 1,
+            ']' if depth <= 1 => return at + 1,
+            ']' => depth -= 1,
+            _ => {}
         }
     }
     text.len()
@@ -210,6 +267,12 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    fn text_in(path: &str, document: &Value) -> Option<String> {
+        let text = document.to_string();
+        let document = JsonDocument::parse(&text, &crate::testing::work::budget()).unwrap();
+        JsonQuery::parse(path).unwrap().text_in(&document, JsonResult::All)
+    }
 
     #[test]
     fn the_spellings_of_bundles_are_understood() {
@@ -238,12 +301,11 @@ mod tests {
             ("$.nothing", None),
             ("$.nothing[*]", None),
         ] {
-            let query = JsonQuery::parse(path).unwrap();
-            assert_eq!(query.text_in(&document).as_deref(), found, "{path}");
+            assert_eq!(text_in(path, &document).as_deref(), found, "{path}");
         }
-        assert_eq!(JsonQuery::parse("$.[0].lat").unwrap().text_in(&json!([{"lat": "1.2"}])).as_deref(), Some("1.2"));
-        assert_eq!(JsonQuery::parse("$").unwrap().text_in(&json!([1])).as_deref(), Some("[1]"));
-        for path in ["$.a[", "$[?]", "$.a[x y]", "$.n.sum()"] {
+        assert_eq!(text_in("$.[0].lat", &json!([{"lat": "1.2"}])).as_deref(), Some("1.2"));
+        assert_eq!(text_in("$", &json!([1])).as_deref(), Some("[1]"));
+        for path in ["$.a[", "$[?]", "$.a[x y]", "$.n.sum()", r"$[?@.a=='\'' && (((((((@.b)))))))]"] {
             assert!(JsonQuery::parse(path).is_err(), "{path}");
         }
     }

@@ -2,26 +2,67 @@
 
 use std::io;
 
-/// In bytes. It is a little more than the highest limit that a bundle can set for bodies.
-const LARGEST: usize = 32 << 20;
+use callboard_engine::work::{INLINE_BYTES, OverBudget, WorkBudget, WorkMemory};
 
-/// A text that does not grow over its limit.
+/// In bytes. It is a little more than the highest limit that a bundle can set for bodies.
+const LARGEST: u64 = 32 << 20;
+
+/// Pays for a result while it grows.
 #[derive(Debug)]
-pub struct LimitedText {
-    text: Vec<u8>,
-    limit: usize,
+pub struct ResultMeter<'a> {
+    budget: &'a WorkBudget,
+    bytes: u64,
+    /// It doubles, as the capacity of a vector does. Small results are free.
+    paid: u64,
+    memory: Vec<WorkMemory>,
 }
 
-impl Default for LimitedText {
-    fn default() -> Self {
-        Self { text: Vec::new(), limit: LARGEST }
+impl<'a> ResultMeter<'a> {
+    pub fn new(budget: &'a WorkBudget) -> Self {
+        Self { budget, bytes: 0, paid: INLINE_BYTES as u64, memory: Vec::new() }
+    }
+
+    pub fn add(&mut self, bytes: usize) -> Result<(), OverBudget> {
+        self.bytes += bytes as u64;
+        OverBudget::at_most(self.bytes, LARGEST, "bytes in a result").map_err(|error| self.budget.fail(error))?;
+        while self.paid < self.bytes {
+            self.budget.spend(self.paid)?;
+            self.memory.push(self.budget.hold(self.paid)?);
+            self.paid *= 2;
+        }
+        Ok(())
     }
 }
 
-impl LimitedText {
-    /// `None`: the text would be too large.
-    pub fn push(&mut self, more: &str) -> Option<()> {
-        io::Write::write_all(self, more.as_bytes()).ok()
+/// Collects texts that have the limit of one result together.
+pub fn collect(texts: impl IntoIterator<Item = String>, budget: &WorkBudget) -> Result<Vec<String>, OverBudget> {
+    let mut meter = ResultMeter::new(budget);
+    texts.into_iter().map(|text| meter.add(size_of::<String>() + text.len()).map(|()| text)).collect()
+}
+
+/// A text that does not grow over its limit.
+#[derive(Debug)]
+pub struct LimitedText<'a> {
+    text: Vec<u8>,
+    meter: ResultMeter<'a>,
+}
+
+impl<'a> LimitedText<'a> {
+    pub fn new(budget: &'a WorkBudget) -> Self {
+        Self { text: Vec::new(), meter: ResultMeter::new(budget) }
+    }
+
+    pub fn of_json(value: &impl serde::Serialize, budget: &'a WorkBudget) -> Result<String, OverBudget> {
+        let mut text = Self::new(budget);
+        // Only the budget can refuse a JSON value, and it keeps its error.
+        let _ = serde_json::to_writer(&mut text, value);
+        budget.check().map(|()| text.into_text())
+    }
+
+    pub fn push(&mut self, more: impl AsRef<[u8]>) -> Result<(), OverBudget> {
+        self.meter.add(more.as_ref().len())?;
+        self.text.extend_from_slice(more.as_ref());
+        Ok(())
     }
 
     pub fn into_text(self) -> String {
@@ -30,13 +71,9 @@ impl LimitedText {
     }
 }
 
-impl io::Write for LimitedText {
+impl io::Write for LimitedText<'_> {
     fn write(&mut self, more: &[u8]) -> io::Result<usize> {
-        if self.text.len() + more.len() > self.limit {
-            return Err(io::ErrorKind::FileTooLarge.into());
-        }
-        self.text.extend_from_slice(more);
-        Ok(more.len())
+        self.push(more).map(|()| more.len()).map_err(io::Error::other)
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -1,9 +1,19 @@
-//! Finds values in JSON, in XML and in texts with patterns.
+//! Finds values in JSON, in XML and in texts with patterns. Clients choose these inputs, so all work has a budget.
+//!
+//! A document is measured before its tree is built. A query whose cost follows from that measure pays it, and runs on
+//! the caller's thread. All others run in a child process (`isolated`).
 
+mod error;
+mod evaluator;
+mod isolated;
 pub(crate) mod java_regex;
 pub(crate) mod json;
 mod limited;
 pub(crate) mod pattern;
 pub mod xml;
+pub(crate) mod xslt;
 
-pub(crate) use limited::LimitedText;
+pub use error::ReadError;
+pub use evaluator::evaluate;
+pub(crate) use isolated::{JsonResult, XpathType};
+pub(crate) use limited::{LimitedText, ResultMeter};

@@ -1,28 +1,44 @@
 //! XPath 1.0 (W3C, 1999) in XML documents. Documents with a DTD are refused.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
+use callboard_engine::work::{WorkBudget, WorkMemory};
+use regex::Regex;
 use uppsala::{Document, Parser, XPathEvaluator, XPathValue};
 
-/// The deepest nesting of elements in a message.
-const MAX_DEPTH: u32 = 100;
-/// How many nodes one evaluation may visit.
-const MAX_VISITS: usize = 1 << 20;
+use super::error::ReadError;
+use super::isolated::{IsolatedEvaluation, XpathType};
+use super::limited;
+use crate::xml_shape::{MAX_DEPTH, XmlShape};
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum XpathType {
-    Text,
-    Boolean,
-    Number,
-    /// The element as XML.
-    Nodes,
+/// In bytes. The evaluator recurses for each operator, and a request may choose a part of the expression.
+const LONGEST_EXPRESSION: usize = 4 << 10;
+
+/// A path that only goes down. Its predicates are positions, or compare a child or a name with a literal.
+static PLAIN_PATH: LazyLock<Regex> = LazyLock::new(|| {
+    let name = r"(@?([A-Za-z_][\w.-]*:)?([A-Za-z_][\w.-]*|\*)|(text|name|local-name|last)\(\)|\.)";
+    let step = format!(r#"{name}(\[(\d+|{name}( *= *((?u:'[^']*'|"[^"]*")|\d+))?)\])*"#);
+    Regex::new(&format!("(?-u)^/?/?{step}(//?{step})*$")).expect("a constant pattern")
+});
+
+/// A parsed message. Its tree counts as body memory.
+pub struct XmlDocument<'a> {
+    pub(super) tree: Document<'a>,
+    shape: XmlShape<'a>,
+    budget: WorkBudget,
+    _memory: WorkMemory,
 }
 
 /// An XPath expression with its namespaces. Clones share the compiled expression.
 #[derive(Clone)]
 pub(crate) struct XmlQuery {
     expression: String,
+    namespaces: Vec<(String, String)>,
     evaluator: Arc<XPathEvaluator>,
+    /// `false`: the result is a number, a text or a boolean.
+    pub finds_nodes: bool,
+    /// Its cost is not known in advance.
+    pub is_costly: bool,
 }
 
 impl std::fmt::Debug for XmlQuery {
@@ -36,71 +52,97 @@ impl XmlQuery {
     ///
     /// The text is no XPath.
     pub fn parse(expression: &str, namespaces: &[(String, String)]) -> Result<Self, String> {
-        let mut evaluator = XPathEvaluator::new().with_max_node_visits(MAX_VISITS);
+        let expression = expression.trim();
+        if expression.len() > LONGEST_EXPRESSION {
+            return Err(format!("{expression:.40}: an XPath has at most {LONGEST_EXPRESSION} bytes"));
+        }
+        let mut evaluator = XPathEvaluator::new();
         for (prefix, uri) in namespaces {
             evaluator.add_namespace(prefix, uri);
         }
-        let query = Self { expression: expression.trim().to_owned(), evaluator: Arc::new(evaluator) };
         // The library checks an expression only when it evaluates it.
-        query.probe().map_err(|error| format!("{expression}: {error}"))?;
-        Ok(query)
+        let probe = parse("<a/>", &WorkBudget::default()).map_err(|error| error.to_string())?.tree;
+        let found = evaluator.evaluate(&probe, probe.root(), expression);
+        let found = found.map_err(|error| format!("{expression}: {error}"))?;
+        Ok(Self {
+            expression: expression.to_owned(),
+            namespaces: namespaces.to_vec(),
+            // The budget replaces the library's limit, whose error looks like that of a wrong expression.
+            evaluator: Arc::new(evaluator.with_max_node_visits(usize::MAX)),
+            finds_nodes: matches!(found, XPathValue::NodeSet(_)),
+            is_costly: expression.matches("//").count() > 1 || !PLAIN_PATH.is_match(expression),
+        })
     }
 
-    /// Whether the result is nodes of the document. `false`: it is a number, a text or a boolean.
-    pub(crate) fn finds_nodes(&self) -> bool {
-        self.probe() == Ok(true)
+    /// The one result. `None`: it finds nothing, or fails.
+    pub fn text_in(&self, document: &XmlDocument<'_>, wanted: XpathType) -> Option<String> {
+        self.find(document, wanted).ok()?.pop()
     }
 
-    fn probe(&self) -> Result<bool, String> {
-        let probe = parse("<a/>")?;
-        let found = self.evaluator.evaluate(&probe, probe.root(), &self.expression);
-        found.map(|found| matches!(found, XPathValue::NodeSet(_))).map_err(|error| error.to_string())
+    pub fn find(&self, document: &XmlDocument<'_>, wanted: XpathType) -> Result<Vec<String>, ReadError> {
+        if self.is_costly {
+            let Self { expression, namespaces, .. } = self.clone();
+            let evaluation = IsolatedEvaluation::XPath { expression, namespaces, wanted };
+            return evaluation.run(document.shape.text, &document.budget);
+        }
+        let passes = 1 + self.expression.matches('[').count() + self.expression.matches("/.").count();
+        document.budget.spend(passes as u64 * (document.shape.text_steps + 8 * document.shape.nodes))?;
+        self.find_here(document, wanted)
     }
 
-    /// The texts of all nodes that it finds, or its one value. `None`: the evaluation has reached its limit.
-    pub(crate) fn all_in(&self, document: &Document<'_>) -> Option<impl Iterator<Item = String>> {
-        let found = self.evaluator.evaluate(document, document.root(), &self.expression).ok()?;
-        let values = match &found {
-            XPathValue::NodeSet(nodes) => nodes.iter().map(|node| XPathValue::NodeSet(vec![*node])).collect(),
-            XPathValue::Boolean(_) | XPathValue::Number(_) | XPathValue::String(_) => vec![found],
-        };
-        Some(values.into_iter().map(move |value| value.to_string_value(document)))
-    }
-
-    /// `None`: it finds nothing.
-    pub(crate) fn text_in(&self, document: &Document<'_>, wanted: XpathType) -> Option<String> {
-        let found = self.evaluator.evaluate(document, document.root(), &self.expression).ok()?;
+    pub(super) fn find_here(&self, document: &XmlDocument<'_>, wanted: XpathType) -> Result<Vec<String>, ReadError> {
+        let tree = &document.tree;
+        let found = self.evaluator.evaluate(tree, tree.root(), &self.expression).map_err(ReadError::invalid)?;
         if let XPathValue::NodeSet(nodes) = &found {
-            let first = nodes.first()?;
-            if wanted == XpathType::Nodes && document.element(*first).is_some() {
-                return Some(document.node_to_xml(*first));
+            if wanted == XpathType::EachText || nodes.is_empty() {
+                let texts = nodes.iter().map(|node| XPathValue::NodeSet(vec![*node]).to_string_value(tree));
+                return Ok(limited::collect(texts, &document.budget)?);
+            }
+            if wanted == XpathType::Nodes && tree.element(nodes[0]).is_some() {
+                return Ok(limited::collect([tree.node_to_xml(nodes[0])], &document.budget)?);
             }
         }
-        Some(match wanted {
-            XpathType::Text | XpathType::Nodes => found.to_string_value(document),
+        Ok(vec![match wanted {
+            XpathType::Text | XpathType::EachText | XpathType::Nodes => found.to_string_value(tree),
             XpathType::Boolean => found.to_boolean().to_string(),
-            XpathType::Number => XPathValue::Number(found.to_number(document)).to_string_value(document),
-        })
+            XpathType::Number => XPathValue::Number(found.to_number(tree)).to_string_value(tree),
+        }])
     }
 }
 
+/// Parses a document. Its queries use the same budget.
+///
 /// # Errors
 ///
-/// The text is no XML document, or has a DTD.
-pub fn parse(text: &str) -> Result<Document<'_>, String> {
+/// The text is no XML document, has a DTD, or is over the budget.
+pub fn parse<'a>(text: &'a str, budget: &WorkBudget) -> Result<XmlDocument<'a>, ReadError> {
+    let (shape, memory) = XmlShape::paid(text.trim_start(), budget)?;
     let parser = Parser::new().with_max_depth(MAX_DEPTH).with_forbid_dtd(true);
-    let mut document = parser.parse(text.trim_start()).map_err(|error| error.to_string())?;
-    document.prepare_xpath();
-    Ok(document)
+    let mut tree = parser.parse(shape.text).map_err(ReadError::invalid)?;
+    tree.prepare_xpath();
+    Ok(XmlDocument { tree, shape, budget: budget.clone(), _memory: memory })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::work::budget;
+
+    #[test]
+    fn only_a_path_that_goes_down_has_a_known_cost() {
+        let is_costly = |expression: &str| XmlQuery::parse(expression, &[]).unwrap().is_costly;
+        for plain in ["/s:a/b[@id='ü']/text()", "//b[2]/@c", "/*[local-name() = \"a\"]//b[last()]"] {
+            assert!(!is_costly(plain), "{plain}");
+        }
+        for costly in ["//a//a", "//a[b=c]", "//a[..='x']", "//a[/r='x']", "//a/following::a", "concat(/,/)", "//a/.."]
+        {
+            assert!(is_costly(costly), "{costly}");
+        }
+    }
 
     #[test]
     fn expressions_find_texts_numbers_and_elements() {
-        let document = parse("<s:a xmlns:s='urn:s'><b id='1'>x</b><b id='2'>3</b></s:a>").unwrap();
+        let document = parse("<s:a xmlns:s='urn:s'><b id='1'>x</b><b id='2'>3</b></s:a>", &budget()).unwrap();
         let namespaces = [("p".to_owned(), "urn:s".to_owned())];
         for (expression, wanted, found) in [
             ("/p:a/b[@id='2']/text()", XpathType::Text, Some("3")),

@@ -92,5 +92,5 @@ fn a_condition_that_needs_too_many_steps_fails_the_request() {
         </FaultResponse></RaiseFault>";
     let proxy = TestBundle::of(&[]).with_policies(&[raise]).with_endpoint(flow).compile();
     let status = |value: &str| TestIngress::default().get(&proxy, "/p", &[("x", value)]).status.as_u16();
-    assert_eq!([status("ok"), status("no"), status(&"n".repeat(20_000))], [200, 403, 500]);
+    assert_eq!([status("ok"), status("no"), status(&"n".repeat(20_000))], [200, 403, 413]);
 }

@@ -1,5 +1,7 @@
 //! Fault rules: they may change the answer that the client gets after a fault.
 
+use callboard_engine::work::REQUEST_STEPS;
+use http::StatusCode;
 use http::header::{HeaderValue, RETRY_AFTER};
 
 use super::steps::{FlowStep, run_steps};
@@ -44,12 +46,27 @@ impl FaultRules {
         outside: &impl Outside,
         trace: &mut FlowTrace,
     ) -> HttpMessage {
-        // Fault rules have no time limit, because that of the request may have passed already.
+        let fault = of_budget(state).unwrap_or(fault);
+        // Fault rules have their own budget and no time limit, because those of the request may have ended already.
+        state.budget = state.budget.renewed(REQUEST_STEPS);
         state.facts.deadline = None;
         state.facts.is_error = true;
         state.set_ambient(VariableId::ERROR);
         state.facts.shortcut = None;
         enter(if self.is_plain { plain(fault, state) } else { fault }, state);
+        if !self.rules.is_empty() || self.default.is_some() {
+            self.apply(state, outside, trace).await;
+        }
+        // A rule that was cut short may have been the one that hides the answer of the target.
+        if let Err(error) = state.budget.check() {
+            return FlowFault::from(error).message();
+        }
+        let answer = state.message(VariableId::ERROR).cloned();
+        answer.unwrap_or_else(|| HttpMessage::response(StatusCode::INTERNAL_SERVER_ERROR))
+    }
+
+    async fn apply(&self, state: &mut FlowState, outside: &impl Outside, trace: &mut FlowTrace) {
+        let Ok(_) = state.checkpoint().await else { return };
         // The request has failed already, so a rule that depends on the reading of its path is left out.
         let holds = |rule: &&FaultRule, state: &FlowState| applies(rule.condition.as_ref(), state) == Ok(true);
         let chosen = self.rules.iter().find(|rule| holds(rule, state));
@@ -57,14 +74,11 @@ impl FaultRules {
             Some(rule) => rule.run(state, outside, trace).await,
             None => RuleEnd::Done,
         };
+        let Ok(_) = state.checkpoint().await else { return };
         let runs_default = chosen.is_none() || (self.always_runs_default && ended == RuleEnd::Done);
         if let Some(rule) = self.default.as_ref().filter(|rule| runs_default && holds(rule, state)) {
             rule.run(state, outside, trace).await;
         }
-        state
-            .message(VariableId::ERROR)
-            .cloned()
-            .unwrap_or_else(|| HttpMessage::response(http::StatusCode::INTERNAL_SERVER_ERROR))
     }
 }
 
@@ -80,6 +94,19 @@ impl FaultRule {
             Err(_) => RuleEnd::Done,
         }
     }
+}
+
+/// If the budget has ended, this is the fault. In a response flow the client is not its cause.
+fn of_budget(state: &FlowState) -> Option<FlowFault> {
+    let error = state.budget.check().err()?;
+    let mut fault = FlowFault::from(error);
+    if !error.is_transient()
+        && state.facts.target.is_some()
+        && state.resolve(VariableId::MESSAGE) == VariableId::RESPONSE
+    {
+        fault.status = StatusCode::BAD_GATEWAY;
+    }
+    Some(fault)
 }
 
 /// The fault of a route. If a limit has caused it, it says after how many seconds the client may try again.

@@ -26,6 +26,8 @@ pub use run::{ClientRequest, FinishedFlow, run};
 #[cfg(test)]
 mod answers_test;
 #[cfg(test)]
+mod budget_test;
+#[cfg(test)]
 mod callout_test;
 #[cfg(test)]
 mod pipeline_test;

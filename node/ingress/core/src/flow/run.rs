@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_engine::work::{OverBudget, WorkBudget};
 use http::StatusCode;
 use http::header::{ACCEPT_ENCODING, AUTHORIZATION, CONTENT_ENCODING, CONTENT_LENGTH, COOKIE};
 
@@ -24,6 +25,8 @@ use crate::variable::{FlowState, VariableId};
 
 /// How long the target may take for a body that streams, and for the head of its answer.
 const LONGEST_UPLOAD: Duration = Duration::from_secs(24 * 3_600);
+/// Of a form that the node has read.
+const MAX_FORM_PARAMETERS: u64 = 100_000;
 
 /// A request, and what the node knows about it.
 pub struct ClientRequest {
@@ -54,6 +57,7 @@ pub async fn run(
     endpoint: usize,
     request: ClientRequest,
     clock: Arc<dyn FlowClock>,
+    budget: WorkBudget,
     outside: &impl Outside,
 ) -> FinishedFlow {
     let entry = &proxy.endpoints[endpoint];
@@ -74,6 +78,7 @@ pub async fn run(
         ..FlowFacts::default()
     };
     let mut state = FlowState::new(proxy.names.clone(), facts, clock, request.is_traced);
+    state.budget = budget;
     state.set_message(VariableId::REQUEST, request.message);
     let mut trace = FlowTrace::default();
     let mut response = match to_answer(entry, &mut state, outside, &mut trace).await {
@@ -106,8 +111,10 @@ async fn to_answer(
         let text = "The node lacks a secret that this proxy needs";
         return Err(FlowFault::new(StatusCode::SERVICE_UNAVAILABLE, "messaging.runtime.MissingSecret", text));
     }
+    check_form(state).await?;
     entry.flows.request.run(state, outside, trace).await?;
     end_request_flow(state);
+    state.checkpoint().await?;
     let route = RouteRule::choose(&entry.routes, state)?;
     let has_response = state.facts.shortcut.is_some();
     match route.map(|route| (&route.name, &route.target)) {
@@ -150,6 +157,13 @@ async fn to_answer(
         }
     }
     Ok(state.take_message(VariableId::RESPONSE).unwrap_or_else(|| HttpMessage::response(StatusCode::OK)))
+}
+
+/// Policies make lists of the parameters of a form, which are many times larger than the form.
+async fn check_form(state: &FlowState) -> Result<(), OverBudget> {
+    state.checkpoint().await?;
+    let form = state.message(VariableId::REQUEST).and_then(HttpMessage::form).unwrap_or_default();
+    OverBudget::at_most(form.split('&').count() as u64, MAX_FORM_PARAMETERS, "form parameters")
 }
 
 fn end_request_flow(state: &mut FlowState) {
@@ -198,6 +212,7 @@ async fn call_target(
     outside: &impl Outside,
     trace: &mut FlowTrace,
 ) -> Result<HttpMessage, FlowFault> {
+    state.checkpoint().await?;
     if let Some(cap) = &target.cap {
         let text = "Too many requests are in progress";
         let full = || FlowFault::new(StatusCode::SERVICE_UNAVAILABLE, "ingress.TooManyCalls", text);
@@ -211,6 +226,7 @@ async fn call_target(
     let properties = target.connection.properties();
     let copies_path = properties.copies_path && own_url.is_none();
     let prepared = target.connection.prepare(message, own_url.clone(), false, state);
+    state.budget.check()?;
     let mut call = prepared.map_err(|error| of_preparation(&error))?;
     call.copies = ClientCopies {
         path: copies_path && is_copied(known.copies_path),
@@ -349,7 +365,8 @@ impl FinishedFlow {
     }
 
     /// Runs these steps. Their faults appear only in a trace.
-    pub async fn after_client(mut self, outside: &impl Outside) -> FlowTrace {
+    pub async fn after_client(mut self, budget: WorkBudget, outside: &impl Outside) -> FlowTrace {
+        self.state.budget = budget;
         let entry = &self.proxy.endpoints[self.endpoint];
         let mut response = self.response;
         if response.content == MessageContent::Streamed {

@@ -37,6 +37,9 @@ impl FlowSegment {
     ) -> Result<(), FlowFault> {
         "PreFlow".clone_into(&mut state.facts.flow_name);
         run_steps(&self.pre, state, outside, trace).await?;
+        if !self.flows.is_empty() {
+            state.checkpoint().await?;
+        }
         for flow in self.choose(state)? {
             flow.name.clone_into(&mut state.facts.flow_name);
             flow.description.clone_into(&mut state.facts.flow_description);

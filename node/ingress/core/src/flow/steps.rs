@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use callboard_engine::work::OverBudget;
 use futures_util::future::join_all;
 use http::StatusCode;
 
@@ -66,6 +67,17 @@ impl StepAction {
         }
     }
 
+    /// Ends the step in the budget. `before`: the bytes of the variables before it.
+    ///
+    /// An error ends the flow even with `continueOnError`: a check that was cut short must not count as passed.
+    fn settle(&self, before: usize, state: &mut FlowState) -> Result<(), OverBudget> {
+        // The answers of callouts count already, and so do the steps of a shared flow.
+        if matches!(self, Self::Policy(policy) if !matches!(policy.action, PolicyAction::ServiceCallout(_))) {
+            state.hold_growth(before)?;
+        }
+        state.budget.check()
+    }
+
     fn is_enabled(&self) -> bool {
         match self {
             Self::Policy(policy) => policy.is_enabled,
@@ -121,6 +133,7 @@ pub async fn run_steps(
         if state.facts.deadline.is_some_and(|deadline| state.clock.now() >= deadline) {
             return Err(FlowFault::timed_out());
         }
+        let size = state.checkpoint().await?;
         if step.is_bypassed(state) || !step.runs(state)? {
             trace.skipped(step.action.name(), state);
             continue;
@@ -129,6 +142,7 @@ pub async fn run_steps(
             let group = callout.group();
             let together = steps[at - 1..].iter().take_while(|step| step.grouped(group).is_some()).count();
             in_time(run_group(&steps[at - 1..at - 1 + together], state, outside, trace).await, state)?;
+            state.budget.check()?;
             at += together - 1;
             continue;
         }
@@ -138,6 +152,7 @@ pub async fn run_steps(
             // Boxed, because a shared flow may call another one.
             StepAction::SharedFlow(call) => Box::pin(call.run(state, outside, trace)).await,
         };
+        let ended = step.action.settle(size, state).map_err(FlowFault::from).and(ended);
         trace.ended(step.action.name(), begun, ended.as_ref().err(), state);
         in_time(ended, state)?;
     }

@@ -283,7 +283,9 @@ fn only_the_time_of_the_whole_request_ends_a_body_that_goes_on() {
         let message = HttpMessage { verb: "PUT".to_owned(), content, ..HttpMessage::request() };
         let client = ClientFacts::default();
         let request = ClientRequest { message, client, path_suffix: String::new(), is_traced: false };
-        run(&proxy, 0, request, ingress.clock.clone(), &ingress).now_or_never().expect("nothing waits in tests");
+        run(&proxy, 0, request, ingress.clock.clone(), Default::default(), &ingress)
+            .now_or_never()
+            .expect("nothing waits in tests");
         ingress.last().timeout.as_secs()
     };
     let limited = "<Properties><Property name='api.timeout'>9000</Property></Properties>";

@@ -1,17 +1,17 @@
 //! `JSONToXML` and `XMLToJSON`.
 
+use callboard_engine::work::{OverBudget, WorkBudget};
 use indexmap::IndexMap;
 use serde_json::{Map, Value};
 
 use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
-use crate::extract::LimitedText;
+use crate::extract::json::JsonDocument;
+use crate::extract::{LimitedText, ReadError};
 use crate::fault::FlowFault;
 use crate::variable::state::HeldKind;
 use crate::variable::{FlowState, VariableId};
 
-/// The deepest nesting of a document.
-const MAX_DEPTH: usize = 100;
 const XML_DECLARATION: &str = r#"<?xml version="1.0" encoding="UTF-8"?>"#;
 
 #[derive(Debug, Clone)]
@@ -131,20 +131,11 @@ impl ConvertPolicy {
         let Some(text) = state.text(self.source) else {
             return fault("SourceUnavailable", format!("source {} is not available", state.names().name(self.source)));
         };
-        let (converted, content_type) = if self.to_xml {
-            match serde_json::from_str(&text) {
-                Ok(value) => match self.options.to_xml(&value) {
-                    Some(xml) => (xml, "text/xml;charset=UTF-8"),
-                    None => return fault("ExecutionFailed", "the XML document would be too large".to_owned()),
-                },
-                Err(error) => return fault("ExecutionFailed", error.to_string()),
-            }
-        } else {
-            match XmlElement::parse(&text) {
-                Ok(root) => (self.options.to_json(&root).to_string(), "application/json"),
-                Err(error) => return fault("ExecutionFailed", error),
-            }
+        let converted = match self.convert(&text, &state.budget) {
+            Ok(converted) => converted,
+            Err(error) => return fault("ExecutionFailed", error.to_string()),
         };
+        let content_type = if self.to_xml { "text/xml;charset=UTF-8" } else { "application/json" };
         match state.held(self.output) {
             HeldKind::Message => {
                 if let Some(message) = state.message_mut(self.output) {
@@ -157,50 +148,57 @@ impl ConvertPolicy {
         }
         Ok(())
     }
+
+    fn convert(&self, text: &str, budget: &WorkBudget) -> Result<String, ReadError> {
+        if self.to_xml {
+            return Ok(self.options.to_xml(&JsonDocument::parse(text, budget)?.root, budget)?);
+        }
+        let (root, _memory) = XmlElement::of_message(text, budget)?;
+        Ok(LimitedText::of_json(&self.options.to_json(&root), budget)?)
+    }
 }
 
 impl ConvertOptions {
-    /// `None`: the document would be too large. XML repeats the name of a list for each item.
-    fn to_xml(&self, value: &Value) -> Option<String> {
-        let mut xml = LimitedText::default();
+    /// The document can be much larger: XML repeats the name of a list for each item.
+    fn to_xml(&self, value: &Value, budget: &WorkBudget) -> Result<String, OverBudget> {
+        let mut xml = LimitedText::new(budget);
         if !self.omits_declaration {
             xml.push(XML_DECLARATION)?;
         }
         let root = if value.is_array() { &self.array_root } else { &self.object_root };
-        self.element(root, value, &mut xml, 0)?;
-        Some(xml.into_text())
+        self.element(root, value, &mut xml)?;
+        Ok(xml.into_text())
     }
 
-    fn element<'a>(&self, name: &str, value: &'a Value, xml: &mut LimitedText, depth: usize) -> Option<()> {
+    fn element<'a>(&self, name: &str, value: &'a Value, xml: &mut LimitedText<'_>) -> Result<(), OverBudget> {
         let name = element_name(name);
         xml.push("<")?;
         xml.push(&name)?;
         let attribute_of =
             |member: &'a str| member.strip_prefix(&*self.attribute_prefix).filter(|name| !name.is_empty());
-        for (member, value) in value.as_object().into_iter().flatten().filter(|_| depth <= MAX_DEPTH) {
+        for (member, value) in value.as_object().into_iter().flatten() {
             if let Some(attribute) = attribute_of(member) {
-                xml.push(&format!(" {}=\"{}\"", element_name(attribute), escaped(value)))?;
+                xml.push(format!(" {}=\"{}\"", element_name(attribute), escaped(value)))?;
             }
         }
         xml.push(">")?;
         match value {
-            _ if depth > MAX_DEPTH => {}
             Value::Null => {}
             Value::Object(members) => {
                 for (member, value) in members.iter().filter(|(member, _)| attribute_of(member).is_none()) {
                     if *member == self.text_name {
-                        xml.push(&escaped(value))?;
+                        xml.push(escaped(value))?;
                     } else if let Value::Array(items) = value {
-                        items.iter().try_for_each(|item| self.element(member, item, xml, depth + 1))?;
+                        items.iter().try_for_each(|item| self.element(member, item, xml))?;
                     } else {
-                        self.element(member, value, xml, depth + 1)?;
+                        self.element(member, value, xml)?;
                     }
                 }
             }
             Value::Array(items) => {
-                items.iter().try_for_each(|item| self.element(&self.array_item, item, xml, depth + 1))?;
+                items.iter().try_for_each(|item| self.element(&self.array_item, item, xml))?;
             }
-            Value::String(_) | Value::Number(_) | Value::Bool(_) => xml.push(&escaped(value))?,
+            Value::String(_) | Value::Number(_) | Value::Bool(_) => xml.push(escaped(value))?,
         }
         xml.push("</")?;
         xml.push(&name)?;
@@ -323,7 +321,7 @@ mod tests {
             let body = json!({ "n".repeat(20_000): vec![1; items] }).to_string();
             TestIngress::default().send(&proxy, "POST", "/p", &JSON, Some(&body)).status
         };
-        assert_eq!([status(10), status(5_000)], [StatusCode::OK, StatusCode::INTERNAL_SERVER_ERROR]);
+        assert_eq!([status(10), status(5_000)], [StatusCode::OK, StatusCode::PAYLOAD_TOO_LARGE]);
     }
 
     #[test]

@@ -6,9 +6,11 @@ use http::header::HeaderName;
 use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
 use crate::condition::RequestName;
-use crate::extract::json::JsonQuery;
+use crate::extract::java_regex::pay_for_pattern;
+use crate::extract::json::{JsonDocument, JsonQuery};
 use crate::extract::pattern::TextPattern;
-use crate::extract::xml::{self, XmlQuery, XpathType};
+use crate::extract::xml::{self, XmlQuery};
+use crate::extract::{JsonResult, XpathType};
 use crate::fault::FlowFault;
 use crate::message::{HttpMessage, pairs};
 use crate::template::MessageTemplate;
@@ -157,14 +159,15 @@ impl ExtractVariables {
         if self.json.is_empty() {
             return Ok(());
         }
-        let parsed = serde_json::from_str::<serde_json::Value>(body).map_err(|error| error.to_string());
+        let parsed = JsonDocument::parse(body, &state.budget).map_err(|error| error.to_string());
         let Some(document) = self.document(parsed, "json", state)? else { return Ok(()) };
         for (variable, source, kind) in &self.json {
             let found = match source {
-                JsonSource::Query(query) => query.text_in(&document),
+                JsonSource::Query(query) => query.text_in(&document, JsonResult::All),
                 JsonSource::Template(path) => {
                     let path = path.render(state, true).map_err(|error| error.to_string())?;
-                    JsonQuery::parse(&path)?.text_in(&document)
+                    pay_for_pattern(&path, &state.budget).map_err(|error| error.to_string())?;
+                    JsonQuery::parse(&path)?.text_in(&document, JsonResult::All)
                 }
             };
             if let Some(found) = found {
@@ -178,7 +181,8 @@ impl ExtractVariables {
         if self.xml.is_empty() {
             return Ok(());
         }
-        let Some(document) = self.document(xml::parse(body), "xml", state)? else { return Ok(()) };
+        let parsed = xml::parse(body, &state.budget).map_err(|error| error.to_string());
+        let Some(document) = self.document(parsed, "xml", state)? else { return Ok(()) };
         for (variable, query, wanted, kind) in &self.xml {
             if let Some(found) = query.text_in(&document, *wanted) {
                 state.set(*variable, kind.of(found)?);
@@ -352,6 +356,7 @@ fn json_values(
             },
         };
         let id = compiler.names.id(&format!("{prefix}{name}"));
+        compiler.names.is_costly |= !matches!(&source, JsonSource::Query(query) if !query.is_costly);
         values.push((id, source, ValueType::parse(variable.attribute("type"))));
     }
     if element.child("Variable").is_none() {
@@ -375,13 +380,14 @@ fn xml_values(
         };
         let kind = variable.attribute("type");
         match XmlQuery::parse(path, &namespaces) {
-            Ok(query) if kind == Some("nodeset") && !query.finds_nodes() => {
+            Ok(query) if kind == Some("nodeset") && !query.finds_nodes => {
                 let text = format!("line {}: {path} finds no nodes", variable.line);
                 compiler.problems.named("CannotBeConvertedToNodeset", text);
             }
             Ok(query) => {
                 let wanted = if kind == Some("nodeset") { XpathType::Nodes } else { XpathType::Text };
                 let id = compiler.names.id(&format!("{prefix}{name}"));
+                compiler.names.is_costly |= query.is_costly;
                 values.push((id, query, wanted, ValueType::parse(kind)));
             }
             Err(why) => compiler.problems.named("XPathCompilationFailed", format!("line {}: {why}", variable.line)),

@@ -46,6 +46,44 @@ use crate::fault::FlowFault;
 use crate::outside::Outside;
 use crate::variable::{FlowState, VariableId, VariableNames};
 
+/// Only these types of policies run. `tests/suites/security/work.rs` gives each one its worst inputs.
+pub const POLICY_TYPES: [&str; 35] = [
+    "AccessControl",
+    "AccessEntity",
+    "AssertCondition",
+    "AssignMessage",
+    "BasicAuthentication",
+    "CORS",
+    "DecodeJWT",
+    "DeleteOAuthV2Info",
+    "ExtractVariables",
+    "GenerateJWT",
+    "GetOAuthV2Info",
+    "HMAC",
+    "HTTPModifier",
+    "InvalidateCache",
+    "JSONThreatProtection",
+    "JSONToXML",
+    "Javascript",
+    "KeyValueMapOperations",
+    "LookupCache",
+    "MessageLogging",
+    "OASValidation",
+    "OAuthV2",
+    "PopulateCache",
+    "Quota",
+    "RaiseFault",
+    "RegularExpressionProtection",
+    "ResponseCache",
+    "RevokeOAuthV2",
+    "ServiceCallout",
+    "SetOAuthV2Info",
+    "SpikeArrest",
+    "VerifyAPIKey",
+    "VerifyJWT",
+    "XMLToJSON",
+    "XSL",
+];
 /// Policies that only report. Callboard has its own metrics and logs, so they do nothing.
 const REPORTS: [&str; 3] = ["DataCapture", "StatisticsCollector", "TraceCapture"];
 
@@ -233,7 +271,8 @@ fn warn_of_unknown(element: &XmlElement, compiler: &mut BundleCompiler<'_>) {
 }
 
 fn action(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<PolicyAction> {
-    Some(match &*element.name {
+    let name = &*element.name;
+    Some(match POLICY_TYPES.into_iter().find(|kind| *kind == name).unwrap_or_default() {
         "AssignMessage" | "HTTPModifier" => PolicyAction::AssignMessage(AssignMessage::parse(element, compiler)),
         "RaiseFault" => PolicyAction::RaiseFault(RaiseFault::parse(element, compiler)),
         "ServiceCallout" => PolicyAction::ServiceCallout(Box::new(ServiceCallout::parse(element, compiler)?)),
@@ -265,20 +304,20 @@ fn action(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Pol
                 text: element.text_of("Condition").unwrap_or_default().to_owned(),
             }
         }
-        report if REPORTS.contains(&report) => {
-            compiler.problems.warn(format!("line {}: <{report}> records nothing here", element.line));
+        _ if REPORTS.contains(&name) => {
+            compiler.problems.warn(format!("line {}: <{name}> records nothing here", element.line));
             PolicyAction::Nothing
         }
-        skipped if compiler.environment.skipped_policies.iter().any(|kind| kind == skipped) => {
-            compiler.problems.warn(format!("{skipped} does nothing: the environment skips it"));
+        _ if compiler.environment.skipped_policies.iter().any(|kind| kind == name) => {
+            compiler.problems.warn(format!("{name} does nothing: the environment skips it"));
             PolicyAction::Nothing
         }
         kind if checks::KINDS.contains(&kind) => PolicyAction::Check(Box::new(CheckPolicy::parse(element, compiler)?)),
         "OAuthV2" | "GetOAuthV2Info" | "SetOAuthV2Info" | "DeleteOAuthV2Info" | "RevokeOAuthV2" => {
             PolicyAction::OAuth(Box::new(OAuthPolicy::parse(element, compiler)?))
         }
-        unknown => {
-            let text = format!("policies of the type {unknown} do not run here; skippedPolicies can leave them out");
+        _ => {
+            let text = format!("policies of the type {name} do not run here; skippedPolicies can leave them out");
             compiler.problems.error(text);
             return None;
         }

@@ -135,6 +135,7 @@ impl ServiceCallout {
             }
             PrepareError::Invalid(why) => failed(step, &why),
         })?;
+        state.budget.check()?;
         let is_copied = |variable| state.read(variable).is_none_or(|value| value.to_text() != "false");
         call.copies =
             ClientCopies { path: is_copied(self.variables.copies_path), query: is_copied(self.variables.copies_query) };

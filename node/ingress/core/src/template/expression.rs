@@ -3,22 +3,22 @@
 //! If the template itself has the expression, it is compiled when the proxy is deployed. Otherwise, each request
 //! compiles it.
 
-use std::collections::BTreeMap;
-
-use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::distr::Distribution;
 use rand::rngs::StdRng;
 
-use crate::extract::java_regex::JavaRegex;
-use crate::extract::json::JsonQuery;
-use crate::extract::xml::{self, XmlQuery, XpathType};
-use crate::variable::context::FlowClock;
+use crate::extract::java_regex::{JavaRegex, pay_for_pattern};
+use crate::extract::json::{JsonDocument, JsonQuery};
+use crate::extract::xml::{self, XmlQuery};
+use crate::extract::{JsonResult, XpathType};
+use crate::variable::FlowState;
 
-/// How many compiled regular expressions are kept for requests.
-const MAX_PATTERNS: usize = 500;
 /// The maximum number of repetitions for `*` and `+` in a random text.
 const RANDOM_REPEATS: u32 = 20;
+/// How many of these a pattern may have. With more, the length of its longest text could overflow.
+const MAX_OPEN_REPEATS: usize = 9;
+/// The longest random text, in bytes.
+const LONGEST_RANDOM: usize = 64 << 10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExpressionKind {
@@ -48,6 +48,14 @@ impl ExpressionKind {
         }
     }
 
+    /// Compiles an expression that a request has chosen, and applies it.
+    pub fn call(self, arguments: &[Option<String>], state: &FlowState) -> Option<String> {
+        for (_, part) in arguments.iter().enumerate().filter(|(at, _)| self.has(*at)) {
+            pay_for_pattern(part.as_deref().unwrap_or_default(), &state.budget).ok()?;
+        }
+        self.compile(arguments).ok()?.apply(arguments, state)
+    }
+
     /// Compiles the expression in these arguments.
     ///
     /// # Errors
@@ -59,13 +67,11 @@ impl ExpressionKind {
         Ok(match self {
             Self::Replace { all } => {
                 let pattern = argument(1).ok_or("the pattern has no value")?;
-                let compiled = compiled(pattern).ok_or_else(|| format!("the pattern {pattern} does not run here"))?;
+                let compiled =
+                    JavaRegex::cached(pattern).map_err(|_| format!("the pattern {pattern} does not run here"))?;
                 FunctionExpression::Replace { pattern: compiled, all }
             }
-            Self::RandomText => {
-                let texts = rand_regex::Regex::compile(first, RANDOM_REPEATS);
-                FunctionExpression::RandomText(texts.map_err(|error| error.to_string())?)
-            }
+            Self::RandomText => FunctionExpression::RandomText(random_texts(first)?),
             Self::XPath => xpath(first, arguments.get(2..).unwrap_or_default())?,
             Self::JsonPath => FunctionExpression::JsonPath(JsonQuery::parse(first)?),
         })
@@ -73,45 +79,52 @@ impl ExpressionKind {
 }
 
 impl FunctionExpression {
+    /// Whether it can take long even for short arguments.
+    pub fn is_costly(&self) -> bool {
+        match self {
+            Self::Replace { .. } => true,
+            Self::RandomText(_) => false,
+            Self::XPath { query, .. } => query.is_costly,
+            Self::JsonPath(query) => query.is_costly,
+        }
+    }
+
     /// The result of the function. An argument or a result without a value is `None`.
-    pub fn apply(&self, arguments: &[Option<String>], clock: &dyn FlowClock) -> Option<String> {
+    pub fn apply(&self, arguments: &[Option<String>], state: &FlowState) -> Option<String> {
         let argument = |at: usize| arguments.get(at).and_then(Option::as_deref);
         match self {
             Self::Replace { pattern, all } => {
                 let (text, with) = (argument(0).unwrap_or_default(), argument(2).unwrap_or_default());
                 let with = java_replacement(with, pattern.groups());
-                pattern.replace(text, if *all { 0 } else { 1 }, &with).ok()
+                pattern.replace(text, if *all { 0 } else { 1 }, &with, &state.budget).ok()
             }
             Self::RandomText(texts) => {
-                let mut random = StdRng::seed_from_u64(clock.random() as u64);
+                let mut random = StdRng::seed_from_u64(state.clock.random() as u64);
                 Some(texts.sample(&mut random))
             }
             Self::XPath { query, wanted } => {
-                let document = xml::parse(argument(1)?).ok()?;
+                let document = xml::parse(argument(1)?, &state.budget).ok()?;
                 query.text_in(&document, *wanted)
             }
             Self::JsonPath(query) => {
-                let document = serde_json::from_str(argument(1)?).ok()?;
+                let document = JsonDocument::parse(argument(1)?, &state.budget).ok()?;
                 let wants_list = argument(2).is_some_and(|text| !text.is_empty() && text != "false");
-                if wants_list { query.text_in(&document) } else { query.first_in(&document) }
+                query.text_in(&document, if wants_list { JsonResult::All } else { JsonResult::First })
             }
         }
     }
 }
 
-/// Compiles a regular expression. Requests reuse a few patterns, so the compiled ones are kept.
-fn compiled(pattern: &str) -> Option<JavaRegex> {
-    static KNOWN: Mutex<BTreeMap<String, JavaRegex>> = Mutex::new(BTreeMap::new());
-    if let Some(known) = KNOWN.lock().get(pattern) {
-        return Some(known.clone());
+/// Nested repetitions multiply the length of a random text, and the library has no limit.
+fn random_texts(pattern: &str) -> Result<rand_regex::Regex, String> {
+    let too_long = || format!("the texts of {pattern:.40} can be too long");
+    // This parser limits the product of the repetitions that have a count.
+    regex::Regex::new(pattern).map_err(|error| error.to_string())?;
+    if pattern.matches(['*', '+']).chain(pattern.matches(",}")).count() > MAX_OPEN_REPEATS {
+        return Err(too_long());
     }
-    let made = JavaRegex::new(pattern).ok()?;
-    let mut known = KNOWN.lock();
-    if known.len() >= MAX_PATTERNS {
-        known.clear();
-    }
-    known.insert(pattern.to_owned(), made.clone());
-    Some(made)
+    let texts = rand_regex::Regex::compile(pattern, RANDOM_REPEATS).map_err(|error| error.to_string())?;
+    if texts.capacity() <= LONGEST_RANDOM { Ok(texts) } else { Err(too_long()) }
 }
 
 /// Translates a replacement from Java's syntax to Rust's. `$12` is group 1 and the digit 2 if there is no group 12. A

@@ -11,6 +11,7 @@ use sha2::{Digest, Sha224, Sha256, Sha384, Sha512};
 
 use super::expression::ExpressionKind;
 use super::java_time;
+use crate::variable::FlowState;
 use crate::variable::context::{FlowClock, uuid};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -104,7 +105,8 @@ impl TemplateFunction {
     }
 
     /// An argument or a result without a value is `None`.
-    pub fn call(self, arguments: &[Option<String>], clock: &dyn FlowClock) -> Option<String> {
+    pub fn call(self, arguments: &[Option<String>], state: &FlowState) -> Option<String> {
+        let clock = &*state.clock;
         let argument = |at: usize| arguments.get(at).and_then(Option::as_deref);
         let first = argument(0).unwrap_or_default();
         match self {
@@ -129,7 +131,7 @@ impl TemplateFunction {
             Self::Uuid => Some(uuid(clock)),
             Self::Random => random(argument(0), argument(1), clock),
             Self::FirstNonNull => arguments.iter().flatten().next().cloned(),
-            Self::Expression(kind) => kind.compile(arguments).ok()?.apply(arguments, clock),
+            Self::Expression(kind) => kind.call(arguments, state),
         }
     }
 }

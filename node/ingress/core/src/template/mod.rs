@@ -8,15 +8,22 @@ mod functions;
 pub(crate) mod java_time;
 mod parse;
 
+use std::borrow::Cow;
+
+use callboard_engine::work::OverBudget;
 use expression::FunctionExpression;
 use functions::TemplateFunction;
 pub(crate) use functions::{HashKind, escape_xml, from_hex, hash_named, hex};
+use parse::ExpressionTime;
 pub use parse::TemplateSyntax;
 use percent_encoding::{AsciiSet, utf8_percent_encode};
 
+use crate::extract::ResultMeter;
 use crate::message::pairs::{PATH_VALUE, QUERY_VALUE};
 use crate::variable::{FlowState, VariableId, VariableNames};
 
+/// The longest template that a variable may hold, in bytes.
+const LONGEST_LATE: u64 = 1 << 20;
 /// Characters that are escaped in the id of an actor, so that the id cannot change the method.
 const ID_VALUE: &AsciiSet = &PATH_VALUE.add(b'/').add(b'%');
 /// Characters that are escaped in the value of one query parameter, so that it cannot add another parameter.
@@ -64,14 +71,27 @@ pub(crate) struct UnresolvedVariable(pub String);
 impl MessageTemplate {
     /// Also returns the problems. Invalid expressions stay in the text as they are.
     pub fn parse(text: &str, syntax: &TemplateSyntax, names: &mut VariableNames) -> (Self, Vec<String>) {
-        parse::parse(text, syntax, &mut |name| TemplateVariable::Known(names.id(name)))
+        let (template, problems) =
+            parse::parse(text, syntax, ExpressionTime::Now, &mut |name| TemplateVariable::Known(names.id(name)));
+        names.is_costly |= template.parts.iter().any(TemplatePart::is_costly);
+        (template, problems)
     }
 
     /// Parses a template that a variable holds, while a request runs.
-    pub(crate) fn parse_late(text: &str, names: &VariableNames) -> Self {
+    pub(crate) fn parse_late(text: &str, state: &FlowState) -> Self {
+        // The parser may read the rest of the text for each brace before a name.
+        let begins = |pair: &&[u8]| pair[0] == b'{' && (pair[1].is_ascii_alphabetic() || pair[1] == b'_');
+        let braces = text.as_bytes().windows(2).filter(begins).count() as u64;
+        let bytes = text.len() as u64;
+        let is_short = OverBudget::at_most(bytes, LONGEST_LATE, "bytes in a template");
+        if let Err(error) = is_short.and_then(|()| state.budget.spend(braces * bytes)) {
+            state.budget.fail(error);
+            return Self::default();
+        }
+        let names = state.names();
         let known = |name: &str| names.find(name).map(TemplateVariable::Known);
         let mut find = |name: &str| known(name).unwrap_or_else(|| TemplateVariable::Named(name.to_owned()));
-        parse::parse(text, &TemplateSyntax::default(), &mut find).0
+        parse::parse(text, &TemplateSyntax::default(), ExpressionTime::WhenUsed, &mut find).0
     }
 
     /// A text without variables.
@@ -141,30 +161,38 @@ impl MessageTemplate {
             return Ok(text.to_owned());
         }
         let mut rendered = String::new();
+        let mut meter = ResultMeter::new(&state.budget);
         for part in &self.parts {
-            match part {
-                TemplatePart::Text(text) => rendered.push_str(text),
+            let text: Cow<'_, str> = match part {
+                TemplatePart::Text(text) => text.into(),
                 TemplatePart::Variable { variable, default } => match (variable.text(state), default) {
-                    (Some(text), _) => {
-                        let escaped = escape(&rendered, &text);
-                        rendered.push_str(&escaped);
-                    }
-                    (None, Some(default)) => rendered.push_str(default),
-                    (None, None) if ignores_unresolved => {}
+                    (Some(text), _) => escape(&rendered, &text).into(),
+                    (None, Some(default)) => default.into(),
+                    (None, None) if ignores_unresolved => continue,
                     (None, None) => return Err(UnresolvedVariable(variable.name(state).to_owned())),
                 },
                 TemplatePart::Function { function, arguments, expression } => {
-                    let arguments: Vec<Option<String>> = arguments.iter().map(|one| one.value(state)).collect();
-                    let text = match expression {
-                        Some(expression) => expression.apply(&arguments, &*state.clock),
-                        None => function.call(&arguments, &*state.clock),
-                    };
-                    let escaped = escape(&rendered, &text.unwrap_or_default());
-                    rendered.push_str(&escaped);
+                    let text = FunctionArgument::values(arguments, state).and_then(|arguments| match expression {
+                        Some(expression) => expression.apply(&arguments, state),
+                        None => function.call(&arguments, state),
+                    });
+                    escape(&rendered, &text.unwrap_or_default()).into()
                 }
-            }
+            };
+            // No policy may use half a text. The flow replaces its fault by that of the budget.
+            let paid = meter.add(text.len()).and_then(|()| state.budget.check());
+            paid.map_err(|error| UnresolvedVariable(format!("({error})")))?;
+            rendered.push_str(&text);
         }
         Ok(rendered)
+    }
+}
+
+impl TemplatePart {
+    /// Whether it can take long even for short values.
+    fn is_costly(&self) -> bool {
+        let Self::Function { function: TemplateFunction::Expression(_), expression, .. } = self else { return false };
+        expression.as_ref().is_none_or(FunctionExpression::is_costly)
     }
 }
 
@@ -175,6 +203,13 @@ impl FunctionArgument {
             Self::Text(text) => Some(text.clone()),
             Self::Variable(_) => None,
         }
+    }
+
+    /// `None`: the budget has ended.
+    fn values(arguments: &[Self], state: &FlowState) -> Option<Vec<Option<String>>> {
+        let mut meter = ResultMeter::new(&state.budget);
+        let values = arguments.iter().map(|argument| argument.value(state));
+        values.map(|value| meter.add(value.as_ref().map_or(0, String::len)).ok().map(|()| value)).collect()
     }
 
     fn value(&self, state: &FlowState) -> Option<String> {

@@ -30,17 +30,31 @@ impl TemplateSyntax {
     }
 }
 
+/// When the expressions of functions are compiled.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ExpressionTime {
+    Now,
+    /// Then the budget of the request pays for it.
+    WhenUsed,
+}
+
 type FindVariable<'a> = &'a mut dyn FnMut(&str) -> TemplateVariable;
 
 struct TemplateParser<'a> {
     parts: Vec<TemplatePart>,
     plain: String,
     problems: Vec<String>,
+    compiles: ExpressionTime,
     find: FindVariable<'a>,
 }
 
-pub fn parse(text: &str, syntax: &TemplateSyntax, find: FindVariable<'_>) -> (MessageTemplate, Vec<String>) {
-    let mut parser = TemplateParser { parts: Vec::new(), plain: String::new(), problems: Vec::new(), find };
+pub fn parse(
+    text: &str,
+    syntax: &TemplateSyntax,
+    compiles: ExpressionTime,
+    find: FindVariable<'_>,
+) -> (MessageTemplate, Vec<String>) {
+    let mut parser = TemplateParser { parts: Vec::new(), plain: String::new(), problems: Vec::new(), compiles, find };
     match syntax.has_braces() {
         true => parser.braces(text, syntax.is_url),
         false => parser.marks(text, &syntax.prefix, &syntax.suffix),
@@ -136,7 +150,9 @@ impl TemplateParser<'_> {
     ) -> Option<FunctionExpression> {
         let TemplateFunction::Expression(kind) = function else { return None };
         let literals: Vec<Option<String>> = arguments.iter().map(FunctionArgument::literal).collect();
-        if literals.iter().enumerate().any(|(at, literal)| literal.is_none() && kind.has(at)) {
+        if self.compiles == ExpressionTime::WhenUsed
+            || literals.iter().enumerate().any(|(at, literal)| literal.is_none() && kind.has(at))
+        {
             return None;
         }
         match kind.compile(&literals) {

@@ -36,6 +36,7 @@ fn render_as(text: &str, syntax: &TemplateSyntax, ignores: bool) -> (Result<Stri
     let (template, problems) = MessageTemplate::parse(text, syntax, &mut names);
     let known: Vec<_> = KNOWN.iter().map(|(name, value)| (names.id(name), *value)).collect();
     let mut state = FlowState::new(Arc::new(names), FlowFacts::default(), Arc::new(FixedClock), false);
+    state.budget = crate::testing::work::budget();
     known.into_iter().for_each(|(variable, value)| state.set(variable, FlowValue::from(value)));
     (template.render(&state, ignores), problems.len())
 }

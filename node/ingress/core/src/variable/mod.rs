@@ -40,6 +40,23 @@ impl FlowValue {
         }
     }
 
+    /// Its size in bytes, as far as a request can choose it.
+    pub(crate) fn size(&self) -> usize {
+        match self {
+            Self::Text(text) => text.len(),
+            Self::Integer(_) | Self::Float(_) | Self::Boolean(_) => 0,
+            Self::Message(message) => {
+                let headers: usize =
+                    message.headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
+                message.verb.len()
+                    + message.path.len()
+                    + message.query.len()
+                    + headers
+                    + message.bytes().map_or(0, |body| body.len())
+            }
+        }
+    }
+
     /// `None`: it is no number.
     pub(crate) fn to_number(&self) -> Option<f64> {
         match self {

@@ -122,6 +122,8 @@ pub struct VariableNames {
     pub(crate) lacks_secret: bool,
     /// A script computes names of variables, so it may read one that the proxy does not mention.
     pub(crate) computes_names: bool,
+    /// A step or a condition can take long even for a small request. The flow then always leaves the workers.
+    pub(crate) is_costly: bool,
 }
 
 impl Default for VariableNames {
@@ -138,6 +140,7 @@ impl Default for VariableNames {
             secrets: Vec::new(),
             lacks_secret: false,
             computes_names: false,
+            is_costly: false,
         };
         for name in ["request", "response", "error", "message"] {
             names.id(name);

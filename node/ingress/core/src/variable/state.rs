@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use callboard_engine::work::{INLINE_BYTES, OverBudget, WorkBudget, WorkMemory};
 use parking_lot::Mutex;
 
 use super::accesses::{RecordedAccesses, VariableAccess};
@@ -31,6 +32,10 @@ pub struct FlowState {
     ambient: VariableId,
     pub facts: FlowFacts,
     pub clock: Arc<dyn FlowClock>,
+    /// What the steps and conditions of this request may still use.
+    pub budget: WorkBudget,
+    /// For the large values that policies have made.
+    memory: Vec<WorkMemory>,
     /// URLs that callouts themselves have written into their variables. A different value comes from the flow.
     pub callout_urls: Vec<(VariableId, String)>,
     /// `None`: the request is not traced.
@@ -42,7 +47,42 @@ impl FlowState {
         let values = vec![None; names.len()];
         let accesses = is_traced.then(|| Mutex::new(RecordedAccesses::hiding(names.secrets.clone())));
         let (unlisted, callout_urls) = (BTreeMap::new(), Vec::new());
-        Self { names, values, unlisted, ambient: VariableId::REQUEST, facts, clock, callout_urls, accesses }
+        Self {
+            names,
+            values,
+            unlisted,
+            ambient: VariableId::REQUEST,
+            facts,
+            clock,
+            budget: WorkBudget::default(),
+            memory: Vec::new(),
+            callout_urls,
+            accesses,
+        }
+    }
+
+    /// Comes before each step and condition. Unless they are certainly cheap, they then run in the compute pool.
+    /// Returns the [`size`](Self::size).
+    pub async fn checkpoint(&self) -> Result<usize, OverBudget> {
+        let size = self.size();
+        if size > INLINE_BYTES || self.names.is_costly {
+            self.budget.offload().await?;
+        }
+        self.budget.check().map(|()| size)
+    }
+
+    /// Counts as body memory what the variables have gained since they had `before` bytes.
+    pub fn hold_growth(&mut self, before: usize) -> Result<(), OverBudget> {
+        let growth = self.size().saturating_sub(before);
+        if growth > INLINE_BYTES {
+            self.memory.push(self.budget.hold(growth as u64)?);
+        }
+        Ok(())
+    }
+
+    /// The bytes of all variables and messages.
+    fn size(&self) -> usize {
+        self.values.iter().flatten().chain(self.unlisted.values()).map(FlowValue::size).sum()
     }
 
     pub fn names(&self) -> &VariableNames {

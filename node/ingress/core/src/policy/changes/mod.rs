@@ -194,7 +194,7 @@ impl MessageChanges {
             AssignedValue::Template(template) => Ok(Some(template.render(state, self.ignores_unresolved)?.into())),
             AssignedValue::TemplateIn(source) => match state.text(*source) {
                 Some(text) => {
-                    let template = MessageTemplate::parse_late(&text, state.names());
+                    let template = MessageTemplate::parse_late(&text, state);
                     Ok(Some(template.render(state, self.ignores_unresolved)?.into()))
                 }
                 None if self.ignores_unresolved => Ok(None),

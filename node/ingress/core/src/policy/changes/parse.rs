@@ -179,7 +179,7 @@ pub fn assignment(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Op
             }
         }
     } else if let Some(reference) = template.and_then(|template| template.attribute("ref")) {
-        compiler.expect_any_variable();
+        compiler.expect_any_template();
         AssignedValue::TemplateIn(compiler.variable(reference))
     } else if let Some(template) = template.filter(|template| !template.trimmed().is_empty()) {
         AssignedValue::Template(compiler.template(template.trimmed()))

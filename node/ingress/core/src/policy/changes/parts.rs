@@ -66,8 +66,10 @@ pub fn copy_part(from: &HttpMessage, to: &mut HttpMessage, part: &ChangedPart) {
             }
         }
         ChangedPart::Form(Some(name), nth) => {
-            for value in pick(pairs::values(from.form().unwrap_or_default(), name).collect(), *nth) {
-                to.change_form(|form| pairs::add(form, name, &value));
+            let values = pick(pairs::values(from.form().unwrap_or_default(), name).collect(), *nth);
+            // In one change, because each change copies the form.
+            if !values.is_empty() {
+                to.change_form(|form| values.iter().for_each(|value| pairs::add(form, name, value)));
             }
         }
         ChangedPart::Payload => {

@@ -1,5 +1,6 @@
 //! What `GenerateJWT` and `VerifyJWT` read in the same way: algorithms, secret keys, claims and times.
 
+use callboard_engine::work::OverBudget;
 use http::StatusCode;
 use serde_json::Value;
 
@@ -146,6 +147,11 @@ enum ClaimType {
     Map,
 }
 
+/// A claim becomes a JSON tree, and a request may choose its text.
+fn check_size(text: &str, state: &FlowState) -> Result<(), OverBudget> {
+    OverBudget::at_most(text.len() as u64, 256 << 10, "bytes in a claim").map_err(|error| state.budget.fail(error))
+}
+
 impl ClaimType {
     /// `None`: the text is no value of this type.
     fn value(self, text: &str) -> Option<Value> {
@@ -235,6 +241,7 @@ impl GivenClaims {
         let mut fields = TokenFields::new();
         if let Some(whole) = &self.whole {
             let text = step.read(whole, state)?;
+            check_size(&text, state)?;
             fields = serde_json::from_str(&text).map_err(|_| step.fault(JwtError::InvalidJsonFormat))?;
         }
         for GivenClaim { name, value, template, kind, is_array } in &self.claims {
@@ -242,6 +249,7 @@ impl GivenClaims {
                 Some(template) => step.resolved(template.render(state, step.ignores_unresolved))?,
                 None => step.read(value, state)?,
             };
+            check_size(&text, state)?;
             let value = if *is_array { kind.values(&text) } else { kind.value(&text) };
             let value = value.or_else(|| text.is_empty().then_some(Value::Null));
             fields.insert(name.clone(), value.ok_or_else(|| step.invalid(name))?);

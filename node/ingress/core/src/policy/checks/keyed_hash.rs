@@ -48,7 +48,7 @@ impl HmacPolicy {
         let (template, template_variable) = match reference(message) {
             Some(name) if MessagePart::split(name).is_some() => (compiler.template(&format!("{{{name}}}")), None),
             Some(name) => {
-                compiler.expect_any_variable();
+                compiler.expect_any_template();
                 (compiler.template(&message.text), Some(compiler.variable(name)))
             }
             None => (compiler.template(&message.text), None),
@@ -111,7 +111,7 @@ impl HmacPolicy {
 
     fn render(&self, state: &FlowState) -> Result<String, UnresolvedVariable> {
         match self.template_variable.map(|variable| state.text(variable).ok_or_else(|| unset(variable, state))) {
-            Some(Ok(text)) => MessageTemplate::parse_late(&text, state.names()).render(state, self.ignores_unresolved),
+            Some(Ok(text)) => MessageTemplate::parse_late(&text, state).render(state, self.ignores_unresolved),
             Some(Err(error)) if self.message.as_plain() == Some("") && !self.ignores_unresolved => Err(error),
             Some(Err(_)) | None => self.message.render(state, self.ignores_unresolved),
         }

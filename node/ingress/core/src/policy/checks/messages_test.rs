@@ -8,6 +8,7 @@ use super::schema::{ApiDocument, SchemaCheck};
 use crate::bundle::ProblemList;
 use crate::flow::{ProxySource, compile};
 use crate::message::{HttpMessage, MessageKind};
+use crate::testing::work::budget;
 use crate::testing::{TestBundle, TestIngress};
 
 const JSON: (&str, &str) = ("content-type", "application/json");
@@ -118,10 +119,13 @@ fn the_values_of_one_message_share_the_limit_of_backtracking() {
     let schema = json!({"items": {"pattern": "^(?!a)"}});
     let document = json!({"openapi": "3.0.3", "paths": {"/": {"schema": schema}}}).to_string();
     let document = ApiDocument::parse(&document).unwrap();
-    for (count, expected) in [(2, "200"), (20, "500 ExecutionFailed")] {
+    for (count, expected) in [(2, "200"), (20, "413 OverBudget")] {
         let body = Value::from(vec!["x".repeat(4_000); count]);
         assert_eq!(outcome(&post(policy, "/p", &[JSON], &body.to_string())), expected);
-        assert_eq!(SchemaCheck::new(&document, MessageKind::Request).check(&schema, &body).is_ok(), count == 2);
+        assert_eq!(
+            SchemaCheck::new(&document, MessageKind::Request, &budget()).check(&schema, &body).is_ok(),
+            count == 2
+        );
     }
 }
 
@@ -202,7 +206,7 @@ fn a_value_must_fit_its_schema() {
         (json!({"anyOf": [{"type": "string"}, {"not": itself}]}), json!("a"), json!(1)),
     ] {
         let document = read(&schema).unwrap();
-        let check = |value: &Value| SchemaCheck::new(&document, MessageKind::Request).check(&schema, value);
+        let check = |value: &Value| SchemaCheck::new(&document, MessageKind::Request, &budget()).check(&schema, value);
         assert_eq!((check(&good), check(&bad).is_err()), (Ok(()), true), "{schema}");
     }
     for schema in [json!({"if": {}}), json!({"$ref": "other.yaml#/a"}), json!({"items": {"pattern": "("}})] {

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use callboard_engine::policy::path_readings;
+use callboard_engine::work::WorkBudget;
 use http::StatusCode;
 use http::header::COOKIE;
 use percent_encoding::percent_decode_str;
@@ -97,6 +98,8 @@ impl OpenApiCheck {
             options.text_of("ValidateMessageBody").is_some() && options.flag_of("ValidateMessageBody", true);
         let is_closed = |name: &str| unspecified.text_of(name).is_some() && !unspecified.flag_of(name, false);
         let places = [("Header", "header"), ("Query", "query"), ("Cookie", "cookie")];
+        // Schemas that contain themselves, and patterns that backtrack, can take long for a small message.
+        compiler.names.is_costly = true;
         let source = element.text_of("Source").unwrap_or("request");
         Some(Self {
             source: if checks_body { compiler.message(source) } else { compiler.variable(source) },
@@ -125,8 +128,8 @@ impl OpenApiCheck {
         }
         let found = found.ok_or_else(|| format!("No API path found that matches request '{path}'"));
         let check = |found| {
-            self.check(found, path, &request.verb, message)?;
-            request.other_verbs().iter().try_for_each(|verb| self.check(found, path, verb, message))
+            self.check(found, path, &request.verb, message, &state.budget)?;
+            request.other_verbs().iter().try_for_each(|verb| self.check(found, path, verb, message, &state.budget))
         };
         let Err(why) = found.and_then(check) else { return Ok(()) };
         let (resource, reason) = (&self.resource, format!("[ERROR - {why}.: []]"));
@@ -136,12 +139,19 @@ impl OpenApiCheck {
         Err(FlowFault::new(StatusCode::BAD_REQUEST, "steps.oasvalidation.Failed", text))
     }
 
-    fn check(&self, found: &ApiPath, path: &str, verb: &str, message: &HttpMessage) -> Result<(), String> {
+    fn check(
+        &self,
+        found: &ApiPath,
+        path: &str,
+        verb: &str,
+        message: &HttpMessage,
+        budget: &WorkBudget,
+    ) -> Result<(), String> {
         let document = &*self.document;
         let item = document.resolved(&document.root["paths"][&found.key]);
         let operation = item.get(verb.to_ascii_lowercase()).filter(|operation| operation.is_object());
         let operation = operation.ok_or_else(|| format!("{verb} operation not allowed on path '{}'", found.key))?;
-        let check = SchemaCheck::new(document, message.kind);
+        let check = SchemaCheck::new(document, message.kind, budget);
         if message.kind == MessageKind::Response {
             return self.check_answer(&operation["responses"], message, &check);
         }
@@ -208,9 +218,10 @@ impl OpenApiCheck {
         if !kind.ends_with("json") {
             return Ok(());
         }
-        let body = strict_json::parse(&message.text().unwrap_or_default());
+        let text = message.text().unwrap_or_default();
+        let body = strict_json::parse(&text, check.budget);
         let body = body.map_err(|error| format!("Unable to parse JSON - {error}"))?;
-        check.check(&media["schema"], &body).map_err(|why| format!("The body is not valid: {why}"))
+        check.check(&media["schema"], &body.root).map_err(|why| format!("The body is not valid: {why}"))
     }
 }
 

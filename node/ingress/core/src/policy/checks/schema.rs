@@ -8,6 +8,7 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
+use callboard_engine::work::WorkBudget;
 use chrono::{DateTime, NaiveDate};
 use percent_encoding::percent_decode_str;
 use serde_json::{Map, Value};
@@ -119,14 +120,15 @@ pub fn has_type(schema: &Value, name: &str) -> bool {
 /// The checks of one message. An error says where the value is wrong, and why. It never shows the value.
 pub struct SchemaCheck<'a> {
     pub document: &'a ApiDocument,
+    pub budget: &'a WorkBudget,
     kind: MessageKind,
     /// 0: a limit was reached.
     steps_left: Cell<usize>,
 }
 
 impl<'a> SchemaCheck<'a> {
-    pub fn new(document: &'a ApiDocument, kind: MessageKind) -> Self {
-        Self { document, kind, steps_left: Cell::new(MAX_STEPS) }
+    pub fn new(document: &'a ApiDocument, kind: MessageKind, budget: &'a WorkBudget) -> Self {
+        Self { document, budget, kind, steps_left: Cell::new(MAX_STEPS) }
     }
 
     pub fn check(&self, schema: &Value, value: &Value) -> Result<(), String> {
@@ -173,8 +175,7 @@ impl<'a> SchemaCheck<'a> {
         fits_count(schema, text.chars().count(), "minLength", "maxLength")?;
         if let Some(pattern) = schema["pattern"].as_str() {
             let pattern = self.document.patterns.get(pattern);
-            self.spend(pattern.map_or(0, |pattern| pattern.extra_work(text)) / BYTES_PER_STEP)?;
-            let found = pattern.and_then(|pattern| pattern.is_match(text).ok());
+            let found = pattern.and_then(|pattern| pattern.is_match(text, self.budget).ok());
             if found.is_none() {
                 self.steps_left.set(0);
             }

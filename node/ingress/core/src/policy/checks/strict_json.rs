@@ -6,15 +6,19 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use callboard_engine::work::WorkBudget;
 use serde::de::{self, Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
-use serde_json::Value;
+
+use crate::extract::ReadError;
+use crate::extract::json::JsonDocument;
 
 /// # Errors
 ///
-/// The text is no JSON, or an object has a name twice.
-pub fn parse(text: &str) -> Result<Value, serde_json::Error> {
-    serde_json::from_str::<DistinctNames>(text)?;
-    serde_json::from_str(text)
+/// The text is no JSON, is over the budget, or an object has a name twice.
+pub fn parse<'a>(text: &'a str, budget: &WorkBudget) -> Result<JsonDocument<'a>, ReadError> {
+    let document = JsonDocument::parse(text, budget)?;
+    serde_json::from_str::<DistinctNames>(text).map_err(ReadError::invalid)?;
+    Ok(document)
 }
 
 /// Any value in which no object has a name twice.

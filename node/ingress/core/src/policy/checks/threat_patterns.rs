@@ -1,24 +1,21 @@
 //! `RegularExpressionProtection`: refuses a message in whose parts a pattern is found.
 
+use callboard_engine::work::WorkBudget;
 use http::HeaderName;
 use percent_encoding::percent_decode_str;
-use serde_json::Value;
-use uppsala::Document;
 
 use super::{refuse_others, source_message, strict_json};
 use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
 use crate::extract::java_regex::JavaRegex;
-use crate::extract::json::JsonQuery;
-use crate::extract::xml::{self, XmlQuery};
+use crate::extract::json::{JsonDocument, JsonQuery};
+use crate::extract::xml::{self, XmlDocument, XmlQuery};
+use crate::extract::{JsonResult, ReadError, XpathType};
 use crate::fault::FlowFault;
 use crate::message::{HttpMessage, pairs};
 use crate::variable::{FlowState, VariableId};
 
 const KIND: &str = "regularexpressionprotection";
-/// How many bytes one rule reads. A path can find a nested value once for each level above it, and a pattern may
-/// backtrack.
-const MAX_SEARCHED: usize = 32 << 20;
 /// How many characters of the input a fault shows.
 const SHOWN: usize = 100;
 
@@ -43,8 +40,8 @@ struct ThreatRule {
 /// A message whose body is parsed once for all rules. `None`: no rule reads the body in this format.
 struct SearchedMessage<'a> {
     message: &'a HttpMessage,
-    json: Option<Value>,
-    xml: Option<Document<'a>>,
+    json: Option<JsonDocument<'a>>,
+    xml: Option<XmlDocument<'a>>,
 }
 
 #[derive(Debug, Clone)]
@@ -74,6 +71,7 @@ impl ThreatPatterns {
         if rules.is_empty() {
             compiler.problems.named("NothingToEnforce", format!("line {}: it names no part to search", element.line));
         }
+        compiler.names.is_costly |= rules.iter().any(ThreatRule::is_costly);
         Self { source, rules, ignores_unresolved: element.flag_of("IgnoreUnresolvedVariables", false) }
     }
 
@@ -82,12 +80,13 @@ impl ThreatPatterns {
         let has_json = self.rules.iter().any(|rule| matches!(rule.part, SearchedPart::Json(_)));
         let has_xml = self.rules.iter().any(|rule| matches!(rule.part, SearchedPart::Xml(_)));
         let json = if has_json { body_of(message, "json") } else { None };
-        let json = json.map(|text| strict_json::parse(&text)).transpose();
+        let json = json.as_deref().map(|text| strict_json::parse(text, &state.budget)).transpose();
         let text = if has_xml { body_of(message, "xml") } else { None };
+        let xml = text.as_deref().map(|text| xml::parse(text, &state.budget)).transpose();
         let searched = SearchedMessage {
             message,
             json: json.map_err(|_| failed(step, "the body is no JSON, or has a name twice"))?,
-            xml: text.as_deref().map(xml::parse).transpose().map_err(|_| failed(step, "the body is no XML"))?,
+            xml: xml.map_err(|_| failed(step, "the body is no XML"))?,
         };
         self.rules.iter().try_for_each(|rule| self.search(rule, &searched, step, state))
     }
@@ -101,36 +100,38 @@ impl ThreatPatterns {
         state: &FlowState,
     ) -> Result<(), FlowFault> {
         let message = searched.message;
+        let budget = &state.budget;
+        let unread = |error: ReadError| failed(step, &error.to_string());
         match &rule.part {
             SearchedPart::Path => {
                 let decoded = percent_decode_str(&message.path).decode_utf8_lossy().into_owned();
-                rule.search([message.path.clone(), decoded], step)
+                rule.search([message.path.clone(), decoded], step, budget)
             }
-            SearchedPart::Query(name) => rule.search(pairs::values(&message.query, name), step),
+            SearchedPart::Query(name) => rule.search(pairs::values(&message.query, name), step, budget),
             SearchedPart::Form(name) => {
                 // One byte that is no UTF-8 must not hide the form.
                 let form = body_of(message, "x-www-form-urlencoded").unwrap_or_default();
-                rule.search(pairs::values(&form, name), step)
+                rule.search(pairs::values(&form, name), step, budget)
             }
             SearchedPart::Header(name) => {
                 let lines = message.headers.get_all(name).into_iter();
                 let lines = lines.map(|line| String::from_utf8_lossy(line.as_bytes()).into_owned());
-                rule.search(lines.chain(message.header_values(name)), step)
+                rule.search(lines.chain(message.header_values(name)), step, budget)
             }
             SearchedPart::Variable(variable) => match state.text(*variable) {
                 None if !self.ignores_unresolved => {
                     let text = format!("Failed to resolve variable {}", state.names().name(*variable));
                     Err(FlowFault::of_step(KIND, "VariableResolutionFailed", text))
                 }
-                value => rule.search(value, step),
+                value => rule.search(value, step, budget),
             },
             SearchedPart::Json(query) => {
                 let Some(document) = &searched.json else { return Ok(()) };
-                query.with_texts(document, |texts| rule.search(texts, step))
+                rule.search(query.find(document, JsonResult::Each).map_err(unread)?, step, budget)
             }
             SearchedPart::Xml(query) => {
                 let Some(document) = &searched.xml else { return Ok(()) };
-                rule.search(query.all_in(document).ok_or_else(|| failed(step, "the body is too large"))?, step)
+                rule.search(query.find(document, XpathType::EachText).map_err(unread)?, step, budget)
             }
         }
     }
@@ -142,13 +143,21 @@ fn body_of(message: &HttpMessage, kind: &str) -> Option<String> {
 }
 
 impl ThreatRule {
-    fn search(&self, texts: impl IntoIterator<Item = String>, step: &str) -> Result<(), FlowFault> {
-        let mut left = MAX_SEARCHED;
+    fn is_costly(&self) -> bool {
+        matches!(&self.part, SearchedPart::Json(query) if query.is_costly)
+            || matches!(&self.part, SearchedPart::Xml(query) if query.is_costly)
+            || self.patterns.iter().any(|(_, pattern)| pattern.is_costly())
+    }
+
+    fn search(
+        &self,
+        texts: impl IntoIterator<Item = String>,
+        step: &str,
+        budget: &WorkBudget,
+    ) -> Result<(), FlowFault> {
         for text in texts {
-            let extra: usize = self.patterns.iter().map(|(_, pattern)| pattern.extra_work(&text)).sum();
-            left = left.checked_sub(text.len() + extra).ok_or_else(|| failed(step, "the body is too large"))?;
             for (written, pattern) in &self.patterns {
-                if pattern.is_match(&text).map_err(|_| failed(step, "a pattern needs too many steps"))? {
+                if pattern.is_match(&text, budget)? {
                     let input: String = text.chars().take(SHOWN).collect();
                     let text = format!("Regular Expression Threat Detected in {step}: regex: {written} input: {input}");
                     return Err(FlowFault::of_step(KIND, "ThreatDetected", text));

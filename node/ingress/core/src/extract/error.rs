@@ -1,0 +1,26 @@
+//! Why a document or a query gives no result.
+
+use callboard_engine::work::OverBudget;
+
+/// A parser or an evaluator has failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ReadError {
+    /// The document or the expression is wrong. The text says how.
+    #[error("{0}")]
+    Invalid(String),
+    /// The budget has this error, too. So the request fails even if a policy ignores it.
+    #[error(transparent)]
+    OverBudget(#[from] OverBudget),
+}
+
+impl ReadError {
+    pub(crate) fn invalid(why: impl ToString) -> Self {
+        Self::Invalid(why.to_string())
+    }
+}
+
+impl From<String> for ReadError {
+    fn from(why: String) -> Self {
+        Self::Invalid(why)
+    }
+}

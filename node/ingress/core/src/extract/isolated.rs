@@ -1,0 +1,76 @@
+//! Evaluations that can take very long, and whose libraries can neither count nor interrupt them.
+//!
+//! The node runs them in a child process, which it kills when the budget of the request ends. So each one is a value
+//! that can be sent. Queries whose cost is known in advance do not come here.
+
+use callboard_engine::work::{OverBudget, WorkBudget};
+use serde::{Deserialize, Serialize};
+
+use super::error::ReadError;
+
+/// The first text of an answer says what follows: the results, the text of an error, or nothing.
+pub(super) const FOUND: &str = "found";
+pub(super) const INVALID: &str = "invalid";
+pub(super) const OVER_BUDGET: &str = "over budget";
+
+/// What is to be done with a text.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum IsolatedEvaluation {
+    Xslt {
+        sheet: String,
+        parameters: Vec<(String, String)>,
+    },
+    XPath {
+        expression: String,
+        namespaces: Vec<(String, String)>,
+        wanted: XpathType,
+    },
+    JsonPath {
+        path: String,
+        wanted: JsonResult,
+    },
+    /// It has one result if the pattern is found.
+    Search {
+        pattern: String,
+    },
+    Replace {
+        pattern: String,
+        count: usize,
+        with: String,
+    },
+}
+
+/// What an XPath gives.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum XpathType {
+    Text,
+    Boolean,
+    Number,
+    /// The element as XML.
+    Nodes,
+    /// The text of each node that it finds.
+    EachText,
+}
+
+/// What a JSONPath gives. Null is no result.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum JsonResult {
+    /// One text. If the path can find several values, it is a JSON array, even for one value.
+    All,
+    First,
+    /// A text for each value.
+    Each,
+}
+
+impl IsolatedEvaluation {
+    /// The results for `input`. The flow must have left the workers of the node: see `FlowState::checkpoint`.
+    pub fn run(&self, input: &str, budget: &WorkBudget) -> Result<Vec<String>, ReadError> {
+        let evaluation = serde_json::to_string(self).map_err(ReadError::invalid)?;
+        let mut answer = budget.isolate(&[&evaluation, input])?.into_iter();
+        match answer.next().as_deref() {
+            Some(FOUND) => Ok(answer.collect()),
+            Some(INVALID) => Err(ReadError::Invalid(answer.collect())),
+            Some(_) | None => Err(budget.fail(OverBudget::Steps).into()),
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! Which flows leave the workers, and what the end of a budget does to a flow.
+
+use crate::message::HttpMessage;
+use crate::testing::work::TestPool;
+use crate::testing::{TestBundle, TestIngress, usual_answer};
+
+const TARGET: &str = "<HTTPTargetConnection><URL>http://stub/</URL></HTTPTargetConnection>";
+
+fn assign(template: &str) -> String {
+    format!(
+        "<AssignMessage name='A' continueOnError='true'><AssignVariable><Name>found</Name>\
+         <Template>{template}</Template></AssignVariable></AssignMessage>"
+    )
+}
+
+fn post(ingress: &TestIngress, bundle: &TestBundle, body: &str) -> HttpMessage {
+    ingress.send(&bundle.compile(), "POST", "/p", &[], Some(body))
+}
+
+#[test]
+fn only_small_messages_with_cheap_steps_stay_on_a_worker() {
+    let mut ingress = TestIngress::default();
+    ingress.pool = TestPool::Busy;
+    for (template, bytes, status) in [
+        ("{jsonPath('$.a',request.content)}", 100, 200),
+        ("{xpath('/a/b',request.content)}", 100, 200),
+        ("{jsonPath('$.a',request.content)}", 10_000, 503),
+        ("{jsonPath('$..a..b',request.content)}", 100, 503),
+        ("{jsonPath(request.queryparam.path,request.content)}", 100, 503),
+        ("{xpath('//a[b=c]',request.content)}", 100, 503),
+        ("{replaceAll(request.content,'a','b')}", 100, 503),
+    ] {
+        let answer = post(&ingress, &TestBundle::of(&[&assign(template)]), &" ".repeat(bytes));
+        assert_eq!(answer.status, status, "{template} with {bytes} bytes");
+    }
+}
+
+#[test]
+fn no_policy_hides_the_end_of_the_budget() {
+    let ingress = TestIngress::default();
+    let bundle = TestBundle::of(&[&assign("{jsonPath('$.a',request.content)}")]).with_target(TARGET);
+    let answer = post(&ingress, &bundle, &"[".repeat(200));
+    assert_eq!(answer.status, 413);
+    assert!(answer.text().unwrap().contains("more than 127 levels of nesting"));
+    assert!(ingress.lines().is_empty());
+}
+
+#[test]
+fn fault_rules_run_after_the_end_of_the_budget() {
+    let own = "<AssignMessage name='Own'><Set><Payload>{fault.name}</Payload></Set></AssignMessage>";
+    let bundle = TestBundle::of(&[&assign("{jsonPath('$.a',request.content)}")])
+        .with_policies(&[own])
+        .with_endpoint("<DefaultFaultRule><Step><Name>Own</Name></Step></DefaultFaultRule>");
+    assert_eq!(post(&TestIngress::default(), &bundle, &"[".repeat(200)).text().unwrap(), "OverBudget");
+}
+
+#[test]
+fn an_answer_over_the_budget_is_a_fault_of_the_target() {
+    let ingress = TestIngress::new(|_| {
+        let mut answer = usual_answer();
+        answer.set_content("[".repeat(200));
+        Ok(answer)
+    });
+    let bundle = TestBundle::of(&[]).with_target(TARGET).dump(&["jsonPath('$.a',response.content)"]);
+    assert_eq!(post(&ingress, &bundle, "").status, 502);
+}

@@ -1,0 +1,188 @@
+//! Measures an XML text before the parser gets it.
+//!
+//! The parser limits only the depth. It compares each attribute with all others of its element, searches all
+//! namespaces for each prefix, and may copy the name of a namespace into each element. So a few hundred packed bytes
+//! could take minutes, or gigabytes. This pass is linear, and builds no tree.
+
+use callboard_engine::work::{NODE_STEPS, OverBudget, WorkBudget, WorkMemory};
+
+/// Elements, attributes, comments, CDATA sections and processing instructions.
+const MAX_NODES: u64 = 500_000;
+pub const MAX_DEPTH: u32 = 100;
+/// Of one element, with its declarations of namespaces.
+const MAX_ATTRIBUTES: u64 = 256;
+/// Bytes in the name of an element, an attribute or a namespace.
+const MAX_NAME: u64 = 1_024;
+/// What the parser needs for a node, in a vector that has just doubled its capacity.
+const NODE_BYTES: u64 = 448;
+/// So many bytes are compared or copied in one step.
+const BYTES_PER_STEP: u64 = 16;
+
+/// The size of an XML document.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct XmlShape<'a> {
+    /// What the parser may get. It ends early if the document has a mistake, which the parser then names.
+    pub text: &'a str,
+    /// As for [`MAX_NODES`].
+    pub nodes: u64,
+    /// The steps to take the text of every element.
+    pub text_steps: u64,
+    texts: u64,
+    parser_steps: u64,
+    /// The longest name of a namespace that the parser cannot borrow from the text, in bytes.
+    copied_name: u64,
+}
+
+/// An element whose end tag is still to come.
+struct OpenTag<'a> {
+    name: &'a str,
+    /// How many namespaces it and the elements around it declare.
+    namespaces: u64,
+}
+
+impl<'a> XmlShape<'a> {
+    /// Measures a text, and pays for its tree.
+    pub fn paid(text: &'a str, budget: &WorkBudget) -> Result<(Self, WorkMemory), OverBudget> {
+        let bytes = text.len() as u64;
+        budget.spend(2 * bytes)?;
+        let shape = Self::of(text).map_err(|error| budget.fail(error))?;
+        let nodes = shape.nodes + shape.texts;
+        budget.spend(shape.parser_steps + nodes * NODE_STEPS)?;
+        let memory = budget.hold(2 * bytes + nodes * NODE_BYTES + 2 * shape.nodes * shape.copied_name)?;
+        Ok((shape, memory))
+    }
+
+    fn of(text: &'a str) -> Result<Self, OverBudget> {
+        let mut shape = Self::default();
+        let mut open: Vec<OpenTag<'a>> = Vec::new();
+        let mut rest = text.strip_prefix('\u{feff}').unwrap_or(text);
+        let mut is_well_formed = true;
+        while is_well_formed && !rest.is_empty() {
+            let token;
+            (token, rest) = rest.split_at(token_length(rest).unwrap_or(rest.len()));
+            shape.text_steps += open.len() as u64 * (2 + token.len() as u64 / BYTES_PER_STEP);
+            match token.as_bytes() {
+                [b'<', b'/', ..] => is_well_formed = open.pop().is_some_and(|tag| tag.name == name_of(&token[2..])),
+                [b'<', b'!', b'-' | b'[', ..] | [b'<', b'?', ..] => shape.nodes += 1,
+                [b'<', b'!', ..] => is_well_formed = false,
+                [b'<', ..] => {
+                    OverBudget::at_most(open.len() as u64 + 1, MAX_DEPTH.into(), "levels of nesting")?;
+                    let tag = shape.add_element(&token[1..], open.last().map_or(0, |parent| parent.namespaces))?;
+                    open.extend((!token.ends_with("/>")).then_some(tag));
+                }
+                _ if open.is_empty() => is_well_formed = token.trim_ascii().is_empty(),
+                _ => shape.texts += 1,
+            }
+            OverBudget::at_most(shape.nodes, MAX_NODES, "XML nodes")?;
+        }
+        Ok(Self { text: &text[..text.len() - rest.len()], ..shape })
+    }
+
+    /// `tag`: a start tag without its `<`.
+    fn add_element(&mut self, tag: &'a str, mut namespaces: u64) -> Result<OpenTag<'a>, OverBudget> {
+        let length = |name: &str| {
+            OverBudget::at_most(name.len() as u64, MAX_NAME, "bytes in an XML name").map(|()| name.len() as u64)
+        };
+        let name = name_of(tag);
+        let mut name_bytes = length(name)?;
+        let mut attributes = 0;
+        let mut rest = &tag[name.len()..];
+        while let Some((before, value, behind)) = next_value(rest) {
+            let attribute = name_of(before.trim_ascii_start());
+            name_bytes += length(attribute)?;
+            attributes += 1;
+            OverBudget::at_most(attributes, MAX_ATTRIBUTES, "attributes in one element")?;
+            if attribute == "xmlns" || attribute.starts_with("xmlns:") {
+                namespaces += 1;
+                let bytes = length(value)?;
+                if value.contains(['&', '\t', '\r', '\n']) {
+                    self.copied_name = self.copied_name.max(bytes);
+                }
+            }
+            rest = behind;
+        }
+        self.nodes += 1 + attributes;
+        self.parser_steps += (4 * attributes + namespaces) * (1 + attributes + name_bytes / BYTES_PER_STEP);
+        Ok(OpenTag { name, namespaces })
+    }
+}
+
+/// The bytes of the first tag, section or text. `None`: it does not end.
+fn token_length(text: &str) -> Option<usize> {
+    if !text.starts_with('<') {
+        return text.find('<');
+    }
+    for (begin, end) in [("<!--", "-->"), ("<![CDATA[", "]]>"), ("<?", "?>")] {
+        if let Some(inside) = text.strip_prefix(begin) {
+            return Some(begin.len() + inside.find(end)? + end.len());
+        }
+    }
+    let mut rest = text;
+    while let Some((_, _, behind)) = next_value(rest) {
+        rest = behind;
+    }
+    Some(text.len() - rest.len() + rest.find('>')? + 1)
+}
+
+/// The next quoted value of a tag, between what stands before and behind its quotes.
+fn next_value(tag: &str) -> Option<(&str, &str, &str)> {
+    let (at, quote) = tag.bytes().enumerate().find(|(_, byte)| matches!(byte, b'"' | b'\'' | b'>'))?;
+    if quote == b'>' {
+        return None;
+    }
+    let inside = &tag[at + 1..];
+    let (value, behind) = inside.split_once(char::from(quote)).unwrap_or((inside, ""));
+    Some((&tag[..at], value, behind))
+}
+
+fn name_of(text: &str) -> &str {
+    let end = text.bytes().position(|byte| byte.is_ascii_whitespace() || matches!(byte, b'/' | b'>' | b'='));
+    &text[..end.unwrap_or(text.len())]
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn each_limit_has_its_name() {
+        let attributes = |count: usize| (0..count).map(|at| format!(" a{at}='>'")).collect::<String>();
+        for (text, exceeded) in [
+            (format!("<a>{}</a>", "<b/>".repeat(499_999)), ""),
+            (format!("<a>{}</a>", "<b/>".repeat(500_000)), "XML nodes"),
+            (format!("<a/>{}", "<!---->".repeat(500_000)), "XML nodes"),
+            ("<a>".repeat(100), ""),
+            ("<a>".repeat(101), "levels of nesting"),
+            (format!("<a{}/>", attributes(256)), ""),
+            (format!("<a{}", attributes(257)), "attributes in one element"),
+            (format!("<{}/>", "a".repeat(1_025)), "bytes in an XML name"),
+            (format!("<a xmlns = '&amp;{}'/>", "a".repeat(1_025)), "bytes in an XML name"),
+            // The parser refuses these at once.
+            (format!("no XML {}", "<a>".repeat(200)), ""),
+            ("<p><br></p>".repeat(200), ""),
+        ] {
+            let error = XmlShape::of(&text).err();
+            let what = if let Some(OverBudget::Shape { what, .. }) = error { what } else { "" };
+            assert_eq!(what, exceeded, "{text:.40}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn the_parser_finds_the_nodes_that_were_measured(
+            inside in r#"(<b/>|<b c='>"' />|<b>ü</b >|<!--<b>-->|<!\[CDATA\[<b>\]\]>|<\?p '\?>|[x'"> ]|<b>|</b>|</r>){0,6}"#,
+        ) {
+            let text = format!("<r>{inside}</r>");
+            let shape = XmlShape::of(&text).unwrap();
+            let parsed = uppsala::Parser::new().parse(shape.text);
+            prop_assert_eq!(parsed.is_ok(), uppsala::Parser::new().parse(&text).is_ok());
+            if let Ok(document) = parsed {
+                let size = |node| 1 + document.element(node).map_or(0, |element| element.attributes.len() as u64);
+                let nodes: u64 = document.descendants(document.root()).into_iter().map(size).sum();
+                prop_assert_eq!(nodes, shape.nodes + shape.texts);
+            }
+        }
+    }
+}

@@ -1,0 +1,331 @@
+//! Each parser and evaluator gets its worst inputs, while state is written and health is asked.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+
+use bytes::Bytes;
+use callboard_base::http::compression::gzip;
+use callboard_ingress_core::POLICY_TYPES;
+use callboard_tests::http::Outgoing;
+use callboard_tests::ingress::{IngressNode, write_proxy};
+use callboard_tests::node::{Node, Setup};
+use callboard_tests::process;
+use callboard_tests::wait::{TIMEOUT, eventually};
+use futures_util::FutureExt;
+use futures_util::future::join_all;
+use serde_json::json;
+use tempfile::TempDir;
+
+const BODY_MEMORY: u64 = 128 << 20;
+/// For copies that a step makes and drops, and for what the allocator has not given back yet.
+const OTHER_MEMORY: u64 = 384 << 20;
+/// A budget is processor time at a low priority, and other tests run meanwhile.
+const WORK_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// These types of policies use variables as they are, or in templates and conditions, which have their rows.
+const PARSE_NO_BODY: &str = "AccessControl AccessEntity BasicAuthentication CORS DeleteOAuthV2Info GetOAuthV2Info \
+    InvalidateCache KeyValueMapOperations LookupCache MessageLogging Quota RevokeOAuthV2 SetOAuthV2Info SpikeArrest \
+    VerifyAPIKey";
+
+/// For each `b` it counts all of them, for each `b`.
+const CUBIC_SHEET: &str = "<xsl:stylesheet version='1.0' xmlns:xsl='http://www.w3.org/1999/XSL/Transform'>\
+    <xsl:template match='/'><xsl:for-each select='//b'><xsl:for-each select='//b'><xsl:if test='count(//b) = 0'/>\
+    </xsl:for-each></xsl:for-each></xsl:template></xsl:stylesheet>";
+const TRANSFORM: &str = "<ResourceURL>xsl://cubic.xsl</ResourceURL>";
+
+/// A request body.
+#[derive(Clone)]
+struct HostileBody {
+    name: &'static str,
+    content_type: &'static str,
+    bytes: Bytes,
+    is_packed: bool,
+}
+
+impl HostileBody {
+    fn new(name: &'static str, content_type: &'static str, text: String) -> Self {
+        Self { name, content_type, bytes: text.into(), is_packed: false }
+    }
+
+    fn packed(self) -> Self {
+        Self { bytes: gzip(&mut http::HeaderMap::new(), self.bytes), is_packed: true, ..self }
+    }
+
+    fn to(&self, request: Outgoing) -> Outgoing {
+        let request = request.header("content-type", self.content_type).body(self.bytes.clone()).within(WORK_TIMEOUT);
+        if self.is_packed { request.header("content-encoding", "gzip") } else { request }
+    }
+}
+
+/// Bodies, each with the status that it must get.
+type ExpectedStatuses = Vec<(HostileBody, u16)>;
+
+/// A proxy with one policy.
+struct PolicyRow {
+    kind: &'static str,
+    elements: String,
+    bodies: ExpectedStatuses,
+}
+
+fn row(kind: &'static str, elements: &str, bodies: &[(HostileBody, u16)]) -> PolicyRow {
+    PolicyRow { kind, elements: elements.to_owned(), bodies: bodies.to_vec() }
+}
+
+fn xml(name: &'static str, text: String) -> HostileBody {
+    HostileBody::new(name, "text/xml", text)
+}
+
+fn json(name: &'static str, text: String) -> HostileBody {
+    HostileBody::new(name, "application/json", text)
+}
+
+fn text(name: &'static str, text: String) -> HostileBody {
+    HostileBody::new(name, "text/plain", text)
+}
+
+fn nested(open: &str, inside: &str, close: &str, depth: usize) -> String {
+    format!("{}{inside}{}", open.repeat(depth), close.repeat(depth))
+}
+
+fn worst_xml() -> ExpectedStatuses {
+    let attributes: String = (0..80_000).map(|at| format!(" a{at}=''")).collect();
+    let in_namespace = |letters, count| format!("<a xmlns='&amp;{}'>{}</a>", "n".repeat(letters), "<b/>".repeat(count));
+    vec![
+        (xml("honest", format!("<a>{}</a>", "<c id='1'>text</c>\n".repeat(10_000))), 200),
+        (xml("wide", format!("<a>{}</a>", "<b/>".repeat(500_000))), 413),
+        (xml("wide within the limit", format!("<a>{}</a>", "<b/>".repeat(400_000))).packed(), 413),
+        (xml("deep", "<a>".repeat(100_000)), 413),
+        (xml("many attributes", format!("<a{attributes}/>")), 413),
+        (xml("long name", format!("<{}/>", "a".repeat(500_000))), 413),
+        (xml("long namespace", in_namespace(100_000, 25_000)).packed(), 413),
+        (xml("namespace within the limit", in_namespace(1_000, 90_000)).packed(), 413),
+    ]
+}
+
+fn worst_json() -> ExpectedStatuses {
+    vec![
+        (json("honest", format!("[{}0]", r#"{"a":"text"},"#.repeat(10_000))), 200),
+        (json("wide", format!("[{}0]", "0,".repeat(2_000_000))).packed(), 413),
+        (json("wide within the limit", format!("[{}0]", "[0],".repeat(400_000))).packed(), 413),
+        (json("deep", "[".repeat(100_000)), 413),
+        (json("long name", format!(r#"{{"{}":0}}"#, "a".repeat(500_000))), 200),
+    ]
+}
+
+fn assign(template: &str) -> String {
+    format!("<AssignVariable><Name>v</Name><Template>{template}</Template></AssignVariable>")
+}
+
+fn xml_rows() -> Vec<PolicyRow> {
+    let worst = worst_xml();
+    let extract = |path: &str| format!("<XMLPayload><Variable name='v'><XPath>{path}</XPath></Variable></XMLPayload>");
+    let search = "<XMLPayload><XPath><Expression>//*</Expression><Pattern>drop</Pattern></XPath></XMLPayload>";
+    let join = format!("<a><c>{}</c><d>{}</d></a>", "<e/>".repeat(90_000), "<b>x</b>".repeat(50_000));
+    let repeated = xml("text on each level", nested("<a>", &"x".repeat(1 << 20), "</a>", 99));
+    vec![
+        row("ExtractVariables", &extract("//c/@id"), &worst),
+        row("ExtractVariables", &extract("//b[. = /a/c]"), &[worst[0].clone(), (xml("join", join), 413)]),
+        row("AssignMessage", &assign("{xpath('count(//c)',request.content)}"), &worst),
+        row("RegularExpressionProtection", search, &worst),
+        row("RegularExpressionProtection", search, &[(repeated, 413)]),
+        row("XMLToJSON", "", &worst),
+        row("XSL", TRANSFORM, &worst),
+    ]
+}
+
+fn json_rows() -> Vec<PolicyRow> {
+    let worst = worst_json();
+    let extract =
+        |path: &str| format!("<JSONPayload><Variable name='v'><JSONPath>{path}</JSONPath></Variable></JSONPayload>");
+    let search = "<JSONPayload><JSONPath><Expression>$..a</Expression><Pattern>drop</Pattern></JSONPath></JSONPayload>";
+    let validate =
+        "<OASResource>oas://api.json</OASResource><Options><ValidateMessageBody>true</ValidateMessageBody></Options>";
+    let comb = json("deep and wide", nested("[", &format!("{}0", "0,".repeat(3_000)), "]", 120));
+    let named_list = json("list with a long name", json!({ "n".repeat(50_000): vec![0; 5_000] }).to_string());
+    // This policy builds no tree, and refuses with the vendor's status.
+    let streamed: Vec<_> =
+        worst.iter().zip([200, 200, 200, 500, 200]).map(|((body, _), status)| (body.clone(), status)).collect();
+    vec![
+        row("ExtractVariables", &extract("$[*].a"), &worst),
+        row("ExtractVariables", &extract("$..*..*..*..*"), &[worst[0].clone(), (comb, 413)]),
+        row("AssignMessage", &assign("{jsonPath('$[?(@.a)]',request.content)}"), &worst),
+        row("RegularExpressionProtection", search, &worst),
+        row("OASValidation", validate, &worst),
+        row("JSONThreatProtection", "<ContainerDepth>9</ContainerDepth>", &streamed),
+        row("JSONToXML", "", &worst),
+        row("JSONToXML", "", &[(named_list, 413)]),
+    ]
+}
+
+fn text_rows() -> Vec<PolicyRow> {
+    let letters = text("letters", "a".repeat(4 << 20)).packed();
+    let long = |status| [(letters.clone(), status)];
+    let form = |name, count| HostileBody::new(name, "application/x-www-form-urlencoded", "a=1&".repeat(count)).packed();
+    let forms = [(form("form", 90_000), 200), (form("wide form", 1_000_000), 413)];
+    let copy = "<AssignTo createNew='true'>copy</AssignTo><Copy source='request'><FormParams><FormParam name='a'/></FormParams></Copy>";
+    let tenfold = format!("<Set><Payload>{}</Payload></Set>", "{request.content}".repeat(10));
+    let callout = format!(
+        "<Request>{tenfold}</Request><HTTPTargetConnection><URL>http://127.0.0.1:1</URL></HTTPTargetConnection>"
+    );
+    let templates = [
+        (text("itself", "{request.content}".repeat(3_000)), 413),
+        (text("open braces", "{a".repeat(400_000)), 413),
+        (text("random text", "{xeger('((a{9999}){9999}){9999}')}".to_owned()), 200),
+        (text("deep path", format!("{{jsonPath('${}','1')}}", nested("[?@", "", "]", 900))), 200),
+    ];
+    let key = "<Algorithm>HS256</Algorithm><SecretKey><Value ref='private.propertyset.keys.secret'/></SecretKey>";
+    let hmac = "<Algorithm>SHA-256</Algorithm><SecretKey ref='private.propertyset.keys.secret'/><Message>{request.content}</Message>";
+    let cached = "<CacheKey><KeyFragment ref='request.content'/></CacheKey><ExpirySettings><TimeoutInSec>1</TimeoutInSec></ExpirySettings>";
+    vec![
+        row("AssertCondition", r#"<Condition>request.content ~~ "(a|aa)*b"</Condition>"#, &long(200)),
+        row(
+            "AssertCondition",
+            r#"<Condition>request.content ~~ "(a(?!b)|aa)*b"</Condition>"#,
+            &[(text("backtracking", "a".repeat(99)), 413)],
+        ),
+        row("AssertCondition", "<Condition>request.verb ~~ request.content</Condition>", &long(413)),
+        row("AssignMessage", &assign("{replaceAll(request.content,'a',request.content)}"), &long(413)),
+        row(
+            "AssignMessage",
+            "<AssignVariable><Name>v</Name><Template ref='request.content'/></AssignVariable>",
+            &templates,
+        ),
+        row("HTTPModifier", copy, &forms),
+        row(
+            "OAuthV2",
+            "<Operation>GenerateAccessToken</Operation><SupportedGrantTypes><GrantType>client_credentials</GrantType></SupportedGrantTypes>",
+            &forms[1..],
+        ),
+        row("RaiseFault", &format!("<FaultResponse>{tenfold}</FaultResponse>"), &long(413)),
+        row("ServiceCallout", &callout, &long(413)),
+        row("DecodeJWT", "<Source>request.content</Source>", &long(401)),
+        row("VerifyJWT", &format!("{key}<Source>request.content</Source>"), &long(401)),
+        row("GenerateJWT", &format!("{key}<AdditionalClaims ref='request.content'/>"), &long(413)),
+        row("HMAC", hmac, &long(200)),
+        row("PopulateCache", cached, &long(200)),
+        row("ResponseCache", cached, &long(200)),
+        row(
+            "Javascript",
+            "<Source>Array.prototype.slice.call(JSON.parse(request.content))</Source>",
+            &[(json("long array", r#"{"length":4294967295}"#.to_owned()), 500)],
+        ),
+    ]
+}
+
+/// A node with the proxies `/p0`, `/p1` and so on. It has one worker, so any long work there stops all answers.
+async fn start(rows: &[PolicyRow], folder: &Path) -> IngressNode {
+    let schema = json!({"items": {"properties": {"a": {"pattern": "^\\w+$"}}}});
+    let operation = json!({"post": {"requestBody": {"content": {"application/json": {"schema": schema}}}}});
+    let api = json!({"openapi": "3.0.3", "paths": {"/": operation}}).to_string();
+    let keys = format!("secret={}", "k".repeat(32));
+    for (at, PolicyRow { kind, elements, .. }) in rows.iter().enumerate() {
+        let name = format!("p{at}");
+        let endpoint = "<PreFlow><Request><Step><Name>P</Name></Step></Request></PreFlow><RouteRule name='r'/>";
+        let limit = if *kind == "Javascript" { " timeLimit='200'" } else { "" };
+        write_proxy(
+            &folder.join(&name),
+            &name,
+            endpoint,
+            &[("P", &format!("<{kind} name='P'{limit}>{elements}</{kind}>"))],
+        );
+        for (kind, file, content) in
+            [("xsl", "cubic.xsl", CUBIC_SHEET), ("oas", "api.json", &api), ("properties", "keys.properties", &keys)]
+        {
+            let resources = folder.join(format!("{name}/apiproxy/resources/{kind}"));
+            std::fs::create_dir_all(&resources).expect("make a folder");
+            std::fs::write(resources.join(file), content).expect("write a resource");
+        }
+    }
+    let setup = |setup: Setup| {
+        setup
+            .arg(format!("--proxies-path={}", folder.display()))
+            .arg(format!("--max-body-memory={}Mi", BODY_MEMORY >> 20))
+            .env("TOKIO_WORKER_THREADS", "1")
+    };
+    IngressNode::start(&json!({}), setup).await
+}
+
+async fn write_state_and_ask_health(node: &Node) {
+    node.post("/v1.0/state/statestore").json(&json!([{"key": "k", "value": 1}])).send().await.expect(204);
+    node.get("/v1.0/healthz").send().await.expect(204);
+}
+
+/// The child processes of a node.
+fn children(node: &Node) -> Vec<u32> {
+    let processes = std::fs::read_dir("/proc").expect("list the processes").flatten();
+    let is_child = |id: &u32| {
+        let status = std::fs::read_to_string(format!("/proc/{id}/status")).unwrap_or_default();
+        status.contains(&format!("\nPPid:\t{}\n", node.id()))
+    };
+    processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).filter(is_child).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_worst_inputs_stall_nothing_and_stay_within_the_body_memory() {
+    let rows: Vec<_> = [xml_rows(), json_rows(), text_rows()].into_iter().flatten().collect();
+    let covered: BTreeSet<_> = rows.iter().map(|row| row.kind).chain(PARSE_NO_BODY.split_whitespace()).collect();
+    assert_eq!(covered, BTreeSet::from(POLICY_TYPES), "each type of policy needs a row");
+    let folder = TempDir::new().expect("make a folder");
+    let ingress = start(&rows, folder.path()).await;
+    let before = process::forget_peak(ingress.node.id());
+
+    let attacks = async {
+        let mut wrong = Vec::new();
+        for (at, row) in rows.iter().enumerate() {
+            for (body, status) in &row.bodies {
+                let answer = body.to(ingress.post(&format!("/p{at}"))).send().await;
+                if answer.status != *status {
+                    wrong.push(format!(
+                        "{} {:.80}, {}: {} {:.200}",
+                        row.kind,
+                        row.elements,
+                        body.name,
+                        answer.status,
+                        answer.text()
+                    ));
+                }
+            }
+        }
+        assert!(wrong.is_empty(), "{wrong:#?}");
+        // Each of these fits into the memory, but not all together.
+        let large = xml("large", format!("<a>{}{}</a>", "<b/>".repeat(100_000), "x".repeat(8 << 20))).packed();
+        for answer in join_all((0..60).map(|_| large.to(ingress.post("/p0")).send())).await {
+            assert!([200, 503].contains(&answer.status), "{}", answer.text());
+        }
+    };
+    let honest_calls = async {
+        let mut beats = tokio::time::interval(Duration::from_millis(50));
+        loop {
+            beats.tick().await;
+            write_state_and_ask_health(&ingress.node).await;
+        }
+    };
+    tokio::select! {
+        () = attacks => {}
+        () = honest_calls => {}
+    }
+
+    let grown = process::peak(ingress.node.id()) - before;
+    assert!(grown < BODY_MEMORY + OTHER_MEMORY, "the node has grown by {} MiB", grown >> 20);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_work_delays_no_other_proxy_and_ends_when_its_clients_have_left() {
+    let folder = TempDir::new().expect("make a folder");
+    let ingress = start(&[row("XSL", TRANSFORM, &[]), row("XMLToJSON", "", &[])], folder.path()).await;
+    let endless = xml("cubic", format!("<a>{}</a>", "<b/>".repeat(9_000)));
+    let mut clients = tokio::task::JoinSet::new();
+    for _ in 0..40 {
+        clients.spawn(endless.to(ingress.post("/p0")).send());
+    }
+    eventually(TIMEOUT, "a transformation runs", async || children(&ingress.node).pop()).await;
+
+    write_state_and_ask_health(&ingress.node).await;
+    endless.to(ingress.post("/p1")).send().await.expect(200);
+    assert!(clients.join_next().now_or_never().is_none(), "the others have waited for a transformation");
+
+    clients.shutdown().await;
+    eventually(TIMEOUT, "all transformations end", async || children(&ingress.node).is_empty().then_some(())).await;
+    xml("honest", "<a><b/></a>".to_owned()).to(ingress.post("/p0")).send().await.expect(200);
+}
