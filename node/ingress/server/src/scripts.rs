@@ -116,7 +116,7 @@ impl ScriptOutside for RequestOutside {
         };
         let admitted = tokio::time::timeout(LONGEST_WAIT, admission).await;
         let (processor, lease) = admitted.ok().flatten().ok_or(ScriptFailure::Busy)?;
-        let written = HeldMemory::unread();
+        let written = Arc::new(HeldMemory::with_headroom());
         self.memory.lock().push(written.clone());
         let client_left = CancellationToken::new();
         let _client = client_left.clone().drop_guard();
@@ -154,7 +154,7 @@ fn serve_requests(mut session: ScriptSession, idle: &Weak<IdleScriptThreads>) ->
         drop((realm, session));
         let Some(next) = next_session(&next, idle) else { return Ok(()) };
         session = next;
-        if !process.is_running() {
+        if !process.child.is_running() {
             process = Rc::new(ScriptProcess::start()?);
         }
     }

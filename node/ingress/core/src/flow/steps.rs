@@ -71,8 +71,9 @@ impl StepAction {
     ///
     /// An error ends the flow even with `continueOnError`: a check that was cut short must not count as passed.
     fn settle(&self, before: usize, state: &mut FlowState) -> Result<(), OverBudget> {
-        // The answers of callouts count already, and so do the steps of a shared flow.
-        if matches!(self, Self::Policy(policy) if !matches!(policy.action, PolicyAction::ServiceCallout(_))) {
+        // Callouts, scripts and the steps of a shared flow count what they write.
+        if matches!(self, Self::Policy(policy) if !matches!(policy.action, PolicyAction::ServiceCallout(_) | PolicyAction::Javascript(_)))
+        {
             state.hold_growth(before)?;
         }
         state.budget.check()

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use callboard_base::clock;
 use callboard_base::compute::ComputePermit;
+use callboard_base::compute::child::CHECK_EVERY;
 use callboard_base::http::held::HeldMemory;
 use callboard_base::tasks::TaskKind;
 use callboard_ingress_core::message::HttpMessage;
@@ -19,7 +20,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::process::{CHECK_EVERY, ScriptProcess};
+use super::process::ScriptProcess;
 use crate::outside::RequestOutside;
 
 /// Calls that the scripts in one realm may make.
@@ -62,7 +63,7 @@ impl RequestRealm {
         let (sender, answers) = mpsc::channel(MAX_CALLS as usize);
         Rc::new(Self {
             process,
-            memory: HeldMemory::default(),
+            memory: HeldMemory::with_headroom(),
             processor: RefCell::default(),
             outside,
             runtime,
@@ -98,7 +99,7 @@ impl RequestRealm {
             running.or_end(running.leave_processor());
         }
         if let Some(failure) = running.failure.get() {
-            self.process.kill();
+            self.process.child.kill();
             return (Err(failure.clone()), false);
         }
         (result, engine.keeps_objects())
@@ -140,7 +141,7 @@ impl RunningScript {
             return Err(ScriptFailure::TimeLimit(self.time_limit));
         }
         if now >= self.admitted.get() + TIME_SLICE {
-            return self.realm.process.paused(|| self.wait_for(std::future::ready(())));
+            return self.realm.process.child.paused(|| self.wait_for(std::future::ready(())));
         }
         if now >= self.measured.get() + CHECK_EVERY {
             self.measured.set(now);
