@@ -2,7 +2,7 @@
 //!
 //! A fuzz body (`fuzz/bodies`) runs a decoder and checks the result. Here each body gets its hand-written seeds
 //! (`fuzz/seeds/<name>/`), their beginnings, and mutations of them. A fixed random seed gives every run the same
-//! inputs. If a body panics or does not return, its test fails and shows the input.
+//! inputs. If a body panics, does not return or takes too much memory, its test fails and shows the input.
 
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -21,6 +21,10 @@ const MAX_INPUT: usize = 4_096;
 const MAX_PREFIXES: usize = 64;
 /// A body that takes this long for one input hangs.
 const HANGS: Duration = Duration::from_secs(60);
+/// The most memory of this process, as in `make fuzz`.
+const MEMORY_KIB: u64 = 512 << 10;
+/// How often the memory is checked while a body runs.
+const CHECK_EVERY: Duration = Duration::from_millis(50);
 /// Bytes that have a meaning in some grammar.
 const TELLING: &[u8] = b"\0\x01\x7f\x80\xff/.%+-:;,=&?#|\"'\\{}[]<>()@$*~_ \t\r\n09aAzZeE";
 
@@ -37,7 +41,7 @@ macro_rules! test_each {
         mod no_input_breaks {
             $(#[test]
             fn $body() {
-                super::drive(stringify!($body), super::bodies::$body, super::HANGS);
+                super::drive(stringify!($body), super::bodies::$body, super::HANGS, super::MEMORY_KIB);
             })*
         }
     };
@@ -46,7 +50,7 @@ macro_rules! test_each {
 with_every_body!(test_each);
 
 /// Runs a body with all its inputs, on a separate thread so that the test notices a hang.
-fn drive(target: &str, body: Body, timeout: Duration) {
+fn drive(target: &str, body: Body, timeout: Duration, memory_kib: u64) {
     let inputs = inputs(target);
     let (begins, begun) = mpsc::channel();
     let runner = std::thread::spawn(move || {
@@ -56,14 +60,28 @@ fn drive(target: &str, body: Body, timeout: Duration) {
         }
     });
     let mut input = Vec::new();
+    let mut waited = Duration::ZERO;
     loop {
-        match begun.recv_timeout(timeout) {
-            Ok(next) => input = next,
-            Err(RecvTimeoutError::Timeout) => panic!("{target} does not come back from b\"{}\"", input.escape_ascii()),
+        let next = begun.recv_timeout(CHECK_EVERY);
+        // Bodies run side by side, so the cause is among the first that fail.
+        assert!(peak_memory_kib() <= memory_kib, "{target} is out of memory at b\"{}\"", input.escape_ascii());
+        match next {
+            Ok(next) => {
+                input = next;
+                waited = Duration::ZERO;
+            }
+            Err(RecvTimeoutError::Timeout) => waited += CHECK_EVERY,
             Err(RecvTimeoutError::Disconnected) => break,
         }
+        assert!(waited < timeout, "{target} does not come back from b\"{}\"", input.escape_ascii());
     }
     assert!(runner.join().is_ok(), "{target} panics at b\"{}\"", input.escape_ascii());
+}
+
+fn peak_memory_kib() -> u64 {
+    let status = std::fs::read_to_string("/proc/self/status").expect("read the status of the process");
+    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.trim_end_matches("kB").trim().parse().ok());
+    peak.expect("the status has the peak of the memory")
 }
 
 /// The inputs of a body: its seeds, their beginnings, and mutations up to [`INPUTS`].
@@ -166,22 +184,30 @@ fn no_bytes_make_the_search_for_a_target_panic() {
 }
 
 /// The panic message of a failed run of a body.
-fn broken(body: Body, timeout: Duration) -> String {
-    let failed = std::panic::catch_unwind(|| drive("storage_codec", body, timeout)).expect_err("the body is broken");
+fn broken(body: Body, timeout: Duration, memory_kib: u64) -> String {
+    let failed =
+        std::panic::catch_unwind(|| drive("storage_codec", body, timeout, memory_kib)).expect_err("the body is broken");
     failed.downcast_ref::<String>().cloned().unwrap_or_default()
 }
 
 #[test]
 fn a_body_that_panics_or_hangs_is_reported_with_its_input() {
-    let told = broken(|data| assert!(!data.starts_with(b"\x02"), "later version"), HANGS);
+    let told = broken(|data| assert!(!data.starts_with(b"\x02"), "later version"), HANGS, MEMORY_KIB);
     assert!(told.starts_with("storage_codec panics at b\"\\x02"), "{told}");
     let hangs = |data: &[u8]| {
         while data.starts_with(b"\x02") {
             std::thread::park();
         }
     };
-    let told = broken(hangs, Duration::from_secs(1));
+    let told = broken(hangs, Duration::from_secs(1), MEMORY_KIB);
     assert!(told.starts_with("storage_codec does not come back from b\"\\x02"), "{told}");
+}
+
+#[test]
+fn a_body_that_takes_too_much_memory_is_reported() {
+    static TAKEN: std::sync::Once = std::sync::Once::new();
+    let told = broken(|_| TAKEN.call_once(|| drop(std::hint::black_box(vec![1_u8; 64 << 20]))), HANGS, 64 << 10);
+    assert!(told.starts_with("storage_codec is out of memory at b"), "{told}");
 }
 
 #[test]
