@@ -204,6 +204,10 @@ fn policy_member(fields: &JsonFields<'_>) -> Result<FailurePolicy, json::Error> 
 
 /// A length of time in JSON: a Go duration (`"1s"`, `"0h0m1s0ms0µs"`, protobuf's `"1.5s"`) or a number of seconds.
 fn interval_micros(text: &str) -> Option<u64> {
+    // The tree of a long text could be very large.
+    if text.len() > duration::MAX_TIME_TEXT && !text.starts_with('"') {
+        return None;
+    }
     let span = match serde_json::from_str::<serde_json::Value>(text).ok()? {
         serde_json::Value::String(text) if text.is_empty() => Duration::ZERO,
         serde_json::Value::String(text) => duration::parse_go_duration(&text).ok()?,

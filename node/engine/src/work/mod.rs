@@ -20,6 +20,8 @@ pub use json::JsonShape;
 
 /// Work that is linear in an input of so many bytes may run on the thread that has the input.
 pub const INLINE_BYTES: usize = 8 << 10;
+/// Work of so many steps may run on the thread that has the input. They take about a millisecond at most.
+pub const INLINE_STEPS: u64 = 1 << 17;
 /// The steps for one node of a tree. One step is about the work of reading one byte: a few nanoseconds.
 pub const NODE_STEPS: u64 = 64;
 /// The steps for one request. They take a few seconds at most.
@@ -130,6 +132,14 @@ impl WorkBudget {
     /// Without a host, the work stays on its thread, and its memory does not count.
     pub fn new(steps: u64, host: Option<Arc<dyn WorkHost>>) -> Self {
         Self(Arc::new(WorkAccount { steps_left: AtomicU64::new(steps), error: OnceLock::new(), host }))
+    }
+
+    /// Tries `work` on this thread with [`INLINE_STEPS`]. `None`: it must run again in the compute pool, so it must have
+    /// no effect but its result.
+    pub fn try_inline<T>(work: impl FnOnce(&Self) -> T) -> Option<T> {
+        let budget = Self::new(INLINE_STEPS, None);
+        let result = work(&budget);
+        budget.check().is_ok().then_some(result)
     }
 
     /// Another budget with the same host, for work that must not fail together with this one.
