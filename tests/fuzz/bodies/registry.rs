@@ -4,6 +4,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use bytes::Bytes;
+use callboard_engine::work::WorkBudget;
 use callboard_registry_core::contract::derive;
 use callboard_registry_core::kie::poll::plan_poll;
 use callboard_registry_core::memory::MemoryRegistry;
@@ -142,8 +143,8 @@ fn check_watchers(registry: &MemoryRegistry, changes: &[RowChange]) {
 /// not much larger than the text.
 pub fn registry_contract(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
-    let derived = derive(&text);
+    let derived = derive(&text, &WorkBudget::default());
     let size = serde_json::to_vec(&derived).expect("methods are JSON").len();
     assert!(size <= (64 << 10) + 4 * text.len(), "{size} bytes from {}", text.len());
-    assert_eq!(derive(&text), derived);
+    assert_eq!(derive(&text, &WorkBudget::default()), derived);
 }

@@ -2,6 +2,7 @@
 //!
 //! Only this module knows all APIs. Each API has its own table of routes, and its handlers know only [`Call`].
 
+use callboard_engine::work::{OverBudget, WorkBudget};
 use callboard_machine::limits::MAX_COMMAND_BYTES;
 use http::StatusCode;
 use http::header::ALLOW;
@@ -17,7 +18,7 @@ use crate::kie::error::{KieError, KieErrorCode};
 use crate::request::RegistryRequest;
 use crate::settings::RegistrySettings;
 use crate::tenant::{MAX_TENANT_NAME, Tenant};
-use crate::{accounts, bundles, catalogue, engines, kie, names, v4};
+use crate::{accounts, bundles, catalogue, document, engines, kie, names, v4};
 
 /// The endpoint of a request: its tenant, its path below the root of the API, its methods.
 fn find<'a>(
@@ -92,7 +93,10 @@ pub fn runs_at(request: &RegistryRequest, settings: &RegistrySettings) -> RunsAt
 ///
 /// As [`admit`], or the handler's [`Failure`]. An answer in it has the form of the request's API.
 pub fn handle(request: &RegistryRequest, settings: &RegistrySettings, draft: &mut Draft<'_>) -> Handled {
-    let handled = admit(request, settings, draft).and_then(|(call, handler)| names::run_guarded(&call, handler, draft));
+    let handled = hold_body(request, draft).and_then(|()| admit(request, settings, draft));
+    let handled = handled.and_then(|(call, handler)| names::run_guarded(&call, handler, draft));
+    // A handler may have gone on without a row or a document.
+    draft.budget().check().map_err(|over| over_budget(request, over))?;
     if engines::has_path(request) {
         handled.map_err(engines::error::reword)
     } else if catalogue::has_path(request) {
@@ -102,15 +106,36 @@ pub fn handle(request: &RegistryRequest, settings: &RegistrySettings, draft: &mu
     }
 }
 
+/// The bodies of nodes are files and rows, and become no trees.
+fn hold_body(request: &RegistryRequest, draft: &mut Draft<'_>) -> Result<(), Failure> {
+    if !request.is_internal && !request.body.is_empty() {
+        draft.keep([document::hold_body(&request.body, draft.budget())?]);
+    }
+    Ok(())
+}
+
+/// 413 in the form of the request's API. If the request can succeed later, the registry is unavailable.
+pub fn over_budget(request: &RegistryRequest, over: OverBudget) -> Failure {
+    let answer = if over.is_transient() {
+        refusal(request, ErrorCode::Unavailable, &over.to_string())
+    } else {
+        let answer = refusal(request, ErrorCode::InvalidParameters, &format!("{over}: send or ask for less at once"));
+        RegistryAnswer { status: StatusCode::PAYLOAD_TOO_LARGE, ..answer }
+    };
+    Failure::Answer(Box::new(answer))
+}
+
 /// Finishes a request after [`handle`]. This needs no rows and can take long, so no lock should be held.
 ///
 /// # Errors
 ///
-/// The failure in `handled`. Or error 400001: the transaction is too large for one log entry.
-pub fn complete(handled: Handled, transaction: &mut Transaction) -> Handled {
+/// The failure in `handled`. Or error 400001: the transaction is too large for one log entry, or the budget
+/// has ended.
+pub fn complete(handled: Handled, transaction: &mut Transaction, budget: &WorkBudget) -> Handled {
     let answer = handled?;
     for (digest, text) in std::mem::take(&mut transaction.contracts) {
-        transaction.writes.extend(derived_rows(&digest, &text));
+        transaction.writes.extend(derived_rows(&digest, &text, budget));
+        budget.check()?;
     }
     // A large log entry would delay the entries after it.
     let size = transaction.size();
@@ -166,6 +191,7 @@ pub fn refusal(request: &RegistryRequest, code: ErrorCode, detail: &str) -> Regi
     }
     let is_kie = request.path.first().is_some_and(|root| root == "v1");
     let failure = match is_kie {
+        true if code == ErrorCode::InvalidParameters => KieError::invalid(detail).into(),
         true => KieError::new(KieErrorCode::Internal, detail).into(),
         false => RegistryError::new(code, detail).into(),
     };
@@ -216,7 +242,10 @@ mod tests {
             for part in parts {
                 draft.put(&RowKey::new(RegistryTable::Contract, &[part]), &"x".repeat(MAX_COMMAND_BYTES / 2));
             }
-            assert_eq!(complete(Ok(RegistryAnswer::empty()), &mut draft.finish()).is_ok(), fits);
+            assert_eq!(
+                complete(Ok(RegistryAnswer::empty()), &mut draft.finish(), &WorkBudget::default()).is_ok(),
+                fits
+            );
         }
     }
 
@@ -227,7 +256,7 @@ mod tests {
         draft.derive_later("digest", "swagger: '2.0'");
         let mut transaction = draft.finish();
         assert!(transaction.writes.is_empty());
-        complete(Ok(RegistryAnswer::empty()), &mut transaction).unwrap();
+        complete(Ok(RegistryAnswer::empty()), &mut transaction, &WorkBudget::default()).unwrap();
         assert_eq!(transaction.writes.len(), 1);
     }
 }

@@ -3,9 +3,10 @@
 //! Each becomes one JSON value. The limits apply while the text is read. Each use of a YAML alias counts as much as the
 //! text that it stands for.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::fmt;
 
+use callboard_engine::work::{JsonShape, NODE_STEPS, OverBudget, WorkBudget, WorkMemory};
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 use serde_saphyr::options::DuplicateKeyPolicy;
@@ -22,25 +23,76 @@ const MAX_TEXTS: usize = 2 * MAX_DOCUMENT;
 const MAX_BODY_VALUES: usize = 300_000;
 const MAX_BODY_COLLECTIONS: usize = 50_000;
 
+/// The most memory of a body within these limits, in bytes.
+const MAX_BODY_TREE: u64 = 48 << 20;
+
+/// The steps to parse one byte of a document, and to make one byte of its tree.
+const PARSING_STEPS: u64 = 128;
+const TREE_STEPS: u64 = 4;
+/// The memory of a value, and what a list or an object needs in addition, in bytes.
+const VALUE_BYTES: usize = 96;
+const COLLECTION_BYTES: usize = 256;
+/// A tree asks for its memory in pieces of so many bytes.
+const PIECE_BYTES: usize = 4 << 10;
+
+/// A contract or a policy.
+#[derive(Debug)]
+pub struct DocumentTree {
+    pub root: Value,
+    /// Must live as long as `root`.
+    pub memory: Vec<WorkMemory>,
+}
+
 /// Reads a contract or a policy.
 ///
 /// # Errors
 ///
-/// Why the text cannot be read.
-pub fn read(text: &str) -> Result<Value, String> {
+/// Why the text cannot be read. If the cause is the budget, that keeps its error.
+pub fn read(text: &str, budget: &WorkBudget) -> Result<DocumentTree, String> {
     if text.len() > MAX_DOCUMENT {
         return Err(format!("it has {} bytes, the limit is {MAX_DOCUMENT}", text.len()));
     }
     let text = text.trim_start_matches('\u{feff}');
-    let left = Left::new(MAX_VALUES, MAX_VALUES, MAX_TEXTS);
-    if text.trim_start().starts_with('{') {
-        return json(text.as_bytes(), &left).map_err(|error| format!("it cannot be read as JSON: {}", end_of(&error)));
-    }
-    let seed = ValueSeed { left: &left, depth: MAX_DEPTH };
-    // In YAML 1.1, which the parser follows otherwise, the name `y` is a boolean.
-    let options = serde_saphyr::options! { with_snippet: false, strict_booleans: true, duplicate_keys: DuplicateKeyPolicy::LastWins };
-    let value = serde_saphyr::with_deserializer_from_str_with_options(text, options, |yaml| seed.deserialize(yaml));
-    value.map_err(|error| format!("it cannot be read as YAML: {}", end_of(&error)))
+    budget.spend(text.len() as u64 * PARSING_STEPS).map_err(|over| over.to_string())?;
+    let left = Left { budget: Some(budget.clone()), ..Left::new(MAX_VALUES, MAX_VALUES, MAX_TEXTS) };
+    let root = if text.trim_start().starts_with('{') {
+        json(text.as_bytes(), &left).map_err(|error| format!("it cannot be read as JSON: {}", end_of(&error)))?
+    } else {
+        yaml(text, &left).map_err(|error| format!("it cannot be read as YAML: {}", end_of(&error)))?
+    };
+    Ok(DocumentTree { root, memory: left.memory.into_inner() })
+}
+
+fn yaml(text: &str, left: &Left) -> Result<Value, serde_saphyr::Error> {
+    // The parser copies anchors and expands aliases before it hands out a value. This keeps that work linear.
+    let copied_events = (text.len() + 1_000).min(MAX_VALUES);
+    let options = serde_saphyr::options! {
+        with_snippet: false,
+        // In YAML 1.1, which the parser follows otherwise, the name `y` is a boolean.
+        strict_booleans: true,
+        duplicate_keys: DuplicateKeyPolicy::LastWins,
+        alias_limits: serde_saphyr::alias_limits! { max_total_replayed_events: copied_events },
+        budget: serde_saphyr::budget! {
+            max_recorded_anchor_events: copied_events,
+            max_recorded_anchor_bytes: 2 * MAX_TEXTS,
+            max_total_scalar_bytes: 2 * MAX_TEXTS,
+        },
+    };
+    let seed = ValueSeed { left, depth: MAX_DEPTH };
+    serde_saphyr::with_deserializer_from_str_with_options(text, options, |yaml| seed.deserialize(yaml))
+}
+
+/// Pays for [`read_body`] of the JSON in this body, which may be a form with a file.
+///
+/// # Errors
+///
+/// The budget has ended.
+pub fn hold_body(body: &[u8], budget: &WorkBudget) -> Result<WorkMemory, OverBudget> {
+    let length = body.len() as u64;
+    budget.spend(length * TREE_STEPS)?;
+    let shape = JsonShape::of(body).ok().filter(|shape| shape.values > 1);
+    budget.spend(shape.map_or(length / 2, |shape| shape.values) * NODE_STEPS)?;
+    budget.hold(shape.map_or(length * VALUE_BYTES as u64, |shape| shape.tree_bytes).min(MAX_BODY_TREE))
 }
 
 /// Reads the JSON body of a request.
@@ -69,6 +121,11 @@ struct Left {
     values: ReadBudget,
     collections: ReadBudget,
     texts: ReadBudget,
+    /// Pays for the tree while it grows. `None`: it is paid for.
+    budget: Option<WorkBudget>,
+    /// Bytes of the tree that are not in `memory` yet.
+    unpaid: Cell<usize>,
+    memory: RefCell<Vec<WorkMemory>>,
 }
 
 impl Left {
@@ -78,7 +135,20 @@ impl Left {
             values: of(values, "values"),
             collections: of(collections, "lists and objects"),
             texts: of(texts, "bytes of text"),
+            budget: None,
+            unpaid: Cell::new(0),
+            memory: RefCell::default(),
         }
+    }
+
+    fn grow<E: Error>(&self, bytes: usize) -> Result<(), E> {
+        self.unpaid.set(self.unpaid.get() + bytes);
+        if let Some(budget) = self.budget.as_ref().filter(|_| self.unpaid.get() >= PIECE_BYTES) {
+            let bytes = self.unpaid.take() as u64;
+            budget.spend(bytes * TREE_STEPS).map_err(E::custom)?;
+            self.memory.borrow_mut().push(budget.hold(bytes).map_err(E::custom)?);
+        }
+        Ok(())
     }
 }
 
@@ -106,6 +176,7 @@ struct ValueSeed<'a> {
 impl ValueSeed<'_> {
     fn deeper<E: Error>(self) -> Result<Self, E> {
         self.left.collections.take(1)?;
+        self.left.grow(COLLECTION_BYTES)?;
         let depth = self.depth.checked_sub(1);
         let depth = depth.ok_or_else(|| E::custom(format_args!("it is nested more than {MAX_DEPTH} times")))?;
         Ok(Self { depth, ..self })
@@ -117,6 +188,7 @@ impl<'de> DeserializeSeed<'de> for ValueSeed<'_> {
 
     fn deserialize<D: Deserializer<'de>>(self, source: D) -> Result<Value, D::Error> {
         self.left.values.take(1)?;
+        self.left.grow(VALUE_BYTES)?;
         source.deserialize_any(self)
     }
 }
@@ -162,6 +234,7 @@ impl<'de> Visitor<'de> for ValueSeed<'_> {
 
     fn visit_str<E: Error>(self, value: &str) -> Result<Value, E> {
         self.left.texts.take(value.len())?;
+        self.left.grow(value.len())?;
         Ok(value.into())
     }
 
@@ -196,6 +269,10 @@ mod tests {
 
     use super::*;
 
+    fn read(text: &str) -> Result<Value, String> {
+        super::read(text, &WorkBudget::default()).map(|tree| tree.root)
+    }
+
     #[test]
     fn yaml_and_json_are_the_same() {
         let read_value = json!({"a": {"200": [1, true, null, "x", -1.5]}, "b": "x"});
@@ -217,7 +294,7 @@ mod tests {
             (nested(65), "as YAML"),
             (format!("{{\"a\":{}}}", nested(64)), "nested more than 64 times"),
             (format!("[{}1]", "1,".repeat(MAX_VALUES)), "more than 200000 values"),
-            (format!("a0: &a0 1\n{laughs}"), "more than 200000 values"),
+            (format!("a0: &a0 1\n{laughs}"), "as YAML"),
             (format!("- &a {long}\n{}", "- *a\n".repeat(6)), "more than 2097152 bytes"),
             ("[".repeat(MAX_DOCUMENT), "as YAML"),
             ("? [a]\n: 1".to_owned(), "a name in it is no text"),

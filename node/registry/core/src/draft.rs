@@ -4,9 +4,11 @@
 //! has changed, the commit is refused, and the handler runs again on the newer rows. The commit does not depend on
 //! reads with `Draft::peek` or `Draft::below`: use them if a read only informs the answer.
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use callboard_engine::work::{NODE_STEPS, WorkBudget, WorkMemory};
 use callboard_machine::registry::{RowCheck, RowWrite};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -17,6 +19,11 @@ use crate::keys::{RegistryTable, RowKey};
 use crate::login::LoginResult;
 use crate::model::NewDependency;
 use crate::store::{RowStore, StoredRow};
+
+/// The steps to read one byte of a row.
+const ROW_STEPS: u64 = 2;
+/// The steps for the access rules in work of the node itself, which runs on a worker. They take some milliseconds.
+const OWN_STEPS: u64 = 1 << 23;
 
 /// Finds a large row, which not every node holds. `None`: it is not here; the handler fails with
 /// [`Failure::NeedsRows`], and runs again when the node has fetched the row.
@@ -50,6 +57,11 @@ pub struct Draft<'a> {
     found: Vec<NewDependency>,
     login: Option<LoginResult>,
     contracts: BTreeMap<String, String>,
+    /// Of the request. It also pays for the rows that are read.
+    of_request: Option<WorkBudget>,
+    /// Takes its place in work of the node itself.
+    of_node: OnceCell<WorkBudget>,
+    memory: Vec<WorkMemory>,
 }
 
 /// What a request changes, to be committed as a whole.
@@ -100,7 +112,33 @@ impl<'a> Draft<'a> {
             found: Vec::new(),
             login: None,
             contracts: BTreeMap::new(),
+            of_request: None,
+            of_node: OnceCell::new(),
+            memory: Vec::new(),
         }
+    }
+
+    /// The draft of a request, whose `budget` pays for its body, and for rows, patterns and documents.
+    #[must_use]
+    pub fn within(self, budget: WorkBudget) -> Self {
+        Self { of_request: Some(budget), ..self }
+    }
+
+    /// Pays for work whose amount clients choose.
+    pub(crate) fn budget(&self) -> &WorkBudget {
+        self.of_request.as_ref().unwrap_or_else(|| self.of_node.get_or_init(|| WorkBudget::new(OWN_STEPS, None)))
+    }
+
+    /// This memory counts until the handler has ended.
+    pub(crate) fn keep(&mut self, memory: impl IntoIterator<Item = WorkMemory>) {
+        self.memory.extend(memory);
+    }
+
+    fn read<T: DeserializeOwned>(&self, value: &[u8]) -> Result<T, Failure> {
+        if let Some(budget) = &self.of_request {
+            budget.spend(NODE_STEPS + value.len() as u64 * ROW_STEPS)?;
+        }
+        read(value)
     }
 
     /// The row, with what this draft has written. The commit is refused if the stored row has changed meanwhile.
@@ -118,7 +156,7 @@ impl<'a> Draft<'a> {
             None if self.cleared.iter().any(|prefix| key.bytes().starts_with(prefix)) => None,
             None => self.stored.get(key.bytes()).map(StoredRow::value),
         };
-        value.map(|value| read(value)).transpose()
+        value.map(|value| self.read(value)).transpose()
     }
 
     /// The stored row's last change, without what this draft has written.
@@ -135,12 +173,12 @@ impl<'a> Draft<'a> {
         };
         let check = RowCheck::Revision { key: key.bytes().clone(), revision };
         self.checks.entry(key.bytes().clone()).or_insert(check);
-        value.map(|value| read(&value)).transpose()
+        value.map(|value| self.read(&value)).transpose()
     }
 
     /// The stored rows whose key begins with `prefix`, in key order, without what this draft has written.
     pub(crate) fn below<T: DeserializeOwned>(&self, prefix: &RowKey<T>) -> Result<Vec<T>, Failure> {
-        self.stored.below(prefix.bytes()).map(|row| read(row.value())).collect()
+        self.stored.below(prefix.bytes()).map(|row| self.read(row.value())).collect()
     }
 
     /// As [`Draft::below`], with the texts of each key.
@@ -149,7 +187,7 @@ impl<'a> Draft<'a> {
         prefix: &RowKey<T>,
     ) -> Result<Vec<(Vec<String>, T)>, Failure> {
         let rows = self.stored.below(prefix.bytes());
-        rows.map(|row| Ok((crate::keys::texts(row.key()), read(row.value())?))).collect()
+        rows.map(|row| Ok((crate::keys::texts(row.key()), self.read(row.value())?))).collect()
     }
 
     /// The stored rows below `prefix` as they are: JSON texts, which an answer can hold unchanged.

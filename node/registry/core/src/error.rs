@@ -1,5 +1,6 @@
 //! The errors of the registry API: `{"errorCode":"400012","errorMessage":"...","detail":"..."}`.
 
+use callboard_engine::work::OverBudget;
 use http::StatusCode;
 use serde::Serialize;
 
@@ -183,6 +184,13 @@ pub struct ErrorBody<'a> {
     error_message: &'static str,
     #[serde(skip_serializing_if = "str::is_empty")]
     detail: &'a str,
+}
+
+/// Only ends the handler. The budget keeps the error, and [`over_budget`](crate::over_budget) makes the answer.
+impl From<OverBudget> for Failure {
+    fn from(over: OverBudget) -> Self {
+        RegistryError::invalid(over.to_string()).into()
+    }
 }
 
 impl From<RegistryError> for Failure {

@@ -65,7 +65,7 @@ pub use answer::{Failure, Handled, RegistryAnswer};
 pub use call::{Call, RunsAt};
 pub use caller::CallerAccess;
 pub use catalogue::has_path as is_for_catalogue;
-pub use dispatch::{admit, complete, handle, refusal, runs_at};
+pub use dispatch::{admit, complete, handle, over_budget, refusal, runs_at};
 pub use draft::{Draft, Transaction};
 pub use error::ErrorCode;
 pub use login::LoginResult;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use callboard_engine::work::WorkBudget;
 use callboard_machine::registry::{self, MemoryRows, RegistryCommand, RegistryResponse};
 
 use crate::accounts::create_root;
@@ -23,6 +24,8 @@ use crate::v4::leases::LeaseTable;
 /// Does what the nodes and their leader do, at once and in one thread. Its time is that of the last request.
 #[derive(Clone, Default)]
 pub struct MemoryRegistry {
+    /// The budget of a handler. `None`: as on a node.
+    pub steps: Option<u64>,
     /// A test may change them between two requests.
     pub settings: RegistrySettings,
     /// The rows that every node would have in memory.
@@ -75,10 +78,11 @@ impl MemoryRegistry {
             let found = self.rows.rows.get(key).map(|(revision, value)| (*revision, value.clone()));
             Some(found.map_or(LargeRow::Absent, |(revision, value)| LargeRow::Found { revision, value }))
         };
-        let mut draft = Draft::new(&self.store, &large, request.seed);
+        let budget = self.steps.map_or_else(WorkBudget::default, |steps| WorkBudget::new(steps, None));
+        let mut draft = Draft::new(&self.store, &large, request.seed).within(budget);
         let handled = handle(request, &self.settings, &mut draft);
         let (login, mut transaction) = (draft.take_login(), draft.finish());
-        (complete(handled, &mut transaction), login, transaction)
+        (complete(handled, &mut transaction, &WorkBudget::default()), login, transaction)
     }
 
     /// Changes rows without a request.

@@ -90,7 +90,10 @@ impl RequestCommitter {
             self.rows.reach(replica.applied_index()).await;
             let drafted = match hashes_passwords(&request) {
                 true => self.runner.draft_slowly(&request, |request| self.leader.add_locks(request)).await,
-                false => self.runner.draft(&request, &|key| read_row(&replica, key)),
+                false => {
+                    let replica = replica.clone();
+                    self.runner.draft(&request, move |key| read_row(&replica, key)).await
+                }
             };
             if let Err(Failure::NeedsRows(_)) = drafted.handled {
                 // A large row was replaced while the handler ran.

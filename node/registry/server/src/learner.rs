@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_base::clock;
+use callboard_base::compute::ComputePool;
 use callboard_base::http::body::Body;
+use callboard_engine::work::{REQUEST_STEPS, WorkBudget};
 use callboard_registry_core::contract::{
     ContractDocument, ContractQuestion, ContractSource, LearnedContract, MAX_LEARNED,
 };
@@ -19,7 +21,7 @@ use callboard_types::NodeId;
 use futures_util::future::BoxFuture;
 use http::{Request, Response, StatusCode};
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
 use crate::context::RegistryContext;
@@ -32,7 +34,7 @@ const ASKED_WITHIN: Duration = Duration::from_secs(8);
 const KEPT_FOR: Duration = Duration::from_secs(30);
 /// The same if the instance has not answered every request.
 const KEPT_AFTER_FAILURE: Duration = Duration::from_secs(2);
-/// How many instances are asked at a time. Reading a document can take 50 MB.
+/// How many instances are asked at a time. Each may send some megabytes.
 const MAX_ASKING: usize = 4;
 /// With more answers, or more bytes in them, all are forgotten.
 const MAX_KEPT: usize = 1_024;
@@ -110,14 +112,14 @@ struct ToldContract {
 pub struct ContractLearner {
     context: Arc<RegistryContext>,
     app: OnceLock<DescribedApp>,
-    places: Arc<Semaphore>,
+    places: Semaphore,
     /// By the key of the origin, with the time until which each is used.
     kept: Mutex<BTreeMap<String, (Instant, ToldContract)>>,
 }
 
 impl ContractLearner {
     pub fn new(context: Arc<RegistryContext>) -> Self {
-        Self { context, app: OnceLock::new(), places: Arc::new(Semaphore::new(MAX_ASKING)), kept: Mutex::default() }
+        Self { context, app: OnceLock::new(), places: Semaphore::new(MAX_ASKING), kept: Mutex::default() }
     }
 
     /// Only the first call counts.
@@ -186,14 +188,15 @@ impl ContractLearner {
         if let Some(told) = self.known(&key) {
             return told;
         }
-        let Ok(Ok(place)) = timeout_at(until, self.places.clone().acquire_owned()).await else {
+        let Ok(Ok(_place)) = timeout_at(until, self.places.acquire()).await else {
             return ToldContract::default();
         };
         // Another request may have asked meanwhile.
         if let Some(told) = self.known(&key) {
             return told;
         }
-        let (told, kept_for) = ask(origin, place, until).await.unwrap_or_default();
+        let asked = ask(origin, self.context.tasks.compute(), until).await;
+        let (told, kept_for) = asked.unwrap_or((ToldContract::default(), KEPT_AFTER_FAILURE));
         self.keep(key, told.clone(), kept_for);
         told
     }
@@ -214,14 +217,11 @@ impl ContractLearner {
     }
 }
 
-/// Asks for one document after another, and returns how long the result may be used. Documents are read on a thread
-/// for slow work, which keeps the place if the client disconnects. `None`: that thread has failed.
-async fn ask(
-    origin: DocumentOrigin<'_>,
-    place: OwnedSemaphorePermit,
-    until: Instant,
-) -> Option<(ToldContract, Duration)> {
-    let (mut learned, mut kept_for, place) = (LearnedContract::default(), KEPT_FOR, Arc::new(place));
+/// Asks for one document after another, and returns how long the result may be used. Documents are read in the
+/// compute pool. `None`: one is over its budget.
+async fn ask(origin: DocumentOrigin<'_>, pool: &ComputePool, until: Instant) -> Option<(ToldContract, Duration)> {
+    let mut learned = LearnedContract::default();
+    let mut kept_for = KEPT_FOR;
     for kind in ContractDocument::ALL {
         let Ok(Some(body)) = timeout_at(until, origin.document(kind)).await else {
             kept_for = KEPT_AFTER_FAILURE;
@@ -230,8 +230,8 @@ async fn ask(
         if body.is_empty() {
             continue;
         }
-        learned = slowly(&place, move || {
-            learned.read(kind, body);
+        learned = in_pool(pool, move |budget| {
+            learned.read(kind, body, budget);
             learned
         })
         .await?;
@@ -243,23 +243,22 @@ async fn ask(
         DocumentOrigin::App(app) | DocumentOrigin::Given(app) => app.service.last().cloned(),
         DocumentOrigin::Url(..) => None,
     };
-    let finish = move || {
-        let for_chassis = name.and_then(|name| learned.for_chassis(&name));
+    let finish = move |budget: &WorkBudget| {
+        let for_chassis = name.and_then(|name| learned.for_chassis(&name, budget));
         ToldContract { for_chassis, row: learned.into_row() }
     };
-    Some((slowly(&place, finish).await?, kept_for))
+    Some((in_pool(pool, finish).await?, kept_for))
 }
 
-async fn slowly<T: Send + 'static>(
-    place: &Arc<OwnedSemaphorePermit>,
-    work: impl FnOnce() -> T + Send + 'static,
+async fn in_pool<T: Send + 'static>(
+    pool: &ComputePool,
+    work: impl FnOnce(&WorkBudget) -> T + Send + 'static,
 ) -> Option<T> {
-    let place = place.clone();
-    let done = tokio::task::spawn_blocking(move || {
-        let _place = place;
-        work()
+    let done = pool.run("learned contracts", REQUEST_STEPS, |budget| {
+        let result = work(budget);
+        budget.check().map(|()| result)
     });
-    done.await.ok()
+    done.await.flatten().inspect_err(|over| tracing::warn!("cannot read the contract of an instance: {over}")).ok()
 }
 
 #[cfg(test)]

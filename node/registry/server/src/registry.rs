@@ -61,7 +61,7 @@ impl ServiceRegistry {
         let (found, found_writer) = FoundQueue::new();
         let found = Arc::new(found);
         let polls = Arc::new(LongPolls::new(rows.clone(), settings.clone(), context.stops.clone()));
-        let runner = Arc::new(HandlerRunner::new(rows.clone(), settings.clone()));
+        let runner = Arc::new(HandlerRunner::new(rows.clone(), settings.clone(), context.tasks.clone()));
         let leader = Arc::new(RegistryLeader::new(context.clone(), rows.clone(), settings.clone()));
         let committer = Arc::new(RequestCommitter::new(
             context.clone(),

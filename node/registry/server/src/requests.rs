@@ -98,11 +98,14 @@ impl RequestRouter {
     async fn answer_from_rows(&self, request: &RegistryRequest) -> RegistryAnswer {
         let (mut fetched, mut learned) = (FetchedRows::new(), None);
         for _ in 0..MAX_FETCHES {
-            let drafted = self.runner.draft(request, &|key| match ContractQuestion::of_key(key) {
+            let told = learned.clone();
+            let known = fetched.clone();
+            let drafted = self.runner.draft(request, move |key| match ContractQuestion::of_key(key) {
                 // Instances are asked once, also if others have registered meanwhile.
-                Some(_) => learned.clone(),
-                None => fetched.get(key).cloned(),
+                Some(_) => told.clone(),
+                None => known.get(key).cloned(),
             });
+            let drafted = drafted.await;
             self.found.note(drafted.transaction.found);
             match drafted.handled {
                 Ok(answer) => return answer,

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use callboard_engine::work::{OverBudget, WorkBudget};
 use callboard_registry_core::{RowChange, RowStore};
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::watch;
@@ -15,6 +16,8 @@ const ATTEMPTS: usize = 200;
 #[derive(Default)]
 pub struct LocalRows {
     store: RwLock<RowStore>,
+    /// Readers in the compute pool also hold this lock. A change waits for them here, where it blocks no thread.
+    slow_readers: tokio::sync::RwLock<()>,
     /// The log index up to which the rows are complete. 0: they have never been.
     reached: watch::Sender<u64>,
 }
@@ -22,6 +25,23 @@ pub struct LocalRows {
 impl LocalRows {
     pub fn read(&self) -> RwLockReadGuard<'_, RowStore> {
         self.store.read()
+    }
+
+    /// Reads the rows in the compute pool.
+    pub async fn read_slowly<T>(
+        &self,
+        budget: &WorkBudget,
+        read: impl FnOnce(&RowStore) -> T,
+    ) -> Result<T, OverBudget> {
+        for _ in 0..ATTEMPTS {
+            budget.offload().await?;
+            // A reader that waits for a thread must not hold up changes. So it takes the lock only on its thread.
+            if let Ok(_reading) = self.slow_readers.try_read() {
+                return Ok(read(&self.store.read()));
+            }
+            drop(self.slow_readers.read().await);
+        }
+        Err(OverBudget::Busy)
     }
 
     /// Changes the rows. `observe` gets the changes before other code can read the rows.
@@ -40,6 +60,7 @@ impl LocalRows {
     /// A change that waits for a reader blocks all later readers, and this thread. So it waits only for a short time,
     /// and then tries again: some requests read thousands of rows.
     async fn write(&self) -> RwLockWriteGuard<'_, RowStore> {
+        let _no_slow_reader = self.slow_readers.write().await;
         for _ in 0..ATTEMPTS {
             if let Some(store) = self.store.try_write_for(SHORT_READ) {
                 return store;

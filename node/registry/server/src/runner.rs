@@ -1,15 +1,21 @@
-//! Runs handlers on the rows of this node. Slow work, which is hashing passwords and parsing contracts, runs on other
-//! threads, and only some of it at a time.
+//! Runs handlers on the rows of this node.
+//!
+//! A handler is first tried on its worker with a small budget. If it needs more, it runs again in the compute pool, where
+//! each client has a share. Contracts are always parsed there. Passwords are hashed on threads of their own.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_registry_core::draft::LargeRows;
+use bytes::Bytes;
+use callboard_base::tasks::Tasks;
+use callboard_engine::work::{OverBudget, REQUEST_STEPS, WorkBudget};
+use callboard_registry_core::draft::{LargeRow, LargeRows};
 use callboard_registry_core::keys::RegistryTable;
 use callboard_registry_core::{
     Draft, Failure, Handled, LoginResult, RegistryRequest, RegistrySettings, RowStore, Transaction, complete, handle,
+    over_budget,
 };
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
 
 use crate::refusals::unavailable;
 use crate::rows::LocalRows;
@@ -18,7 +24,7 @@ use crate::settings::SharedSettings;
 /// The longest wait for a place to hash passwords. It is shorter than an attempt to ask the leader, so that the caller
 /// gets the reason.
 const HASHING_WAIT: Duration = Duration::from_secs(8);
-/// The longest wait for a place to parse contracts. It is shorter than such an attempt, too.
+/// The longest wait for a thread to parse contracts. It is shorter than such an attempt, too.
 const PARSING_WAIT: Duration = Duration::from_millis(1_500);
 
 /// Runs handlers, and commits nothing.
@@ -27,19 +33,36 @@ pub struct HandlerRunner {
     settings: Arc<SharedSettings>,
     /// Places for requests that hash passwords.
     hashing: Arc<Semaphore>,
-    /// Places for requests that bring contracts.
-    parsing: Arc<Semaphore>,
+    tasks: Tasks,
 }
 
 impl HandlerRunner {
-    pub fn new(rows: Arc<LocalRows>, settings: Arc<SharedSettings>) -> Self {
-        let places = || Arc::new(Semaphore::new(slow_places()));
-        Self { rows, settings, hashing: places(), parsing: places() }
+    pub fn new(rows: Arc<LocalRows>, settings: Arc<SharedSettings>, tasks: Tasks) -> Self {
+        Self { rows, settings, hashing: Arc::new(Semaphore::new(hashing_places())), tasks }
     }
 
     /// Runs the handler of a request on the rows of this node.
-    pub fn draft(&self, request: &RegistryRequest, large: LargeRows<'_>) -> DraftedRequest {
-        DraftedRequest::of(request, &self.settings.get(), &self.rows.read(), large)
+    pub async fn draft(
+        &self,
+        request: &RegistryRequest,
+        large: impl Fn(&Bytes) -> Option<LargeRow> + Send + 'static,
+    ) -> DraftedRequest {
+        let settings = self.settings.get();
+        let inline =
+            WorkBudget::try_inline(|budget| DraftedRequest::of(request, &settings, &self.rows.read(), &large, budget));
+        if let Some(drafted) = inline {
+            return drafted;
+        }
+        let rows = self.rows.clone();
+        let copy = request.clone();
+        let user = compute_user(request);
+        let drafted = self.tasks.compute().drive(&user, REQUEST_STEPS, |budget| {
+            Box::pin(async move {
+                let budget = &budget;
+                rows.read_slowly(budget, move |rows| DraftedRequest::of(&copy, &settings, rows, &large, budget)).await
+            })
+        });
+        Box::pin(drafted).await.unwrap_or_else(|over| DraftedRequest::failed(over_budget(request, over)))
     }
 
     /// As [`Self::draft`], for a request that hashes passwords. Meanwhile it blocks neither the rows nor this thread.
@@ -60,7 +83,7 @@ impl HandlerRunner {
         let (mut request, settings) = (request.clone(), self.settings.get());
         add_locks(&mut request);
         let hashing = tokio::task::spawn_blocking(move || {
-            let drafted = DraftedRequest::of(&request, &settings, &rows, &|_| None);
+            let drafted = DraftedRequest::of(&request, &settings, &rows, &|_| None, &WorkBudget::default());
             drop(place);
             drafted
         });
@@ -69,10 +92,22 @@ impl HandlerRunner {
 
     /// Does what is left to do before the commit.
     pub async fn finish(&self, request: &RegistryRequest, drafted: DraftedRequest) -> DraftedRequest {
-        drafted.completed(&self.parsing).await.unwrap_or_else(|| {
-            let answer = unavailable(request, "too many contracts are being read: try again");
-            DraftedRequest::failed(Failure::Answer(Box::new(answer)))
-        })
+        if drafted.transaction.contracts.is_empty() {
+            return drafted.completed(&WorkBudget::default());
+        }
+        let user = compute_user(request);
+        let (waiting, has_begun) = oneshot::channel::<()>();
+        let parsing = self.tasks.compute().run(&user, REQUEST_STEPS, |budget| {
+            drop(waiting);
+            let completed = drafted.completed(budget);
+            budget.check().map(|()| completed)
+        });
+        let completed = tokio::select! {
+            biased;
+            completed = Box::pin(parsing) => completed.flatten(),
+            Err(_elapsed) = tokio::time::timeout(PARSING_WAIT, has_begun) => Err(OverBudget::Busy),
+        };
+        completed.unwrap_or_else(|over| DraftedRequest::failed(over_budget(request, over)))
     }
 }
 
@@ -84,8 +119,14 @@ pub struct DraftedRequest {
 }
 
 impl DraftedRequest {
-    fn of(request: &RegistryRequest, settings: &RegistrySettings, rows: &RowStore, large: LargeRows<'_>) -> Self {
-        let mut draft = Draft::new(rows, large, request.seed);
+    fn of(
+        request: &RegistryRequest,
+        settings: &RegistrySettings,
+        rows: &RowStore,
+        large: LargeRows<'_>,
+        budget: &WorkBudget,
+    ) -> Self {
+        let mut draft = Draft::new(rows, large, request.seed).within(budget.clone());
         let handled = handle(request, settings, &mut draft);
         Self { handled, login: draft.take_login(), transaction: draft.finish() }
     }
@@ -94,56 +135,18 @@ impl DraftedRequest {
         Self { handled: Err(failure), login: None, transaction: Transaction::default() }
     }
 
-    /// Does what is left to do before the commit. `None`: this takes too long, because others have all `places`.
-    ///
-    /// New contracts are parsed on a thread for slow work. The values of one can take 50 MB meanwhile, so only some are
-    /// parsed at a time. A contract keeps its place if its client disconnects.
-    async fn completed(mut self, places: &Arc<Semaphore>) -> Option<Self> {
-        let is_slow = !self.transaction.contracts.is_empty();
-        let work = move || {
-            self.handled = complete(self.handled, &mut self.transaction);
-            self
-        };
-        if !is_slow {
-            return Some(work());
-        }
-        let place = tokio::time::timeout(PARSING_WAIT, places.clone().acquire_owned()).await.ok()?.ok()?;
-        let parsing = tokio::task::spawn_blocking(move || {
-            let completed = work();
-            drop(place);
-            completed
-        });
-        Some(parsing.await.unwrap_or_else(|error| Self::failed(Failure::Corrupt(error.to_string()))))
+    fn completed(mut self, budget: &WorkBudget) -> Self {
+        self.handled = complete(self.handled, &mut self.transaction, budget);
+        self
     }
 }
 
-/// Half of the processors do slow work of one kind at most, so that the others serve everything else.
-fn slow_places() -> usize {
+/// Whose share of the compute pool a request takes. A client can name any domain, but not any address.
+fn compute_user(request: &RegistryRequest) -> String {
+    format!("registry/{}", request.client)
+}
+
+/// Half of the processors hash passwords at most, so that the others serve everything else.
+fn hashing_places() -> usize {
     std::thread::available_parallelism().map_or(1, |processors| processors.get().div_ceil(2))
-}
-
-#[cfg(test)]
-mod tests {
-    use std::pin::pin;
-
-    use callboard_registry_core::RegistryAnswer;
-    use futures_util::FutureExt;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn a_contract_is_parsed_when_another_one_has_left_its_place() {
-        let places = Arc::new(Semaphore::new(1));
-        let drafted = |contracts: &[&str]| {
-            let contracts = contracts.iter().map(|text| ((*text).to_owned(), (*text).to_owned())).collect();
-            let transaction = Transaction { contracts, ..Transaction::default() };
-            DraftedRequest { handled: Ok(RegistryAnswer::empty()), login: None, transaction }
-        };
-        let place = places.clone().acquire_owned().await.unwrap();
-        assert!(drafted(&[]).completed(&places).now_or_never().is_some());
-        let mut parsed = pin!(drafted(&["swagger: '2.0'"]).completed(&places));
-        assert!(parsed.as_mut().now_or_never().is_none());
-        drop(place);
-        assert_eq!(parsed.await.unwrap().transaction.writes.len(), 1);
-    }
 }

@@ -1,5 +1,6 @@
 //! Whole requests: services and contracts come in by the registry API, and the catalogue shows them.
 
+use callboard_engine::work::WorkBudget;
 use http::HeaderValue;
 use http::header::{ACCEPT, ALLOW};
 use serde_json::{Value, json};
@@ -401,7 +402,7 @@ fn a_path_is_never_shown_as_a_name_and_an_instance_tells_the_true_one() {
     let handlers = json!({"webHandler": [mapping("hidden", "GET"), mapping("remove", "DELETE")]});
     let mappings = json!({"contexts": {"stock": {"mappings": {"dispatcherHandlers": handlers}}}});
     let mut learned = LearnedContract::default();
-    learned.read(ContractDocument::SpringMappings, mappings.to_string().into());
+    learned.read(ContractDocument::SpringMappings, mappings.to_string().into(), &WorkBudget::default());
     let question = ContractQuestion {
         service: ["default", "default", "", "shop", "stock"].map(str::to_owned),
         sources: vec![ContractSource::Instance { url: "http://h:1".to_owned(), start: "a 0".to_owned() }],

@@ -91,6 +91,7 @@ pub fn without_spaces(java_type: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use callboard_engine::work::WorkBudget;
     use serde_json::json;
 
     use crate::contract::{DubboService, derive};
@@ -109,14 +110,14 @@ mod tests {
             ],
             "types": [{"type": "int"}],
         });
-        let derived = derive(&definition.to_string());
+        let derived = derive(&definition.to_string(), &WorkBudget::default());
         let named = |name: &str| Some(name.to_owned());
         let [interface, application, group, version] = ["com.x.HelloService", "hello", "blue", "1.0.0"].map(named);
         let dubbo = DubboService { interface, application, group, version };
         assert_eq!(derived.dubbo, Some(dubbo));
         let long = json!({"canonicalName": "a", "parameters": {"group": "x".repeat(257), "version": 1}});
         let without_labels = DubboService { interface: named("a"), ..DubboService::default() };
-        assert_eq!(derive(&long.to_string()).dubbo, Some(without_labels));
+        assert_eq!(derive(&long.to_string(), &WorkBudget::default()).dubbo, Some(without_labels));
         let shown = derived.methods.iter().map(|method| {
             let parameters = method.parameters.iter().map(|p| format!("{} {}", p.java_type, p.name));
             let parameters = parameters.collect::<Vec<_>>().join(", ");

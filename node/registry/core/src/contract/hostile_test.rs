@@ -1,5 +1,6 @@
 //! Users write contracts. For any text, the derivation must end soon, and its result must be small.
 
+use callboard_engine::work::WorkBudget;
 use proptest::prelude::*;
 use serde_json::{Map, Value, json};
 
@@ -51,12 +52,16 @@ fn hostile_contracts_have_few_methods_and_a_warning() {
         ("long class", shared_name("x-java-class"), 10, "methods are left out"),
     ];
     for (name, text, most_methods, warning) in cases {
-        let derived = derive(&text);
+        let derived = derive(&text, &WorkBudget::default());
         assert!(derived.methods.len() <= most_methods, "{name}: {} methods", derived.methods.len());
         assert!(derived.warnings.iter().any(|found| found.contains(warning)), "{name}: {:?}", derived.warnings);
         assert!(serde_json::to_vec(&derived).unwrap().len() <= 64 * 1024 + 4 * text.len(), "{name}");
     }
-    assert_eq!(derive(&shared_name("title")).methods[0].return_type, "x", "a long title is no name of a class");
+    assert_eq!(
+        derive(&shared_name("title"), &WorkBudget::default()).methods[0].return_type,
+        "x",
+        "a long title is no name of a class"
+    );
 }
 
 /// Values of every type, in the fields that contracts have.
@@ -118,13 +123,13 @@ proptest! {
             json!({"canonicalName": "a", "methods": [operation], "parameters": root}),
             root.clone(),
         ] {
-            let derived = derive(&contract.to_string());
-            prop_assert_eq!(derive(&contract.to_string()), derived);
+            let derived = derive(&contract.to_string(), &WorkBudget::default());
+            prop_assert_eq!(derive(&contract.to_string(), &WorkBudget::default()), derived);
         }
     }
 
     #[test]
     fn texts_that_are_no_contracts_are_no_panic(text in "(\\PC|[\\[\\]{}:,&*!|>'\"%@`#\n -]){0,200}") {
-        derive(&text);
+        derive(&text, &WorkBudget::default());
     }
 }

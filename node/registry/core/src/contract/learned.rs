@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use callboard_engine::work::WorkBudget;
 use http::Method;
 use serde::{Deserialize, Serialize};
 
@@ -101,16 +102,17 @@ pub struct LearnedContract {
 
 impl LearnedContract {
     /// Reads the body of a successful answer. One that is no such document is ignored: some apps answer every path.
-    pub fn read(&mut self, kind: ContractDocument, body: Bytes) {
+    pub fn read(&mut self, kind: ContractDocument, body: Bytes, budget: &WorkBudget) {
         let Ok(text) = std::str::from_utf8(&body) else { return };
         match kind {
-            ContractDocument::SpringMappings => return self.read_mappings(text),
-            ContractDocument::SpringDoc | ContractDocument::OpenApi => self.read_contract(kind, text),
+            ContractDocument::SpringMappings => return self.read_mappings(text, budget),
+            ContractDocument::SpringDoc | ContractDocument::OpenApi => self.read_contract(kind, text, budget),
             ContractDocument::ChassisSchemas => {
+                let Ok(_memory) = budget.hold_json(&body) else { return };
                 let contracts: BTreeMap<String, String> = serde_json::from_str(text).unwrap_or_default();
                 // The chassis adds contracts of its own to those of the app.
                 for (_, text) in contracts.iter().filter(|(id, _)| !id.starts_with("scb-")).take(MAX_CONTRACTS) {
-                    self.read_contract(kind, text);
+                    self.read_contract(kind, text, budget);
                 }
             }
         }
@@ -119,15 +121,15 @@ impl LearnedContract {
         }
     }
 
-    fn read_mappings(&mut self, text: &str) {
-        let Ok(root) = document::read(text) else { return };
-        let mut reader = ContractReader::new(&root, text.len());
+    fn read_mappings(&mut self, text: &str, budget: &WorkBudget) {
+        let Ok(tree) = document::read(text, budget) else { return };
+        let mut reader = ContractReader::new(&tree.root, text.len());
         self.handlers = reader.spring_methods();
         self.warnings.extend(reader.warnings);
     }
 
-    fn read_contract(&mut self, kind: ContractDocument, text: &str) {
-        let ContractMethods { methods, warnings, .. } = derive(text);
+    fn read_contract(&mut self, kind: ContractDocument, text: &str, budget: &WorkBudget) {
+        let ContractMethods { methods, warnings, .. } = derive(text, budget);
         if methods.is_empty() {
             return;
         }
@@ -155,13 +157,13 @@ impl LearnedContract {
 
     /// The answer to [`ContractDocument::ChassisSchemas`] for the app with this name. `None`: the app has no OpenAPI
     /// document. Spring's mappings do not say where a request has its parameters.
-    pub fn for_chassis(&self, name: &str) -> Option<Bytes> {
+    pub fn for_chassis(&self, name: &str, budget: &WorkBudget) -> Option<Bytes> {
         let (kind, body) = self.description.as_ref()?;
         if *kind == ContractDocument::ChassisSchemas {
             return Some(body.clone());
         }
-        let root = document::read(std::str::from_utf8(body).ok()?).ok()?;
-        let contract = ContractReader::new(&root, body.len()).chassis_contract(name);
+        let tree = document::read(std::str::from_utf8(body).ok()?, budget).ok()?;
+        let contract = ContractReader::new(&tree.root, body.len()).chassis_contract(name);
         Some(encode(&BTreeMap::from([(name, contract.to_string())])))
     }
 

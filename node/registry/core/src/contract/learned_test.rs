@@ -7,7 +7,7 @@ use super::*;
 fn learned(documents: &[(ContractDocument, Value)]) -> LearnedContract {
     let mut learned = LearnedContract::default();
     for (kind, document) in documents {
-        learned.read(*kind, document.to_string().into());
+        learned.read(*kind, document.to_string().into(), &WorkBudget::default());
     }
     learned
 }
@@ -75,12 +75,17 @@ fn the_contracts_of_the_chassis_itself_and_other_answers_have_no_methods() {
     assert_eq!(lines(learned(&[(ContractDocument::ChassisSchemas, contents)])), ["POST /a: void x.Sums.add()"]);
     for answer in [json!("<html>"), json!({"contexts": [1], "paths": 1}), json!([])] {
         let nothing = learned(&ContractDocument::ALL.map(|kind| (kind, answer.clone())));
-        assert!(!nothing.is_complete() && nothing.for_chassis("a").is_none() && nothing.into_row().is_none());
+        assert!(
+            !nothing.is_complete()
+                && nothing.for_chassis("a", &WorkBudget::default()).is_none()
+                && nothing.into_row().is_none()
+        );
     }
 }
 
 fn paths_for_chassis(contract: Value) -> Value {
-    let contents = learned(&[(ContractDocument::OpenApi, contract)]).for_chassis("app").unwrap();
+    let contents =
+        learned(&[(ContractDocument::OpenApi, contract)]).for_chassis("app", &WorkBudget::default()).unwrap();
     let contents: BTreeMap<String, String> = serde_json::from_slice(&contents).unwrap();
     serde_json::from_str::<Value>(&contents["app"]).unwrap()["paths"].take()
 }

@@ -1,5 +1,6 @@
 //! Which methods follow from which Swagger 2 and OpenAPI 3 contracts.
 
+use callboard_engine::work::WorkBudget;
 use serde_json::{Map, Value, json};
 
 use crate::contract::{ServiceMethod, VERBS, derive};
@@ -13,7 +14,7 @@ fn line(method: &ServiceMethod) -> String {
 }
 
 fn lines(contract: &str) -> Vec<String> {
-    let derived = derive(contract);
+    let derived = derive(contract, &WorkBudget::default());
     assert_eq!(derived.warnings, [""; 0], "{contract}");
     derived.methods.iter().map(line).collect()
 }
@@ -48,7 +49,7 @@ fn a_contract_of_servicecomb() {
     let expected = "POST /springmvc/hello/{name}: java.util.List<Long> com.x.ProviderImpl.hello(String name, \
         com.x.Person person, Integer times)";
     assert_eq!(lines(contract), [expected]);
-    let method = &derive(contract).methods[0];
+    let method = &derive(contract, &WorkBudget::default()).methods[0];
     assert_eq!((&*method.detail, &*method.return_detail), ("Says hello.", "response of 200"));
     let details: Vec<&str> = method.parameters.iter().map(|parameter| &*parameter.detail).collect();
     assert_eq!(details, ["Who is greeted.", "", ""]);

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use callboard_engine::work::WorkBudget;
 use percent_encoding::percent_decode_str;
 use serde::Serialize;
 use serde_json::Value;
@@ -17,6 +18,8 @@ pub const MAX_NAME: usize = 1024;
 const MAX_STEPS: usize = 8;
 /// The limit for one contract. Further references count as broken, because many methods can share a long list.
 const MAX_REFERENCES: usize = 100_000;
+/// The steps to follow a reference of any length.
+const REFERENCE_STEPS: u64 = 4 * MAX_NAME as u64;
 
 /// The methods would take more memory than a contract of this length may.
 pub struct MethodsTooLarge;
@@ -37,6 +40,11 @@ impl<'a> ContractReader<'a> {
     /// `length`: of the contract's text, in bytes.
     pub fn new(root: &'a Value, length: usize) -> Self {
         Self { root, limit: 32 * 1024 + 3 * length, spent: 0, followed: 0, warnings: BTreeSet::new() }
+    }
+
+    /// Pays for the references that were followed. The budget keeps its error, so no further contract is read.
+    pub fn pay(&self, budget: &WorkBudget) {
+        let _ = budget.spend(self.followed.min(MAX_REFERENCES) as u64 * REFERENCE_STEPS);
     }
 
     /// The result, with the warnings that were collected.

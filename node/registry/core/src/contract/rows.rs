@@ -1,5 +1,6 @@
 //! The rows that hold what is derived from a contract.
 
+use callboard_engine::work::WorkBudget;
 use callboard_machine::registry::RowWrite;
 
 use super::derive::derive;
@@ -8,8 +9,8 @@ use crate::draft::{Draft, encode};
 use crate::keys::{RegistryTable, RowKey};
 
 /// The rows that belong to the text of a contract.
-pub fn derived_rows(digest: &str, text: &str) -> Vec<RowWrite> {
-    let derived = derive(text);
+pub fn derived_rows(digest: &str, text: &str, budget: &WorkBudget) -> Vec<RowWrite> {
+    let derived = derive(text, budget);
     let dubbo = derived.dubbo.as_ref().map(|dubbo| (dubbo_key(digest).bytes().clone(), encode(dubbo)));
     let methods = (methods_key(digest).bytes().clone(), encode(&derived));
     dubbo.into_iter().chain([methods]).map(|(key, value)| RowWrite::Put { key, value }).collect()

@@ -39,10 +39,10 @@ struct GovernancePolicy {
 
 impl GovernancePolicy {
     /// `None`: the value is no policy of this kind, or its text is no YAML object.
-    fn of(value: ConfigValue, kind: &PolicyKind) -> Option<Self> {
+    fn of(value: ConfigValue, kind: &PolicyKind, draft: &mut Draft<'_>) -> Option<Self> {
         Some(Self {
             name: kind.policy_name(&value.key)?.to_owned(),
-            spec: specification(&value.value)?,
+            spec: specification(&value.value, draft)?,
             id: value.id,
             status: value.status,
             creat_time: value.create_time,
@@ -53,11 +53,11 @@ impl GovernancePolicy {
     }
 }
 
-fn specification(text: &str) -> Option<Map<String, Value>> {
-    match document::read(text) {
-        Ok(Value::Object(specification)) => Some(specification),
-        _ => None,
-    }
+fn specification(text: &str, draft: &mut Draft<'_>) -> Option<Map<String, Value>> {
+    let tree = document::read(text, draft.budget()).ok()?;
+    let Value::Object(specification) = tree.root else { return None };
+    draft.keep(tree.memory);
+    Some(specification)
 }
 
 fn policy_body(call: &Call<'_>) -> Result<(&'static PolicyKind, GovernancePolicy), KieError> {
@@ -102,7 +102,7 @@ pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 
 fn required_policy(call: &Call<'_>, draft: &mut Draft<'_>) -> Result<GovernancePolicy, Failure> {
     let kind = PolicyKind::of(call.parameter(1))?;
-    Ok(GovernancePolicy::of(required(call, draft)?, kind).ok_or_else(KieError::not_found)?)
+    Ok(GovernancePolicy::of(required(call, draft)?, kind, draft).ok_or_else(KieError::not_found)?)
 }
 
 /// `PUT {kind}/{id}`: another specification and status. Name and selector stay, because the id depends on them.
@@ -143,7 +143,7 @@ fn policies_of(call: &Call<'_>, kind: &PolicyKind, draft: &mut Draft<'_>) -> Res
     });
     found.sort_by_key(|stored| in_list(&stored.shown));
     let values = with_texts(found, &call.tenant, draft)?;
-    Ok(values.into_iter().filter_map(|value| GovernancePolicy::of(value, kind)).collect())
+    Ok(values.into_iter().filter_map(|value| GovernancePolicy::of(value, kind, draft)).collect())
 }
 
 /// `GET {kind}?app=&environment=`
@@ -165,6 +165,7 @@ pub fn display(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         let found = policies_of(call, kind, draft)?;
         if kind.name == MATCH_GROUP { groups.extend(found) } else { others.extend(found) }
     }
+    draft.budget().spend((groups.len() * others.len()) as u64)?;
     let shown = groups.into_iter().map(|group| {
         let same = |policy: &&GovernancePolicy| policy.name == group.name && policy.selector == group.selector;
         GroupPolicies { policies: others.iter().filter(same).cloned().collect(), match_group: group }

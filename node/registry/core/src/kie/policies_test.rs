@@ -1,9 +1,10 @@
 //! Governance policies: their kinds, and how clients find them among the configuration values.
 
+use callboard_engine::work::WorkBudget;
 use http::StatusCode;
 use serde_json::{Value, json};
 
-use super::specification;
+use crate::draft::Draft;
 use crate::kie::test_client::{ask, create, send};
 use crate::memory::MemoryRegistry;
 
@@ -39,6 +40,9 @@ fn clients_find_policies_among_the_values() {
 
 #[test]
 fn references_in_a_text_have_limits() {
+    let rows = MemoryRegistry::default().store;
+    let specification =
+        |text: &str| super::specification(text, &mut Draft::new(&rows, &|_| None, 0).within(WorkBudget::default()));
     assert!(specification("a: &x [1]\nb: R & D").is_some());
     assert!(specification("a: &x [1]\nb: [*x, *x]").is_some());
     let long = "x".repeat(100_000);
@@ -88,4 +92,20 @@ fn a_policy_is_found_only_under_its_kind() {
     }
     let (status, _) = ask(&mut registry, &format!("GET /v1/default/gov/unknown/{id}"), &Value::Null);
     assert_eq!(status, StatusCode::BAD_REQUEST);
+}
+
+#[test]
+fn a_list_that_is_over_its_budget_is_refused_and_not_shortened() {
+    let mut registry = MemoryRegistry::default();
+    let text = format!("a: &x {}\nb: [{}]", "x".repeat(20_000), "*x,".repeat(90));
+    create(&mut registry, &json!({"key": "servicecomb.retry.a", "value": text}));
+    for (line, steps) in [
+        ("GET /v1/default/gov/retry".to_owned(), 5 << 20),
+        (format!("GET /v1/default/kie/kv?key=wildcard({}b)", "*".repeat(4_000)), 10_000),
+    ] {
+        assert_eq!(send(&mut registry, &line, &Value::Null).status, StatusCode::OK);
+        registry.steps = Some(steps);
+        assert_eq!(send(&mut registry, &line, &Value::Null).status, StatusCode::PAYLOAD_TOO_LARGE);
+        registry.steps = None;
+    }
 }

@@ -20,6 +20,8 @@ const MAX_PAGE: usize = 100;
 const _: () = assert!(MAX_PAGE * MAX_TEXT <= MAX_ANSWER_BYTES);
 const MAX_LABELS: usize = 8;
 const MAX_WAIT: Duration = Duration::from_secs(300);
+/// The steps to search one value for one byte of a client's pattern or text.
+const SEARCH_STEPS: usize = 8;
 
 /// The labels that a request asks for.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -102,6 +104,8 @@ impl ValueQuery {
     /// The number of all values that match, and the values of the page, in the order of lists.
     pub fn find(&self, tenant: &Tenant, draft: &mut Draft<'_>) -> Result<(usize, Vec<ConfigValue>), Failure> {
         let mut found = draft.below(&tenant.key_values())?;
+        let wildcard = if let Some(KeyPattern::Wildcard(pattern)) = &self.key { pattern.len() } else { 0 };
+        draft.budget().spend((found.len() * (wildcard + self.text.len()) * SEARCH_STEPS) as u64)?;
         found.retain(|stored: &ConfigRow| self.accepts(&stored.shown));
         found.sort_by_key(|stored| in_list(&stored.shown));
         if self.text.is_empty() {

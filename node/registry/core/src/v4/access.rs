@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use callboard_engine::work::{OverBudget, WorkBudget};
 use regex_lite::{Regex, RegexBuilder};
 
 use super::validate;
@@ -14,6 +15,11 @@ use crate::tenant::Tenant;
 
 /// The largest compiled pattern, in bytes. This limits the time of a match.
 const MAX_PATTERN: usize = 32 * 1024;
+/// A state of a compiled pattern has at least so many bytes.
+const STATE_BYTES: usize = 32;
+/// The steps to compile any pattern, and each of its states. A match takes two for each state and byte.
+const PATTERN_STEPS: usize = 512;
+const STATE_STEPS: usize = 16;
 
 /// The service that calls. `None`: the request names none, so it may use every service of its tenant.
 pub fn calling_service(call: &Call<'_>, draft: &Draft<'_>) -> Result<Option<MicroService>, Failure> {
@@ -35,21 +41,38 @@ pub fn is_admitted(
     if consumer.environment != provider.environment || consumer.app_id != provider.app_id && !open() {
         return Ok(false);
     }
-    let rules = draft.below(&tenant.rules(&provider.service_id))?;
-    if rules.is_empty() {
+    let prefix = tenant.rules(&provider.service_id);
+    if !draft.has_below(&prefix) {
         return Ok(true);
     }
+    draft.budget().check()?;
+    let rules = draft.below(&prefix)?;
     let tags = draft.peek(&tenant.tags(&consumer.service_id))?.unwrap_or_default();
-    Ok(rules_admit(&rules, consumer, &tags))
+    Ok(rules_admit(&rules, consumer, &tags, draft.budget())?)
 }
 
 /// All rules of a service are of one type. White: one must match; black: none may.
-fn rules_admit(rules: &[AccessRule], consumer: &MicroService, tags: &BTreeMap<String, String>) -> bool {
+fn rules_admit(
+    rules: &[AccessRule],
+    consumer: &MicroService,
+    tags: &BTreeMap<String, String>,
+    budget: &WorkBudget,
+) -> Result<bool, OverBudget> {
     let white = rules.iter().any(|rule| rule.rule_type == "WHITE");
-    let matches = |rule: &AccessRule| {
-        attribute(consumer, tags, &rule.attribute).is_some_and(|value| is_match(&rule.pattern, value))
-    };
-    rules.iter().any(matches) == white
+    budget.spend((rules.len() * PATTERN_STEPS) as u64)?;
+    for rule in rules {
+        let Some(value) = attribute(consumer, tags, &rule.attribute) else { continue };
+        budget.spend((most_states(&rule.pattern) * (STATE_STEPS + 2 * value.len())) as u64)?;
+        if is_match(&rule.pattern, value) {
+            return Ok(white);
+        }
+    }
+    Ok(!white)
+}
+
+/// Only a counted repetition makes a pattern much larger than its text.
+fn most_states(pattern: &str) -> usize {
+    if pattern.contains('{') { MAX_PATTERN / STATE_BYTES } else { 2 * pattern.len() }
 }
 
 fn attribute<'a>(consumer: &'a MicroService, tags: &'a BTreeMap<String, String>, name: &str) -> Option<&'a str> {

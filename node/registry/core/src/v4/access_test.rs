@@ -13,7 +13,7 @@ fn admits(rules: &[(&str, &str, &str)]) -> bool {
     };
     let consumer = MicroService { service_name: text("shop-web"), version: text("1.0.0"), ..MicroService::default() };
     let tags = BTreeMap::from([(text("123"), text("aaa"))]);
-    rules_admit(&rules.iter().map(rule).collect::<Vec<_>>(), &consumer, &tags)
+    rules_admit(&rules.iter().map(rule).collect::<Vec<_>>(), &consumer, &tags, &WorkBudget::default()).unwrap()
 }
 
 #[test]

@@ -104,7 +104,14 @@ fn present_frames(
     for provider in providers.into_iter().filter(is_wanted) {
         let instances = tenant.instances(&provider.service_id);
         let mut instances = rows.rows_from(&instances, from).peekable();
-        if instances.peek().is_none() || !is_admitted(tenant, &consumer, &provider, rows)? {
+        if instances.peek().is_none() {
+            continue;
+        }
+        let admitted = admission(tenant, &consumer, &provider, rows)?;
+        if admitted.is_none() {
+            piece.frames.push(frame_text("EXPIRE", tenant, &provider, b"{}"));
+        }
+        if admitted != Some(true) {
             continue;
         }
         for (key, instance) in instances {
@@ -134,7 +141,8 @@ pub fn frames_of(
     let with_service = instances_with_service(changes, rows);
     for (provider, changes) in by_service(RegistryTable::Instance, changes.iter().chain(&with_service)) {
         let Some(audience) = Audience::of(&provider, &[rows, &removed], is_watched)? else { continue };
-        let audience = audience.only_admitted(rows)?;
+        let (audience, expiry) = audience.only_admitted(rows)?;
+        frames.extend(expiry);
         frames.extend(changes.into_iter().filter_map(|change| audience.instance_frame(change)));
     }
     // A dependency is stored shortly after a find has shown it. The consumer may have missed a change since then.
@@ -185,6 +193,20 @@ fn instances_with_service(changes: &[RowChange], rows: &Draft<'_>) -> Vec<RowCha
         }
     }
     instances
+}
+
+/// Whether the consumer may use the provider. `None`: the rules are over the budget, so the consumer must find the
+/// provider again. That request has a larger budget, and does not run on a worker.
+fn admission(
+    tenant: &Tenant,
+    consumer: &MicroService,
+    provider: &MicroService,
+    rows: &Draft<'_>,
+) -> Result<Option<bool>, Failure> {
+    match is_admitted(tenant, consumer, provider, rows) {
+        Err(_) if rows.budget().check().is_err() => Ok(None),
+        admitted => admitted.map(Some),
+    }
 }
 
 /// Tells a consumer to find its providers again.
@@ -268,19 +290,19 @@ impl Audience {
         Ok(Some(Self { tenant: tenant.clone(), provider, consumer_ids }))
     }
 
-    /// Without the consumers that may not use the provider.
-    fn only_admitted(mut self, rows: &Draft<'_>) -> Result<Self, Failure> {
+    /// Only the consumers that may use the provider. The frame is for those whose [`admission`] is not known.
+    fn only_admitted(mut self, rows: &Draft<'_>) -> Result<(Self, Option<WatchFrame>), Failure> {
         let mut admitted = Vec::new();
-        for consumer_id in self.consumer_ids {
-            let consumer = rows.peek(&self.tenant.service(&consumer_id))?;
-            if let Some(consumer) = consumer
-                && is_admitted(&self.tenant, &consumer, &self.provider, rows)?
-            {
-                admitted.push(consumer_id);
+        for consumer_id in std::mem::take(&mut self.consumer_ids) {
+            let Some(consumer) = rows.peek(&self.tenant.service(&consumer_id))? else { continue };
+            match admission(&self.tenant, &consumer, &self.provider, rows)? {
+                Some(true) => admitted.push(consumer_id),
+                Some(false) => {}
+                None => self.consumer_ids.push(consumer_id),
             }
         }
-        self.consumer_ids = admitted;
-        Ok(self)
+        let expiry = self.frame("EXPIRE", b"{}");
+        Ok((Self { consumer_ids: admitted, ..self }, expiry))
     }
 
     fn instance_frame(&self, change: &RowChange) -> Option<WatchFrame> {

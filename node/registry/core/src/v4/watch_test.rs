@@ -210,3 +210,21 @@ fn a_new_watcher_is_told_of_every_instance_that_is_there() {
     }
     assert_eq!(told.len(), MAX_PIECE * 3 + 1);
 }
+
+#[test]
+fn a_consumer_must_find_again_if_the_rules_are_over_the_budget() {
+    let (mut client, consumer, provider) = shop();
+    client.registry.write(|draft| {
+        let service = draft.peek(&tenant().service(&consumer)).unwrap().unwrap();
+        draft.put(&tenant().service(&consumer), &MicroService { description: "a".repeat(256), ..service });
+        for at in 0..100 {
+            let [rule_type, attribute, pattern] = ["BLACK", "Description", "(?:a?){200}b"].map(str::to_owned);
+            let rule = AccessRule { rule_type, attribute, pattern, ..AccessRule::default() };
+            draft.put(&tenant().rule(&provider, &at.to_string()), &rule);
+        }
+    });
+    client.put_instance(&provider, "a", "host");
+    assert_eq!(told(&client, &consumer), [expiry("stock")]);
+    let found = client.done("GET instances?appId=default&serviceName=stock", &Value::Null);
+    assert_eq!(found["instances"][0]["instanceId"], "a");
+}
