@@ -1,10 +1,12 @@
 //! Compiles the wire and disk definitions with protox: no `protoc` is needed.
 
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::path::PathBuf;
 use std::{env, fs};
 
 use prost::Message;
+use prost_types::FileDescriptorSet;
 
 /// Our own definitions, relative to `wire/`.
 const OWN: &[&str] = &["disk.proto", "calls.proto", "peer.proto", "raft.proto"];
@@ -25,11 +27,33 @@ fn main() -> Result<(), Box<dyn Error>> {
     fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
     // By reflection, clients see only the Dapr API.
     fs::write(out.join("dapr.bin"), protox::compile(&OTHERS[..1], ["wire"])?.encode_to_vec())?;
+    fs::write(out.join("nesting.rs"), nesting(&descriptors))?;
     let mut config = prost_build::Config::new();
     config.bytes(["."]);
+    config.enable_type_names();
     // Few turns bring an event or a key, and it would make every forwarded request larger in memory.
     config.boxed(".callboard.calls.v1.Turn.event");
     config.boxed(".callboard.calls.v1.Turn.key");
     tonic_prost_build::configure().compile_fds_with_config(descriptors, config)?;
     Ok(())
+}
+
+/// The table of `src/fields.rs`.
+fn nesting(descriptors: &FileDescriptorSet) -> String {
+    let mut messages = BTreeMap::new();
+    let mut scopes: Vec<_> =
+        descriptors.file.iter().map(|file| (file.package().to_owned(), &file.message_type)).collect();
+    while let Some((scope, declared)) = scopes.pop() {
+        for message in declared {
+            let name = format!("{scope}.{}", message.name());
+            scopes.push((name.clone(), &message.nested_type));
+            messages.insert(name, &message.field);
+        }
+    }
+    let row_of = |name: &str| messages.keys().position(|known| known == name.trim_start_matches('.'));
+    let rows = messages.iter().map(|(name, fields)| {
+        let nested = fields.iter().filter_map(|field| Some((field.number(), row_of(field.type_name())?)));
+        format!("({name:?}, &{:?})", nested.collect::<Vec<_>>())
+    });
+    format!("&[{}]", rows.collect::<Vec<_>>().join(",\n"))
 }

@@ -77,6 +77,9 @@ pub mod otlp {
     include!(concat!(env!("OUT_DIR"), "/opentelemetry.proto.rs"));
 }
 
+mod fields;
+
+pub use fields::count_fields;
 pub use prost_types::{Any, Duration, ListValue, Struct, Value, value};
 
 #[cfg(test)]

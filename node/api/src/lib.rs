@@ -8,6 +8,7 @@
 //! admission    limits and the log of calls, the same for both
 //! rights       who may use a route, by its token
 //! operations   checks, calls and Dapr's errors, the same for both
+//! large_requests  handlers of large bodies begin in the compute pool
 //! context      the parts of the node that the operations use
 //! ```
 //!
@@ -25,6 +26,7 @@ mod filtered_scan;
 pub mod fuzzing;
 mod grpc;
 mod http;
+mod large_requests;
 pub mod node_metrics;
 mod operations;
 mod rights;

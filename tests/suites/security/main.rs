@@ -4,6 +4,7 @@ mod bundles;
 mod callbacks;
 mod console;
 mod egress;
+mod expressions;
 mod floods;
 mod forwarding;
 mod operators;

@@ -92,7 +92,7 @@ impl OwnedEpoch {
         self.reads.scan(read).await
     }
 
-    /// For rows that never change, and only for lookups that do not block. It does not check the lease.
+    /// For rows that never change, and on a worker only for lookups that do not block. It does not check the lease.
     pub fn reader(&self) -> &PartitionReader {
         self.reads.reader()
     }

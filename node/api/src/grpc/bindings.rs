@@ -1,5 +1,6 @@
 //! Output bindings over gRPC.
 
+use bytes::Bytes;
 use callboard_base::http::body::Body;
 use callboard_base::http::grpc::frame;
 use callboard_bindings::BindingRequest;
@@ -11,8 +12,8 @@ use crate::context::NodeContext;
 use crate::operations::bindings as api;
 
 /// `InvokeBinding`. Both messages may have `limit` bytes at most.
-pub async fn invoke(node: &NodeContext, limit: u64, headers: HeaderMap, body: Body) -> Response<Body> {
-    let asked: InvokeBindingRequest = match frame::one(body, limit).await {
+pub async fn invoke(node: &NodeContext, limit: u64, headers: HeaderMap, body: Bytes) -> Response<Body> {
+    let (asked, _memory) = match frame::decode::<InvokeBindingRequest>(body) {
         Ok(asked) => asked,
         Err(error) => return unary::ended(error.into()),
     };

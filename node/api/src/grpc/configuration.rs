@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use callboard_base::http::body::Body;
 use callboard_base::http::error::ApiError;
 use callboard_base::http::grpc::{Code, GrpcStatus, frame};
@@ -29,8 +30,8 @@ pub async fn get(node: &NodeContext, asked: GetConfigurationRequest) -> Result<G
 
 /// Answers with a stream of changes, which lasts until the app ends the subscription or disconnects, or the node closes
 /// its servers.
-pub async fn subscribe(node: &Arc<NodeContext>, limit: u64, body: Body) -> Response<Body> {
-    let asked = match frame::one::<SubscribeConfigurationRequest>(body, limit).await {
+pub async fn subscribe(node: &Arc<NodeContext>, body: Bytes) -> Response<Body> {
+    let (asked, _memory) = match frame::decode::<SubscribeConfigurationRequest>(body) {
         Ok(asked) => asked,
         Err(error) => return unary::ended(error.into()),
     };

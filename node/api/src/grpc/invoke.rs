@@ -1,5 +1,6 @@
 //! `InvokeService`: a unary call that invokes an app. The app may speak HTTP or gRPC.
 
+use bytes::Bytes;
 use callboard_base::http::body::Body;
 use callboard_base::http::error::ApiError;
 use callboard_base::http::grpc::{GrpcStatus, frame, headers};
@@ -24,8 +25,8 @@ pub struct CalledService {
     pub method: String,
 }
 
-pub async fn answer(invoker: &ServiceInvoker, limit: u64, metadata: HeaderMap, body: Body) -> Response<Body> {
-    let asked: InvokeServiceRequest = match frame::one(body, limit).await {
+pub async fn answer(invoker: &ServiceInvoker, limit: u64, metadata: HeaderMap, body: Bytes) -> Response<Body> {
+    let (asked, _memory) = match frame::decode::<InvokeServiceRequest>(body) {
         Ok(asked) => asked,
         Err(error) => return unary::ended(error.into()),
     };

@@ -1,5 +1,6 @@
 //! Distributed locks over gRPC.
 
+use bytes::Bytes;
 use callboard_base::http::body::Body;
 use callboard_base::http::error::ApiError;
 use callboard_base::http::grpc::frame;
@@ -11,8 +12,8 @@ use crate::context::NodeContext;
 use crate::operations::locks::{self, LockRequestKind};
 
 /// Takes or prolongs a lock. The metadata of the answer has the fencing token.
-pub async fn lock(node: &NodeContext, kind: LockRequestKind, limit: u64, body: Body) -> Response<Body> {
-    let asked = match frame::one::<TryLockRequest>(body, limit).await {
+pub async fn lock(node: &NodeContext, kind: LockRequestKind, limit: u64, body: Bytes) -> Response<Body> {
+    let (asked, _memory) = match frame::decode::<TryLockRequest>(body) {
         Ok(asked) => asked,
         Err(error) => return unary::ended(error.into()),
     };

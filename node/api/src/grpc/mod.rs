@@ -43,11 +43,12 @@ mod unary;
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use callboard_base::clock;
 use callboard_base::http::body::Body;
 use callboard_base::http::error::{ApiCode, text};
 use callboard_base::http::grpc::headers::read_trace;
-use callboard_base::http::grpc::{Code, GrpcStatus, status};
+use callboard_base::http::grpc::{Code, GrpcStatus, frame, status};
 use callboard_base::http::observed::ReadFrame;
 use callboard_base::http::server::{RequestHandler, ServedAnswer};
 use callboard_base::http::trace_context::{self, InvalidTraceHeaders};
@@ -58,6 +59,7 @@ use callboard_engine::Instant;
 use callboard_invoke::ServiceInvoker;
 use callboard_sidecar::policy::resources::api::ApiProtocol;
 use http::header::{CONTENT_TYPE, HeaderValue};
+use http::request::Parts;
 use http::{HeaderMap, Request, Response, StatusCode, Uri};
 use hyper::body::Incoming;
 use invoke::CalledService;
@@ -68,6 +70,7 @@ use super::admission::{ApiLog, RequestAdmission, overloaded};
 use super::context::{NodeContext, NodePhase};
 use super::http::FORCE_SHUTDOWN;
 use super::http::spans::tag_headers;
+use super::large_requests::{LARGE_BODY, begin_in_pool};
 use super::operations::locks::LockRequestKind;
 use super::operations::{self, ShutdownKind};
 use super::rights::{AccessDenied, RouteRight};
@@ -186,7 +189,7 @@ fn is_grpc(kind: &HeaderValue) -> bool {
 impl GrpcApiInner {
     /// Answers an admitted call: trace, token, then the method itself. Begins its `span`.
     async fn admitted(
-        &self,
+        self: &Arc<Self>,
         called: CalledMethod,
         kind: HeaderValue,
         mut request: Request<Body>,
@@ -237,9 +240,49 @@ impl GrpcApiInner {
         response
     }
 
-    async fn answer(&self, rpc: DaprMethod, request: Request<Body>, span: &mut Span) -> Response<Body> {
-        let (node, limit) = (&self.node, self.node.config.http.max_body);
+    async fn answer(self: &Arc<Self>, rpc: DaprMethod, request: Request<Body>, span: &mut Span) -> Response<Body> {
+        let node = &self.node;
         let (head, body) = request.into_parts();
+        if rpc == DaprMethod::SubscribeTopicEvents {
+            return Box::pin(topic_streams::subscribe(node, node.config.http.max_body, body)).await;
+        }
+        if rpc == DaprMethod::SubscribeActorEvents {
+            // The stream would delay the shutdown like a call.
+            if *node.phase.borrow() == NodePhase::Draining {
+                return unary::ended(GrpcStatus::new(Code::Unavailable, "the node is stopping"));
+            }
+            return Box::pin(events::subscribe(node, body)).await;
+        }
+        match frame::one(body, node.config.http.max_body).await {
+            Ok(body) if body.len() > LARGE_BODY => Box::pin(self.dispatch_large(rpc, head, body, span)).await,
+            Ok(body) => self.dispatch(rpc, head, body, span).await,
+            Err(error) => unary::ended(error.into()),
+        }
+    }
+
+    async fn dispatch_large(
+        self: &Arc<Self>,
+        rpc: DaprMethod,
+        head: Parts,
+        body: Bytes,
+        span: &mut Span,
+    ) -> Response<Body> {
+        let api = self.clone();
+        let mut lent = std::mem::replace(span, Span::none());
+        let answer = begin_in_pool(&self.node, move |_| async move {
+            let response = api.dispatch(rpc, head, body, &mut lent).await;
+            Ok((response, lent))
+        });
+        answer.await.map_or_else(unary::refused, |(response, lent)| {
+            *span = lent;
+            response
+        })
+    }
+
+    /// Answers a call whose request is the one message in `body`.
+    async fn dispatch(&self, rpc: DaprMethod, head: Parts, body: Bytes, span: &mut Span) -> Response<Body> {
+        let node = &self.node;
+        let limit = node.config.http.max_body;
         let span = (span, head.uri.path());
         let source = || crate::operations::actors::source(&head.headers, &head.extensions);
         match rpc {
@@ -286,7 +329,7 @@ impl GrpcApiInner {
                 stores::answer(span, limit, body, |asked| secrets::get_bulk(node, asked)).await
             }
             DaprMethod::GetConfiguration => unary::answer(limit, body, |asked| configuration::get(node, asked)).await,
-            DaprMethod::SubscribeConfiguration => Box::pin(configuration::subscribe(node, limit, body)).await,
+            DaprMethod::SubscribeConfiguration => Box::pin(configuration::subscribe(node, body)).await,
             DaprMethod::UnsubscribeConfiguration => {
                 unary::answer(limit, body, |asked| configuration::unsubscribe(node, asked)).await
             }
@@ -311,12 +354,9 @@ impl GrpcApiInner {
             DaprMethod::SetMetadata => unary::answer(limit, body, |asked| metadata::set(node, asked)).await,
             DaprMethod::Shutdown => unary::answer(limit, body, |()| shut_down(node, &head.headers)).await,
             DaprMethod::InvokeService => Box::pin(invoke::answer(&self.invoker, limit, head.headers, body)).await,
-            // The stream would delay the shutdown like a call.
-            DaprMethod::SubscribeActorEvents if *self.node.phase.borrow() == NodePhase::Draining => {
-                unary::ended(GrpcStatus::new(Code::Unavailable, "the node is stopping"))
+            DaprMethod::SubscribeActorEvents | DaprMethod::SubscribeTopicEvents => {
+                unary::ended(GrpcStatus::new(Code::Internal, "the method takes a stream of messages"))
             }
-            DaprMethod::SubscribeActorEvents => Box::pin(events::subscribe(node, body)).await,
-            DaprMethod::SubscribeTopicEvents => Box::pin(topic_streams::subscribe(node, limit, body)).await,
         }
     }
 }

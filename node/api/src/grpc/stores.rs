@@ -2,6 +2,7 @@
 
 use std::future::Future;
 
+use bytes::Bytes;
 use callboard_base::http::body::Body;
 use callboard_base::http::error::ApiError;
 use callboard_base::telemetry::span::Span;
@@ -10,13 +11,13 @@ use callboard_proto::dapr::runtime::{
     GetBulkStateRequest, GetSecretRequest, GetStateRequest, QueryStateRequest, SaveStateRequest,
 };
 use http::Response;
-use prost::Message;
+use prost::{Message, Name};
 
 use super::unary;
 use crate::http::spans::tag_store;
 
 /// A request to a store.
-pub trait StoreRequest: Message + Default {
+pub trait StoreRequest: Name + Default {
     /// What the store has, in Dapr's words.
     const SYSTEM: &'static str;
 
@@ -44,7 +45,7 @@ requests!("secrets": GetSecretRequest, GetBulkSecretRequest);
 pub async fn answer<Q, A, F>(
     (span, method): (&mut Span, &str),
     limit: u64,
-    body: Body,
+    body: Bytes,
     run: impl FnOnce(Q) -> F,
 ) -> Response<Body>
 where

@@ -9,6 +9,7 @@ use callboard_base::http::body::Body;
 use callboard_base::http::grpc::frame::GrpcMessages;
 use callboard_base::http::grpc::{Code, GrpcStatus};
 use callboard_base::tasks::TaskKind;
+use callboard_engine::work::{REQUEST_STEPS, WorkBudget};
 use callboard_proto::dapr::runtime::subscribe_topic_events_request_alpha1::SubscribeTopicEventsRequestType as Said;
 use callboard_proto::dapr::runtime::subscribe_topic_events_response_alpha1::SubscribeTopicEventsResponseType as Sent;
 use callboard_proto::dapr::runtime::{
@@ -24,6 +25,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::{streams, unary};
 use crate::context::NodeContext;
+use crate::large_requests::API_USER;
 use crate::operations::publish;
 
 /// How long to wait for the first message.
@@ -37,7 +39,12 @@ pub async fn subscribe(node: &Arc<NodeContext>, limit: u64, body: Body) -> Respo
         Err(_) => return unary::ended(GrpcStatus::new(Code::DeadlineExceeded, "the initial request did not come")),
     };
     let subscription = match first {
-        Some(Said::InitialRequest(initial)) => read(initial),
+        Some(Said::InitialRequest(initial)) => {
+            match node.tasks().compute().run(API_USER, REQUEST_STEPS, |budget| read(initial, budget)).await {
+                Ok(subscription) => subscription,
+                Err(busy) => return unary::refused(busy.into()),
+            }
+        }
         Some(Said::EventProcessed(_)) | None => Err(GrpcStatus::new(Code::Unknown, "initial request is required")),
     };
     let subscription = match subscription {
@@ -76,7 +83,7 @@ pub async fn subscribe(node: &Arc<NodeContext>, limit: u64, body: Body) -> Respo
     streams::answer(message(Sent::InitialResponse(Welcome {})), events.chain(last))
 }
 
-fn read(initial: Initial) -> Result<TopicSubscription, GrpcStatus> {
+fn read(initial: Initial, budget: &WorkBudget) -> Result<TopicSubscription, GrpcStatus> {
     for (given, name) in [(&initial.pubsub_name, "pubsubName"), (&initial.topic, "topic")] {
         if given.is_empty() {
             return Err(GrpcStatus::new(Code::Unknown, format!("{name} is required")));
@@ -90,7 +97,8 @@ fn read(initial: Initial) -> Result<TopicSubscription, GrpcStatus> {
         dead_letter_topic: initial.dead_letter_topic.unwrap_or_default(),
         ..SubscriptionSpec::default()
     };
-    spec.compile(SubscriptionKind::Streaming).map_err(|why| GrpcStatus::new(Code::InvalidArgument, why.to_string()))
+    spec.compile(SubscriptionKind::Streaming, budget)
+        .map_err(|why| GrpcStatus::new(Code::InvalidArgument, why.to_string()))
 }
 
 /// Returns the status with which the stream ends.

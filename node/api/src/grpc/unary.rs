@@ -2,6 +2,7 @@
 
 use std::future::Future;
 
+use bytes::Bytes;
 use callboard_base::http::body::Body;
 use callboard_base::http::error::ApiError;
 use callboard_base::http::grpc::detail::{ErrorDetail, any};
@@ -10,16 +11,16 @@ use callboard_base::http::grpc::{Code, GrpcStatus, frame};
 use callboard_proto::{Duration, rpc};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, Response};
-use prost::Message;
+use prost::{Message, Name};
 
-/// Reads the request, passes it to `run`, and writes the answer. Both messages may have `limit` bytes at most.
-pub async fn answer<Q, A, F>(limit: u64, body: Body, run: impl FnOnce(Q) -> F) -> Response<Body>
+/// Decodes the request, passes it to `run`, and writes the answer, which may have `limit` bytes at most.
+pub async fn answer<Q, A, F>(limit: u64, body: Bytes, run: impl FnOnce(Q) -> F) -> Response<Body>
 where
-    Q: Message + Default,
+    Q: Name + Default,
     A: Message,
     F: Future<Output = Result<A, ApiError>>,
 {
-    let asked = match frame::one(body, limit).await {
+    let (asked, _memory) = match frame::decode::<Q>(body) {
         Ok(asked) => asked,
         Err(error) => return ended(error.into()),
     };

@@ -4,12 +4,14 @@ use callboard_base::http::body::Body;
 use callboard_base::http::error::{ApiCode, ApiError, json as json_answer, no_content};
 use callboard_engine::reminder::job::JobBody;
 use callboard_engine::reminder::policy_json;
+use callboard_engine::work::{INLINE_BYTES, OverBudget};
 use callboard_sidecar::app::jobs;
 use http::Response;
 use serde_json::Value;
 
 use super::route::{JobCall, JobRoute};
 use crate::context::NodeContext;
+use crate::large_requests::begin_in_pool;
 use crate::operations::jobs as api;
 
 pub async fn handle(node: &NodeContext, route: JobRoute, body: Body) -> Response<Body> {
@@ -36,7 +38,9 @@ async fn answered(node: &NodeContext, route: JobRoute, body: Body) -> Result<Res
         }
         JobCall::Get => {
             let job = api::get(node, &name).await?;
-            Ok(json_answer(shown(job).to_string()))
+            let is_large = job.1.spec.data.as_ref().is_some_and(|data| data.len() > INLINE_BYTES);
+            let answer = async { Ok(json_answer(shown(job)?.to_string())) };
+            if is_large { begin_in_pool(node, |_| answer).await } else { answer.await }
         }
         JobCall::Delete => {
             api::delete(node, &name).await?;
@@ -46,7 +50,7 @@ async fn answered(node: &NodeContext, route: JobRoute, body: Body) -> Result<Res
 }
 
 /// A job in protobuf's JSON format, without the members that were not given.
-fn shown((name, job): api::NamedJob) -> Value {
+fn shown((name, job): api::NamedJob) -> Result<Value, OverBudget> {
     let spec = &job.spec;
     let text = |text: &str| (!text.is_empty()).then(|| Value::from(text));
     let members = [
@@ -55,8 +59,8 @@ fn shown((name, job): api::NamedJob) -> Value {
         ("repeats", api::repeats(&job).map(Value::from)),
         ("dueTime", text(&spec.due_time)),
         ("ttl", text(&spec.ttl)),
-        ("data", jobs::shown(&jobs::stored(spec.data.as_deref()))),
+        ("data", jobs::shown(&jobs::stored(spec.data.as_deref()))?),
         ("failurePolicy", Some(policy_json(spec.policy))),
     ];
-    members.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
+    Ok(members.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect())
 }

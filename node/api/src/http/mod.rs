@@ -36,16 +36,18 @@ use callboard_base::metrics::Metrics;
 use callboard_console::ConsoleBackend;
 use callboard_invoke::ServiceInvoker;
 use error::{ApiError, no_content, text};
+use futures_util::future::{BoxFuture, Either};
 use http::header::{HeaderName, HeaderValue};
 use http::{HeaderMap, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use middleware::ApiMiddleware;
 use registry::{RegistryApi, RegistryAudience};
-use route::{ApiRoute, RouteError};
+use route::{ActorRoute, ApiRoute, RouteError};
 
 use super::admission::RequestAdmission;
 use super::context::{NodeContext, NodePhase};
 use super::grpc::GrpcApi;
+use super::large_requests::{self, ParsedPart};
 use super::operations;
 
 /// The header that says when a value expires.
@@ -107,7 +109,12 @@ impl HttpApi {
 impl RequestHandler for HttpApi {
     fn handle(&self, request: Request<Incoming>) -> impl Future<Output = Response<ServedAnswer>> + Send {
         let (inner, client) = (&self.inner, self.client);
-        inner.middleware.serve(request, client, move |routed, request| inner.dispatch(routed, client, request))
+        inner.middleware.serve(request, client, move |routed, request| {
+            match routed.as_ref().ok().filter(|_| large_requests::may_be_large(request.body())).and_then(parsed_part) {
+                Some(parsed) => Either::Left(inner.dispatch_large(parsed, routed, client, request)),
+                None => Either::Right(inner.dispatch(routed, client, request)),
+            }
+        })
     }
 
     fn connected(&self, client: SocketAddr) -> Self {
@@ -157,6 +164,19 @@ impl RequestHandler for PublicApi {
 }
 
 impl HttpApiInner {
+    fn dispatch_large(
+        self: &Arc<Self>,
+        parsed: ParsedPart,
+        routed: Result<ApiRoute, RouteError>,
+        client: IpAddr,
+        request: Request<Body>,
+    ) -> BoxFuture<'_, Response<Body>> {
+        let api = self.clone();
+        Box::pin(large_requests::answer(&self.node, parsed, request, move |request| {
+            Box::pin(async move { api.dispatch(routed, client, request).await })
+        }))
+    }
+
     /// All but actors are boxed: this future is copied for each request, and has room for the largest handler.
     async fn dispatch(
         &self,
@@ -210,6 +230,30 @@ impl HttpApiInner {
 
     fn metadata(&self) -> Response<Body> {
         operations::metadata::of(&self.node, |metadata| metadata::get(&metadata))
+    }
+}
+
+/// `None`: the handler parses no body of an app, or has a budget of its own.
+fn parsed_part(route: &ApiRoute) -> Option<ParsedPart> {
+    match route {
+        ApiRoute::Actor(ActorRoute::Method { .. }) => None,
+        ApiRoute::Publish(route) if route.is_bulk => Some(ParsedPart::Outline),
+        ApiRoute::Publish(_) | ApiRoute::Lock(_) => Some(ParsedPart::Few),
+        ApiRoute::Actor(_) | ApiRoute::State(_) | ApiRoute::Binding { .. } => Some(ParsedPart::Outline),
+        ApiRoute::Job(_) => Some(ParsedPart::Whole),
+        ApiRoute::Secret(_)
+        | ApiRoute::Configuration(_)
+        | ApiRoute::Invoke
+        | ApiRoute::Metadata
+        | ApiRoute::MetadataKey { .. }
+        | ApiRoute::Healthz
+        | ApiRoute::HealthzOutbound
+        | ApiRoute::Unsupported(_)
+        | ApiRoute::Shutdown
+        | ApiRoute::Admin(_)
+        | ApiRoute::Registry
+        | ApiRoute::Ingress(_)
+        | ApiRoute::NotFound => None,
     }
 }
 

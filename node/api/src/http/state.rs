@@ -17,6 +17,7 @@ use super::TTL_EXPIRES;
 use super::query::QueryParameters;
 use super::route::{StateCall, StateRoute};
 use crate::context::NodeContext;
+use crate::large_requests::{LARGE_BODY, begin_in_pool, hold_copies};
 use crate::operations::state as api;
 use crate::operations::state::{BulkItem, FoundValue, RequestMetadata};
 
@@ -34,8 +35,10 @@ async fn answered(node: &NodeContext, route: StateRoute, request: Request<Body>)
     let body = body.collect(node.config.http.max_body).await;
     let body = body.map_err(|error| ApiError::unread(error, ApiError::malformed))?;
     // Metadata in the query replaces that in the body.
+    let of_query: Vec<_> = query.metadata().collect();
+    let hold_for = |items| hold_copies(of_query.iter().map(|(name, value)| (name, value)), items);
     let with_query = |mut metadata: RequestMetadata| {
-        metadata.extend(query.metadata());
+        metadata.extend(of_query.iter().cloned());
         metadata
     };
     match call {
@@ -46,11 +49,17 @@ async fn answered(node: &NodeContext, route: StateRoute, request: Request<Body>)
         StateCall::GetBulk => {
             api::known(node, &store)?;
             let items::BulkGet { keys, parallelism, metadata } = items::bulk(&body).map_err(ApiError::malformed)?;
-            return listed(api::get_bulk(node, &store, keys, parallelism, &with_query(metadata)).await?);
+            let items = api::get_bulk(node, &store, keys, parallelism, &with_query(metadata)).await?;
+            let values = items.iter().filter_map(|item| item.found.as_ref().ok()?.as_ref());
+            if values.map(|value| value.data.len()).sum::<usize>() > LARGE_BODY {
+                return begin_in_pool(node, |_| async { listed(items) }).await;
+            }
+            return listed(items);
         }
         StateCall::Save => {
             api::known(node, &store)?;
             let mut items = items::items(&body).map_err(ApiError::malformed)?;
+            let _copies = hold_for(items.len())?;
             items.iter_mut().for_each(|item| item.metadata = with_query(std::mem::take(&mut item.metadata)));
             api::save(node, &store, items).await?;
         }
@@ -64,6 +73,7 @@ async fn answered(node: &NodeContext, route: StateRoute, request: Request<Body>)
             api::known(node, &store)?;
             let items::StateTransaction { mut operations, metadata } =
                 items::transaction(&body).map_err(ApiError::malformed)?;
+            let _copies = hold_for(operations.len())?;
             for item in operations.iter_mut().filter_map(|operation| operation.request.as_mut()) {
                 item.metadata = with_query(std::mem::take(&mut item.metadata));
             }

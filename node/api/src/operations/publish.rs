@@ -38,6 +38,7 @@ use uuid::Uuid;
 use super::actors::errors::common;
 use super::idempotency::{GivenKey, names_key};
 use crate::context::NodeContext;
+use crate::large_requests::hold_copies;
 
 /// The events of a bulk publish may be this many times as large as the largest body, or have [`MIN_EVENT_BYTES`]. Each
 /// one has a copy of the request's metadata, so the limit of the body does not limit them.
@@ -128,6 +129,7 @@ impl<'a> PublishCall<'a> {
         }
         let given = self.given_key(&mut shared)?;
         let given = given.map(|given| (given, fingerprint(entries.iter().map(|entry| &*entry.data))));
+        let _copies = hold_copies(shared.iter(), entries.len())?;
         let (ids, events) = self.events_of(entries, &shared)?;
         let key = given.map(|(given, data)| self.key_of(&given, &data, &events));
         let mut unstored = if events.is_empty() { Vec::new() } else { self.store(events, key.as_ref()).await };
@@ -325,6 +327,7 @@ impl<'a> PublishCall<'a> {
                 let why = format!("failed deserializing metadata. Error: {error}");
                 (ApiCode::PubsubRequestMetadata, "DAPR_PUBSUB_METADATA_DESERIALIZATION", why)
             }
+            envelope::Error::OverBudget(over) => return (*over).into(),
             envelope::Error::NoCloudEvent(_) => {
                 (ApiCode::PubsubCloudEvent, "DAPR_PUBSUB_CLOUD_EVENT_CREATION", "cannot create cloudevent".to_owned())
             }

@@ -167,6 +167,14 @@ impl Body {
         (sender, Self::of(BodyKind::Channel(receiver)))
     }
 
+    /// A body whose reader gets this error.
+    pub fn failed(error: Error) -> Self {
+        let (sender, body) = Self::channel(1);
+        // The channel is open and empty.
+        let _ = sender.try_send(Err(error));
+        body
+    }
+
     /// A body that `body` produces frame by frame, with its trailers and its size hint.
     pub fn stream(body: impl HttpBody<Data = Bytes, Error = Error> + Send + 'static) -> Self {
         Self::of(BodyKind::Stream(Box::pin(body)))

@@ -10,6 +10,7 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
+use callboard_engine::work::OverBudget;
 use http::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER};
 use http::{Response, StatusCode};
 use serde::Serialize;
@@ -194,6 +195,17 @@ pub struct ApiError {
     pub retry_after: Option<Duration>,
     /// Certainly nothing was sent to the callee.
     pub is_unsent: bool,
+}
+
+/// 503 with `Retry-After` if the same request can succeed later, and otherwise 413. The request has had no effect.
+impl From<OverBudget> for ApiError {
+    fn from(over: OverBudget) -> Self {
+        if over.is_transient() {
+            Self::new(ApiCode::Overloaded, over.to_string()).retry_after(SOON).unsent(true)
+        } else {
+            Self::bad_request(over).with_status(StatusCode::PAYLOAD_TOO_LARGE).with_grpc(GrpcCode::ResourceExhausted)
+        }
+    }
 }
 
 impl ApiError {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use callboard_engine::work::OverBudget;
 
 /// The usual limit is this part of the memory, and at most [`USUAL_LIMIT`].
 const USUAL_PART: u64 = 4;
@@ -92,6 +93,16 @@ impl HeldMemory {
         let memory = Self::within(&HEADS);
         memory.grow_to((fields * FIELD_BYTES + bytes).saturating_sub(SMALL_HEAD) as u64).ok()?;
         Some(memory)
+    }
+
+    /// For what the node makes of a body outside of the compute pool.
+    ///
+    /// # Errors
+    ///
+    /// [`OverBudget::TooLarge`] or [`OverBudget::NoMemory`].
+    pub fn of_tree(bytes: u64) -> Result<Self, OverBudget> {
+        Self::of_body(bytes)
+            .map_err(|_full| if bytes > Self::default().limit() { OverBudget::TooLarge } else { OverBudget::NoMemory })
     }
 
     /// For an answer, or for a body that the node keeps after its request has ended. It counts even above the limit, so

@@ -3,13 +3,16 @@
 //! Sources: Dapr's "Pub/sub API reference", the part "Expected HTTP Response", and its page "Publish and subscribe to
 //! bulk messages".
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use callboard_engine::parse::json::JsonFields;
 use callboard_engine::policy::resiliency::retry::FailureKind;
+use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use crate::envelope::{BINARY, CLOUD_EVENT, EventMetadata};
@@ -101,8 +104,8 @@ impl AppVerdict {
     pub fn of_http(status: u16, body: &[u8]) -> Self {
         match status {
             200..=299 => {
-                let answer = serde_json::from_slice::<Value>(body).unwrap_or_default();
-                member(&answer, "status").as_str().filter(|name| !name.is_empty()).map_or(Self::Success, Self::named)
+                let answer = JsonFields::parse(body).unwrap_or_default();
+                text(&answer, "status").as_deref().filter(|name| !name.is_empty()).map_or(Self::Success, Self::named)
             }
             404 => Self::Drop(DropReason::NotFound),
             _ => Self::Failure(FailureKind::Http(status), format!("the app has answered {status}")),
@@ -113,12 +116,15 @@ impl AppVerdict {
     pub fn of_http_batch(status: u16, body: &[u8], ids: &[&str]) -> Vec<Self> {
         match status {
             200..=299 => {
-                let answer = serde_json::from_slice::<Value>(body).unwrap_or_default();
-                let statuses = member(&answer, "statuses").as_array().into_iter().flatten();
-                let given = statuses.filter_map(|entry| {
-                    Some((member(entry, "entryId").as_str()?, Self::named(member(entry, "status").as_str()?)))
+                let answer = JsonFields::parse(body).unwrap_or_default();
+                let statuses =
+                    answer.given("statuses").and_then(|list| serde_json::from_str::<Vec<&RawValue>>(list).ok());
+                let given = statuses.into_iter().flatten().filter_map(|entry| {
+                    let entry = JsonFields::parse(entry.get().as_bytes()).ok()?;
+                    Some((text(&entry, "entryId")?, text(&entry, "status")?))
                 });
-                Self::of_entries(given, ids)
+                let given: Vec<_> = given.collect();
+                Self::of_entries(given.iter().map(|(id, status)| (&**id, Self::named(status))), ids)
             }
             404 => vec![Self::Drop(DropReason::NoHandler); ids.len()],
             _ => vec![Self::of_http(status, body); ids.len()],
@@ -202,11 +208,9 @@ fn opened(object: &Value) -> Vec<u8> {
     text
 }
 
-/// A member of an object, or `null`. As in Dapr, capital letters in its name do not matter.
-fn member<'a>(object: &'a Value, name: &str) -> &'a Value {
-    static ABSENT: Value = Value::Null;
-    let mut members = object.as_object().into_iter().flatten();
-    members.find(|(given, _)| given.eq_ignore_ascii_case(name)).map_or(&ABSENT, |(_, value)| value)
+/// A member of an object, if it is a string.
+fn text<'a>(object: &JsonFields<'a>, name: &'static str) -> Option<Cow<'a, str>> {
+    object.text(name).ok().flatten()
 }
 
 #[cfg(test)]

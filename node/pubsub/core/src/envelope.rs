@@ -16,8 +16,10 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
 use callboard_engine::parse::duration::parse_go_duration;
 use callboard_engine::parse::json::compact;
+use callboard_engine::work::OverBudget;
 use callboard_types::Timestamp;
 use chrono::{DateTime, SecondsFormat};
+use serde::de::{Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 /// The content type of an envelope.
@@ -33,6 +35,8 @@ pub(crate) const DEFAULT_TYPE: &str = "com.dapr.event.sent";
 const MAX_TIME_TO_LIVE: Duration = Duration::from_secs(290 * 365 * 86_400);
 /// How many fields of a new envelope differ from event to event.
 const USUAL_FIELDS: usize = 4;
+/// The most fields of an app's own envelope.
+pub(crate) const MAX_FIELDS: u64 = 1_000;
 /// The small events of one request share allocations of up to this size.
 const CHUNK_BYTES: usize = 16 << 10;
 
@@ -78,6 +82,9 @@ pub enum Error {
     /// The content type is [`CLOUD_EVENT`], but the data is no JSON object. The text is the parser's.
     #[error("{0}")]
     NoCloudEvent(String),
+    /// The envelope has too many fields.
+    #[error(transparent)]
+    OverBudget(#[from] OverBudget),
 }
 
 /// How an envelope carries data of a content type.
@@ -304,6 +311,36 @@ fn read_time(text: &str) -> Option<Timestamp> {
     DateTime::parse_from_rfc3339(text).ok().map(|time| Timestamp::from_micros(time.timestamp_micros()))
 }
 
+/// The JSON text of each field of an envelope that may have `most` of them.
+pub(crate) fn read_fields(envelope: &[u8], most: u64) -> Result<BTreeMap<String, &RawValue>, Error> {
+    let mut json = serde_json::Deserializer::from_slice(envelope);
+    let fields = json.deserialize_map(LimitedFields(most)).and_then(|fields| json.end().map(|()| fields));
+    let fields = fields.map_err(|error| Error::NoCloudEvent(error.to_string()))?;
+    OverBudget::at_most(fields.len() as u64, most, "fields in its CloudEvent")?;
+    Ok(fields)
+}
+
+/// Keeps only one more than so many fields, because small ones grow much in memory.
+struct LimitedFields(u64);
+
+impl<'de> Visitor<'de> for LimitedFields {
+    type Value = BTreeMap<String, &'de RawValue>;
+
+    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("a map")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut given: A) -> Result<Self::Value, A::Error> {
+        let mut fields = BTreeMap::new();
+        while let Some((name, json)) = given.next_entry()? {
+            if fields.len() as u64 <= self.0 {
+                fields.insert(name, json);
+            }
+        }
+        Ok(fields)
+    }
+}
+
 /// The fields of an envelope, each name once. They borrow their texts, which are copied only into the JSON.
 #[derive(Debug)]
 pub(crate) struct EnvelopeFields<'a>(Vec<(Cow<'a, str>, FieldValue<'a>)>);
@@ -342,8 +379,7 @@ impl<'a> EnvelopeFields<'a> {
 
     /// The fields of the app's own envelope.
     fn of_app(data: &'a [u8]) -> Result<Self, Error> {
-        let given: BTreeMap<String, &RawValue> =
-            serde_json::from_slice(data).map_err(|error| Error::NoCloudEvent(error.to_string()))?;
+        let given = read_fields(data, MAX_FIELDS)?;
         Ok(Self(given.into_iter().map(|(name, json)| (name.into(), FieldValue::Json(compact(json.get())))).collect()))
     }
 

@@ -87,7 +87,7 @@ fn an_own_envelope_keeps_its_fields_but_not_its_place() {
     let texts = ["type", "topic", "source", "id"].map(|name| received.text(name).unwrap_or_default());
     assert_eq!(texts, ["mine", "orders", "shop", ""]);
     assert_eq!(received.traceparent(), None);
-    let extensions = received.extensions();
+    let extensions = received.extensions().unwrap();
     assert!(extensions["colour"] == json!([1]) && !extensions.contains_key("type"));
     for broken in ["", "[]", "null", "{"] {
         assert!(matches!(publish(broken.as_bytes(), CLOUD_EVENT, &[]), Err(Error::NoCloudEvent(_))), "{broken}");
@@ -147,5 +147,16 @@ fn a_raw_event_in_binary_mode_has_its_fields_in_the_metadata() {
     assert_eq!(serde_json::from_slice::<Value>(event.json()).unwrap(), expected);
     for other in [&metadata[1..], &metadata[..1]] {
         assert!(ReceivedEvent::of_binary_mode(b"hi", &pairs(other)).is_none(), "{other:?}");
+    }
+}
+
+#[test]
+fn fields_and_extensions_of_an_envelope_are_limited_and_its_data_is_not() {
+    let read = |envelope: Value| ReceivedEvent::read(envelope.to_string().into()).and_then(|event| event.extensions());
+    assert!(read(json!({"data": vec![0; 2_000]})).is_ok());
+    let wide: Value = (0..2_000).map(|at| (format!("f{at}"), 0)).collect();
+    assert!(matches!(EnvelopeFields::of_app(wide.to_string().as_bytes()), Err(Error::OverBudget(_))));
+    for envelope in [wide, json!({"other": vec![0; 2_000]})] {
+        assert!(matches!(read(envelope), Err(received::Error::OverBudget(_))));
     }
 }

@@ -5,7 +5,8 @@
 //!   envelope       makes the event that is stored out of what an app publishes
 //!   bulk           reads the entries of a bulk publish
 //!   received       reads a stored event for a subscriber
-//!   expression     CEL over an event, with a limit on its cost
+//!   expression     CEL over an event, within a budget
+//!   pattern        the regular expressions of CEL
 //!   subscription   subscriptions of all kinds, which of them count, and where an event goes
 //!   delivery       what an app gets with an event, and what its answer means
 //!   shard          which event of a shard goes out next, and what its outcome changes
@@ -16,6 +17,7 @@ pub mod component;
 pub mod delivery;
 pub mod envelope;
 pub mod expression;
+mod pattern;
 pub mod received;
 pub mod shard;
 pub mod subscription;

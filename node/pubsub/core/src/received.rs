@@ -6,13 +6,21 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use serde_json::value::RawValue;
+use callboard_engine::work::{JsonShape, NODE_STEPS, OverBudget};
 use serde_json::{Map, Value};
 
-use crate::envelope::{BINARY, ContentKind, DEFAULT_TYPE, EnvelopeFields, EventMetadata, is_raw, metadata_value};
+use crate::envelope::{
+    self, BINARY, ContentKind, DEFAULT_TYPE, EnvelopeFields, EventMetadata, MAX_FIELDS, is_raw, metadata_value,
+    read_fields,
+};
 
 /// The fields that a gRPC app gets by themselves, and not as extensions.
 const OWN_FIELDS: [&str; 7] = ["id", "source", "type", "specversion", "datacontenttype", "data", "data_base64"];
+/// The most fields of a stored envelope, and the most JSON values in its extensions. The node adds some fields to those
+/// of the app.
+const MAX_STORED_FIELDS: u64 = MAX_FIELDS + 24;
+/// The steps to read or wrap one byte of an event.
+const READING_STEPS: u64 = 2;
 
 /// A CloudEvent in JSON.
 #[derive(Debug, Clone)]
@@ -31,16 +39,32 @@ pub enum Error {
     /// `data_base64` is not what its name says.
     #[error("data_base64 of the event is no text in base64")]
     NoBase64,
+    /// The envelope has too many fields, or its extensions too many values.
+    #[error(transparent)]
+    OverBudget(#[from] OverBudget),
 }
 
 impl ReceivedEvent {
+    /// The steps to read or wrap an event with this metadata.
+    pub fn steps<'a>(payload: &[u8], metadata: impl Iterator<Item = (&'a String, &'a String)>) -> u64 {
+        let entries = metadata.map(|(name, value)| NODE_STEPS + (name.len() + value.len()) as u64);
+        (payload.len() as u64 + entries.sum::<u64>()) * READING_STEPS
+    }
+
     /// Reads a stored event.
     ///
     /// # Errors
     ///
-    /// It is no JSON object.
+    /// It is no JSON object, or has too many fields.
     pub fn read(payload: Bytes) -> Result<Self, Error> {
-        let fields: BTreeMap<String, &RawValue> = serde_json::from_slice(&payload).map_err(|_| Error::NoCloudEvent)?;
+        Self::with_at_most(payload, MAX_STORED_FIELDS)
+    }
+
+    fn with_at_most(payload: Bytes, fields: u64) -> Result<Self, Error> {
+        let fields = read_fields(&payload, fields).map_err(|error| match error {
+            envelope::Error::OverBudget(over) => Error::OverBudget(over),
+            envelope::Error::NoCloudEvent(_) | envelope::Error::RawPayload(_) => Error::NoCloudEvent,
+        })?;
         let fields = fields.into_iter().map(|(name, json)| (name, payload.slice_ref(json.get().as_bytes()))).collect();
         Ok(Self { json: payload, fields })
     }
@@ -88,7 +112,7 @@ impl ReceivedEvent {
     }
 
     fn of_fields(envelope: &EnvelopeFields<'_>) -> Self {
-        Self::read(envelope.to_json()).expect("an envelope of texts is a JSON object")
+        Self::with_at_most(envelope.to_json(), u64::MAX).expect("an envelope of texts is a JSON object")
     }
 
     /// The whole envelope.
@@ -126,10 +150,20 @@ impl ReceivedEvent {
         })
     }
 
-    /// The fields that a gRPC app gets as `extensions`. A field with more than 127 levels is left out.
-    pub fn extensions(&self) -> Map<String, Value> {
-        let others = self.fields().filter(|(name, _)| !OWN_FIELDS.contains(name));
-        others.filter_map(|(name, json)| Some((name.to_owned(), serde_json::from_slice(json).ok()?))).collect()
+    /// The fields that a gRPC app gets as `extensions`.
+    ///
+    /// # Errors
+    ///
+    /// They have too many values or levels. CloudEvents allows only scalars there.
+    pub fn extensions(&self) -> Result<Map<String, Value>, Error> {
+        let mut extensions = Map::new();
+        let mut values = 0;
+        for (name, json) in self.fields().filter(|(name, _)| !OWN_FIELDS.contains(name)) {
+            values += JsonShape::of(json)?.values;
+            OverBudget::at_most(values, MAX_STORED_FIELDS, "JSON values in the extensions of its CloudEvent")?;
+            extensions.extend(serde_json::from_slice(json).ok().map(|value| (name.to_owned(), value)));
+        }
+        Ok(extensions)
     }
 
     /// The name and the JSON text of each field.

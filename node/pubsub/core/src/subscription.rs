@@ -5,19 +5,21 @@
 //! Sources: Dapr's pages "Subscription spec", "Declarative, streaming, and programmatic subscription types" and
 //! "How-To: Route messages to different event handlers".
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_engine::parse::json::{self, JsonFields};
 use callboard_engine::parse::names;
 use callboard_engine::policy::path_readings;
+use callboard_engine::work::WorkBudget;
 use serde_json::Value;
+use serde_json::value::RawValue;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::component::{MAX_NAME, is_valid_name};
 use crate::envelope::{self, EventMetadata, metadata_value};
-use crate::expression::{self, EventExpression};
+use crate::expression::{self, EventExpression, EventScope};
 use crate::received::ReceivedEvent;
 
 /// The most routing rules of one subscription.
@@ -151,7 +153,7 @@ pub enum Error {
     #[error("the expression {text:?} {why}")]
     Expression {
         /// The start of the expression.
-        text: String,
+        text: Box<str>,
         /// What is wrong.
         why: expression::Error,
     },
@@ -177,12 +179,16 @@ pub struct RefusedSubscription {
     pub why: Error,
 }
 
-/// Reads the answer to `GET /dapr/subscribe`. An empty body and `null` have no entries.
+/// Reads the answer to `GET /dapr/subscribe`. An empty body and `null` have no entries. The caller pays for the
+/// tree of the body, and `budget` for the expressions.
 ///
 /// # Errors
 ///
 /// The body is no JSON array.
-pub fn read_list(body: &[u8]) -> Result<Vec<Result<TopicSubscription, RefusedSubscription>>, Error> {
+pub fn read_list(
+    body: &[u8],
+    budget: &WorkBudget,
+) -> Result<Vec<Result<TopicSubscription, RefusedSubscription>>, Error> {
     if body.trim_ascii().is_empty() {
         return Ok(Vec::new());
     }
@@ -190,7 +196,7 @@ pub fn read_list(body: &[u8]) -> Result<Vec<Result<TopicSubscription, RefusedSub
         serde_json::from_slice(body).map_err(|error| json::Error::Syntax(error.to_string()))?;
     let read = |entry: Value| {
         let spec = SubscriptionSpec::from_json(entry.to_string().as_bytes());
-        spec.and_then(|spec| spec.compile(SubscriptionKind::Programmatic)).map_err(|why| {
+        spec.and_then(|spec| spec.compile(SubscriptionKind::Programmatic, budget)).map_err(|why| {
             let text = |name: &str| entry[name].as_str().unwrap_or_default().to_owned();
             RefusedSubscription { pubsub: text("pubsubname"), topic: text("topic"), paths: paths_of(&entry), why }
         })
@@ -253,7 +259,7 @@ impl SubscriptionSpec {
     /// # Errors
     ///
     /// A name, an expression or the metadata is not valid, or the events have no place to go to.
-    pub fn compile(self, kind: SubscriptionKind) -> Result<TopicSubscription, Error> {
+    pub fn compile(self, kind: SubscriptionKind, budget: &WorkBudget) -> Result<TopicSubscription, Error> {
         let Self { pubsub, topic, rules, default_path, metadata, dead_letter_topic, bulk } = self;
         let dead_letter_topic = Some(dead_letter_topic).filter(|topic| !topic.is_empty());
         let group = metadata_value(&metadata, "consumerID").map(str::to_owned);
@@ -271,8 +277,8 @@ impl SubscriptionSpec {
             return Err(Error::TooManyRules);
         }
         let all = rules.into_iter().chain(default_path.map(|path| (String::new(), path)));
-        let rules = all.map(|(text, path)| RoutingRule::new(&text, path)).collect::<Result<Vec<_>, _>>()?;
-        let actor = ActorTarget::of(&metadata)?;
+        let rules = all.map(|(text, path)| RoutingRule::new(&text, path, budget)).collect::<Result<Vec<_>, _>>()?;
+        let actor = ActorTarget::of(&metadata, budget)?;
         if actor.is_none() && rules.is_empty() {
             return Err(Error::NoRoute);
         }
@@ -290,10 +296,11 @@ impl TopicSubscription {
     /// # Errors
     ///
     /// A condition fails for this event. Later rules are not tried: the event may be meant for this one.
-    pub fn route(&self, event: &ReceivedEvent) -> Result<Option<&str>, Error> {
+    pub fn route(&self, event: &ReceivedEvent, budget: &WorkBudget) -> Result<Option<&str>, Error> {
+        let mut scope = EventScope::new(event, budget);
         for rule in &self.rules {
             let matches = match &rule.condition {
-                Some(condition) => condition.is_true(event).map_err(|why| failed(condition.as_str(), why))?,
+                Some(condition) => condition.is_true(&mut scope).map_err(|why| failed(condition.as_str(), why))?,
                 None => true,
             };
             if matches {
@@ -305,8 +312,9 @@ impl TopicSubscription {
 }
 
 impl RoutingRule {
-    fn new(condition: &str, path: String) -> Result<Self, Error> {
-        let condition = Some(condition.trim()).filter(|text| !text.is_empty()).map(compiled).transpose()?;
+    fn new(condition: &str, path: String, budget: &WorkBudget) -> Result<Self, Error> {
+        let condition =
+            Some(condition.trim()).filter(|text| !text.is_empty()).map(|text| compiled(text, budget)).transpose()?;
         Ok(Self { condition, path })
     }
 }
@@ -317,8 +325,8 @@ impl ActorTarget {
     /// # Errors
     ///
     /// The expression fails for this event, or its result is no valid id.
-    pub fn id(&self, event: &ReceivedEvent) -> Result<String, Error> {
-        let id = self.id.text(event).map_err(|why| failed(self.id.as_str(), why))?;
+    pub fn id(&self, event: &ReceivedEvent, budget: &WorkBudget) -> Result<String, Error> {
+        let id = self.id.text(&mut EventScope::new(event, budget)).map_err(|why| failed(self.id.as_str(), why))?;
         path_readings::check_outside_id(&id)?;
         Ok(id)
     }
@@ -331,7 +339,7 @@ impl ActorTarget {
         format!("{group}\0{:016x}", xxh3_64(self.id.as_str().as_bytes()))
     }
 
-    fn of(metadata: &EventMetadata) -> Result<Option<Self>, Error> {
+    fn of(metadata: &EventMetadata, budget: &WorkBudget) -> Result<Option<Self>, Error> {
         let given = ["actorType", "actorMethod", "actorId"].map(|name| metadata_value(metadata, name));
         let (actor_type, method, id) = match given {
             [None, None, None] => return Ok(None),
@@ -349,21 +357,27 @@ impl ActorTarget {
             Some(_) => return Err(Error::Actor("needs true or false as the value of transactional")),
         };
         let (actor_type, method) = (actor_type.to_owned(), method.to_owned());
-        Ok(Some(Self { actor_type, method, is_transactional, id: compiled(id)? }))
+        Ok(Some(Self { actor_type, method, is_transactional, id: compiled(id, budget)? }))
     }
 }
 
 /// The member `metadata`. Users write `rawPayload: true` without quotes, so every value becomes text.
 pub(crate) fn read_metadata(fields: &JsonFields<'_>) -> Result<EventMetadata, json::Error> {
     let Some(text) = fields.given("metadata") else { return Ok(EventMetadata::new()) };
-    let entries: serde_json::Map<String, Value> =
+    let entries: BTreeMap<String, &RawValue> =
         serde_json::from_str(text).map_err(|_| json::Error::Field { field: "metadata", expected: "an object" })?;
-    let as_text = |value: Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    Ok(entries.into_iter().filter(|(_, value)| !value.is_null()).map(|(name, value)| (name, as_text(value))).collect())
+    let as_text = |value: &RawValue| {
+        serde_json::from_str(value.get()).unwrap_or_else(|_| json::compact(value.get()).into_owned())
+    };
+    Ok(entries
+        .into_iter()
+        .filter(|(_, value)| value.get() != "null")
+        .map(|(name, value)| (name, as_text(value)))
+        .collect())
 }
 
-fn compiled(text: &str) -> Result<EventExpression, Error> {
-    EventExpression::compile(text).map_err(|why| failed(text, why))
+fn compiled(text: &str, budget: &WorkBudget) -> Result<EventExpression, Error> {
+    EventExpression::compile(text, budget).map_err(|why| failed(text, why))
 }
 
 fn failed(text: &str, why: expression::Error) -> Error {

@@ -8,7 +8,7 @@ use super::*;
 fn read(mut entry: Value, kind: SubscriptionKind) -> Result<TopicSubscription, Error> {
     entry["pubsubname"] = json!("p");
     entry["topic"] = json!("t");
-    SubscriptionSpec::from_json(entry.to_string().as_bytes())?.compile(kind)
+    SubscriptionSpec::from_json(entry.to_string().as_bytes())?.compile(kind, &WorkBudget::default())
 }
 
 fn of_app(entry: Value) -> Result<TopicSubscription, Error> {
@@ -28,16 +28,16 @@ fn a_broken_entry_of_a_list_refuses_only_itself() {
         {"pubsubname": "p", "topic": "c"},
         7,
     ]);
-    let entries = read_list(list.to_string().as_bytes()).unwrap();
+    let entries = read_list(list.to_string().as_bytes(), &WorkBudget::default()).unwrap();
     assert_eq!(entries.iter().map(Result::is_ok).collect::<Vec<_>>(), [false, true, false, false]);
     assert_eq!(entries[0].as_ref().unwrap_err().topic, "a");
     let good = entries[1].as_ref().unwrap();
     assert_eq!(good.bulk, Some(BulkWindow { max_events: 100, max_wait: Duration::from_millis(40) }));
     assert_eq!(good.dead_letter_topic, None);
     for empty in ["", " ", "null", "[]"] {
-        assert_eq!(read_list(empty.as_bytes()), Ok(Vec::new()));
+        assert_eq!(read_list(empty.as_bytes(), &WorkBudget::default()), Ok(Vec::new()));
     }
-    assert!(read_list(b"{}").is_err());
+    assert!(read_list(b"{}", &WorkBudget::default()).is_err());
 }
 
 #[test]
@@ -53,10 +53,10 @@ fn the_first_matching_rule_wins_and_the_default_comes_last() {
         (json!({"routes": {"rules": [rule(" ", "/all"), is_a], "default": "/d"}}), Some("/all")),
         (json!({"routes": {"rules": [is_b]}}), None),
     ] {
-        assert_eq!(of_app(entry.clone()).unwrap().route(&a), Ok(path), "{entry}");
+        assert_eq!(of_app(entry.clone()).unwrap().route(&a, &WorkBudget::default()), Ok(path), "{entry}");
     }
     let failing = of_app(json!({"routes": {"rules": [rule("event.data.x", "/x")], "default": "/d"}})).unwrap();
-    assert!(failing.route(&a).is_err());
+    assert!(failing.route(&a, &WorkBudget::default()).is_err());
 }
 
 #[test]
@@ -89,9 +89,12 @@ fn an_event_chooses_its_actor_but_no_other_path() {
     let metadata = json!({"actorType": "Cart", "actorMethod": "add", "actorId": "event.subject"});
     let actor = of_app(json!({"metadata": metadata})).unwrap().actor.unwrap();
     assert!(actor.is_transactional);
-    assert_eq!(actor.id(&event(json!({"subject": "7"}))), Ok("7".to_owned()));
+    assert_eq!(actor.id(&event(json!({"subject": "7"})), &WorkBudget::default()), Ok("7".to_owned()));
     for subject in ["", "..", "7/method/pay", "%37"] {
-        assert!(matches!(actor.id(&event(json!({"subject": subject}))), Err(Error::ActorName(_))), "{subject}");
+        assert!(
+            matches!(actor.id(&event(json!({"subject": subject})), &WorkBudget::default()), Err(Error::ActorName(_))),
+            "{subject}"
+        );
     }
     for (name, value) in [("actorId", ""), ("actorMethod", "remind/x"), ("actorMethod", ".."), ("transactional", "no")]
     {

@@ -10,7 +10,9 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use callboard_base::clock;
 use callboard_base::http::client::http1::OPEN;
+use callboard_base::http::grpc::frame;
 use callboard_engine::reminder::job;
+use callboard_engine::work::{INLINE_BYTES, OverBudget};
 use callboard_proto::value::Kind;
 use callboard_proto::{Any, ListValue, Struct, Value};
 use http::header::{CONTENT_TYPE, HeaderValue};
@@ -59,7 +61,16 @@ impl AppChannel {
                 grpc::run_job(inner, transport, name, data, headers).await?
             }
             AppTransport::Http1(_) | AppTransport::Http2(_) => {
-                let mut request = Request::new(body_of(data));
+                let body = if data.value.len() > INLINE_BYTES {
+                    inner.tasks.compute().run("jobs", 0, |_| body_of(data)).await.flatten()
+                } else {
+                    body_of(data)
+                };
+                let body = body.map_err(|over| {
+                    let why = format!("cannot read the data of the job: {over}");
+                    if over.is_transient() { Error::NotSent(why) } else { Error::Invalid(why) }
+                });
+                let mut request = Request::new(body?);
                 (*request.method_mut(), *request.uri_mut()) = (Method::POST, path::job(name));
                 *request.headers_mut() = headers;
                 request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
@@ -74,16 +85,22 @@ impl AppChannel {
 }
 
 /// The body for an app that speaks HTTP: JSON, text and bytes without their wrapper, other types as encoded messages.
-fn body_of(data: Any) -> Bytes {
+fn body_of(data: Any) -> Result<Bytes, OverBudget> {
     let Any { type_url, value } = data;
     let bytes = Bytes::from(value);
     let plain = match type_url.rsplit('/').next().unwrap_or_default() {
-        "google.protobuf.Value" => Value::decode(bytes.clone()).ok().map(|value| json_of(value).to_string().into()),
+        "google.protobuf.Value" => decode_json(&bytes)?.map(|json| json.to_string().into()),
         "google.protobuf.StringValue" => String::decode(bytes.clone()).ok().map(Bytes::from),
         "google.protobuf.BytesValue" => Bytes::decode(bytes.clone()).ok(),
         _ => None,
     };
-    plain.unwrap_or(bytes)
+    Ok(plain.unwrap_or(bytes))
+}
+
+/// `None`: the bytes are no `google.protobuf.Value`.
+fn decode_json(encoded: &[u8]) -> Result<Option<Json>, OverBudget> {
+    let _memory = frame::hold_fields("google.protobuf.Value", encoded)?;
+    Ok(Value::decode(encoded).ok().map(json_of))
 }
 
 /// Reads JSON text. `None`: it is not JSON, or nested too deeply for a protobuf message.
@@ -94,15 +111,19 @@ pub fn read_json(text: &[u8]) -> Option<Any> {
 }
 
 /// The data as the HTTP API shows it. `None`: there is none.
-pub fn shown(data: &Any) -> Option<Json> {
+///
+/// # Errors
+///
+/// The node has no memory for the values of the data.
+pub fn shown(data: &Any) -> Result<Option<Json>, OverBudget> {
     if data.type_url.is_empty() && data.value.is_empty() {
-        return None;
+        return Ok(None);
     }
     let value = match data.type_url == JSON {
-        true => Value::decode(&*data.value).map(json_of).unwrap_or_default(),
+        true => decode_json(&data.value)?.unwrap_or_default(),
         false => Json::String(STANDARD.encode(&data.value)),
     };
-    Some(serde_json::json!({"@type": data.type_url, "value": value}))
+    Ok(Some(serde_json::json!({"@type": data.type_url, "value": value})))
 }
 
 /// The data of a job as it is stored.
@@ -169,7 +190,7 @@ mod tests {
         for text in ["null", "true", "123", "-0.5", r#""a\"b""#, r#"{"a":[1,{"b":null}],"c":"d"}"#] {
             let data = read_json(text.as_bytes()).expect("JSON");
             assert_eq!(stored(Some(&store(&data))), data);
-            assert_eq!(body_of(data), text);
+            assert_eq!(body_of(data).unwrap(), text);
         }
         assert_eq!(read_json(b"{"), None);
         let deep = |levels| ["[".repeat(levels), "]".repeat(levels)].concat();
@@ -180,9 +201,9 @@ mod tests {
     fn text_and_bytes_reach_an_http_app_without_their_wrapper() {
         let data = |kind: &str, value: Vec<u8>| Any { type_url: format!("type.googleapis.com/{kind}"), value };
         let text = "hello".to_owned();
-        assert_eq!(body_of(data("google.protobuf.StringValue", text.encode_to_vec())), "hello");
-        assert_eq!(body_of(data("google.protobuf.BytesValue", text.encode_to_vec())), "hello");
-        assert_eq!(body_of(data("google.type.Expr", b"{\"a\": 1}".to_vec())), "{\"a\": 1}");
-        assert_eq!(body_of(stored(None)), "");
+        assert_eq!(body_of(data("google.protobuf.StringValue", text.encode_to_vec())).unwrap(), "hello");
+        assert_eq!(body_of(data("google.protobuf.BytesValue", text.encode_to_vec())).unwrap(), "hello");
+        assert_eq!(body_of(data("google.type.Expr", b"{\"a\": 1}".to_vec())).unwrap(), "{\"a\": 1}");
+        assert_eq!(body_of(stored(None)).unwrap(), "");
     }
 }

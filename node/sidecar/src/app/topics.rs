@@ -5,12 +5,11 @@
 use bytes::Bytes;
 use callboard_base::http::body::Body;
 use callboard_base::http::client::http1::OPEN;
-use callboard_base::http::grpc::Code;
+use callboard_base::http::grpc::{Code, frame};
 use callboard_proto::Struct;
 use callboard_proto::dapr::runtime::ListTopicSubscriptionsResponse;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{HeaderMap, Method, Request, Response, StatusCode, Uri};
-use prost::Message;
 
 use super::transport::AppTransport;
 use super::{AppChannel, Error, answer, grpc, jobs, path};
@@ -48,8 +47,11 @@ impl AppChannel {
         let transport = inner.transport_if_healthy()?;
         if let AppTransport::Grpc(_) = transport {
             return Ok(match grpc::call(inner, transport, LIST, &(), HeaderMap::new()).await?.1 {
-                Ok(list) => ListTopicSubscriptionsResponse::decode(list)
-                    .map_or_else(|error| ListedSubscriptions::Refused(error.to_string()), ListedSubscriptions::Grpc),
+                Ok(list) => match frame::decode(list) {
+                    Ok((list, _memory)) => ListedSubscriptions::Grpc(list),
+                    Err(error) if error.code() == Code::Unavailable => ListedSubscriptions::Failed(error.to_string()),
+                    Err(error) => ListedSubscriptions::Refused(error.to_string()),
+                },
                 Err(status) if status.code == Code::Unimplemented => ListedSubscriptions::Absent,
                 Err(status) if status.code == Code::Unavailable => {
                     ListedSubscriptions::Failed(format!("Unavailable: {}", status.message))

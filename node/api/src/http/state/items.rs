@@ -1,10 +1,11 @@
 //! Parses the JSON bodies of the state API into the messages of the gRPC API. Pure code.
 
+use std::collections::BTreeMap;
+
 use callboard_engine::parse::json::{self, Error, JsonFields};
 use callboard_proto::dapr::common::state_options::{StateConcurrency, StateConsistency};
 use callboard_proto::dapr::common::{Etag, StateItem, StateOptions};
 use callboard_proto::dapr::runtime::TransactionalStateOperation;
-use serde_json::Value;
 use serde_json::value::RawValue;
 
 use crate::operations::state::RequestMetadata;
@@ -92,11 +93,11 @@ pub fn options(concurrency: Option<&str>, consistency: Option<&str>) -> Result<S
 fn metadata(fields: &JsonFields<'_>) -> Result<RequestMetadata, Error> {
     let wrong = || Error::Field { field: "metadata", expected: "an object of texts" };
     let Some(text) = fields.given("metadata") else { return Ok(RequestMetadata::new()) };
-    let members: serde_json::Map<String, Value> = serde_json::from_str(text).map_err(|_| wrong())?;
-    let member = |(name, value): (String, Value)| match value {
-        Value::String(text) => Ok((name, text)),
-        Value::Number(_) | Value::Bool(_) => Ok((name, value.to_string())),
-        Value::Null | Value::Array(_) | Value::Object(_) => Err(wrong()),
+    let members: BTreeMap<String, &RawValue> = serde_json::from_str(text).map_err(|_| wrong())?;
+    let member = |(name, value): (String, &RawValue)| match value.get().as_bytes() {
+        [b'"', ..] => Ok((name, serde_json::from_str(value.get()).map_err(|_| wrong())?)),
+        b"null" | [b'[' | b'{', ..] => Err(wrong()),
+        _ => Ok((name, value.get().to_owned())),
     };
     members.into_iter().map(member).collect()
 }

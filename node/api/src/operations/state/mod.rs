@@ -31,6 +31,7 @@ pub use outbox::StateValueForm;
 
 use super::actors::state::expiry;
 use crate::context::NodeContext;
+use crate::large_requests::hold_copies;
 
 /// The metadata of a request.
 pub type RequestMetadata = HashMap<String, String>;
@@ -177,6 +178,7 @@ pub async fn transact(
     if operations.len() > limits::MAX_OPS {
         return Err(errors::too_many(known, operations.len()));
     }
+    let _copies = hold_copies(metadata.iter(), operations.len())?;
     for item in operations.iter_mut().map(|operation| operation.request.get_or_insert_default()) {
         for (name, value) in metadata {
             item.metadata.entry(name.clone()).or_insert_with(|| value.clone());

@@ -4,13 +4,20 @@
 //! Source: "gRPC over HTTP2", the rule `Length-Prefixed-Message`.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use prost::Message;
+use callboard_engine::work::{INLINE_BYTES, OverBudget};
+use callboard_proto::count_fields;
+use prost::{Message, Name};
 
 use super::{Code, GrpcStatus};
 use crate::http::body::{self, Body, CollectPace};
+use crate::http::held::HeldMemory;
 
 /// The number of bytes before a message.
 const HEAD: usize = 5;
+/// The most fields of a message, at all levels.
+const MAX_FIELDS: u64 = 400_000;
+/// The memory of a decoded field, in bytes.
+const FIELD_BYTES: u64 = 256;
 
 /// Why a message cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -35,6 +42,9 @@ pub enum Error {
     /// The bytes are not a protobuf message of the expected type.
     #[error("grpc: error unmarshalling request: {0}")]
     Malformed(#[from] prost::DecodeError),
+    /// The message has too many fields, or the node has no memory for them.
+    #[error(transparent)]
+    OverBudget(#[from] OverBudget),
     /// The body could not be read.
     #[error(transparent)]
     Body(#[from] body::Error),
@@ -45,6 +55,8 @@ impl Error {
     pub fn code(&self) -> Code {
         match self {
             Error::TooLarge { .. } | Error::Body(body::Error::TooLarge) => Code::ResourceExhausted,
+            Error::OverBudget(over) if over.is_transient() => Code::Unavailable,
+            Error::OverBudget(_) => Code::ResourceExhausted,
             Error::Compressed => Code::Unimplemented,
             Error::Cut | Error::More | Error::Malformed(_) => Code::Internal,
             Error::Body(body::Error::Silent | body::Error::Slow) => Code::DeadlineExceeded,
@@ -71,6 +83,27 @@ pub fn put(message: &impl Message) -> Bytes {
     frame.freeze()
 }
 
+/// Decodes a message of a client or an app. Its fields count as body memory while the second value lives.
+///
+/// # Errors
+///
+/// [`Error::OverBudget`] or [`Error::Malformed`].
+pub fn decode<M: Name + Default>(message: Bytes) -> Result<(M, Option<HeldMemory>), Error> {
+    let memory = (message.len() > INLINE_BYTES).then(|| hold_fields(&M::full_name(), &message)).transpose()?;
+    Ok((M::decode(message)?, memory))
+}
+
+/// Counts the memory that a message needs when it is decoded. `name` is the full name of its type.
+///
+/// # Errors
+///
+/// The message has too many fields, or the node has no memory for them.
+pub fn hold_fields(name: &str, message: &[u8]) -> Result<HeldMemory, OverBudget> {
+    let fields = count_fields(name, message, MAX_FIELDS + 1);
+    OverBudget::at_most(fields, MAX_FIELDS, "protobuf fields")?;
+    HeldMemory::of_tree(fields * FIELD_BYTES)
+}
+
 /// The messages of a body, one after the other.
 pub struct GrpcMessages {
     body: Body,
@@ -91,10 +124,10 @@ impl GrpcMessages {
     /// # Errors
     ///
     /// The message is too large, compressed, incomplete or malformed, or the body fails.
-    pub async fn next<M: Message + Default>(&mut self) -> Result<Option<M>, Error> {
+    pub async fn next<M: Name + Default>(&mut self) -> Result<Option<M>, Error> {
         loop {
             if let Some(message) = take(&mut self.read, self.limit)? {
-                return Ok(Some(M::decode(message)?));
+                return Ok(Some(decode(message)?.0));
             }
             match self.body.next_chunk().await? {
                 Some(chunk) => self.read.extend_from_slice(&chunk),
@@ -105,19 +138,19 @@ impl GrpcMessages {
     }
 }
 
-/// Reads a body that has exactly one message. Fails if the body arrives too slowly.
+/// Reads a body that has exactly one message, for [`decode`]. Fails if the body arrives too slowly.
 ///
 /// # Errors
 ///
 /// As [`GrpcMessages::next`]. [`Error::Cut`] if there is no message, and [`Error::More`] if there are several.
-pub async fn one<M: Message + Default>(mut body: Body, limit: u64) -> Result<M, Error> {
+pub async fn one(mut body: Body, limit: u64) -> Result<Bytes, Error> {
     let whole = read_one(&mut body, limit).await;
     if let Err(Error::TooLarge { .. } | Error::Compressed | Error::More | Error::Body(body::Error::NoMemory(_))) = whole
     {
         // The client may still be sending, and reads the error only after that.
         body.discard().await;
     }
-    Ok(M::decode(whole?)?)
+    whole
 }
 
 async fn read_one(body: &mut Body, limit: u64) -> Result<Bytes, Error> {
@@ -191,6 +224,10 @@ mod tests {
 
     use super::*;
 
+    async fn one_pair(body: Body, limit: u64) -> Result<Pair, Error> {
+        Ok(decode(one(body, limit).await?)?.0)
+    }
+
     fn pair(value: &str) -> Pair {
         Pair { key: "k".to_owned(), value: value.to_owned() }
     }
@@ -207,7 +244,7 @@ mod tests {
     async fn a_message_may_arrive_in_pieces_of_any_size() {
         let bytes = put(&pair("value"));
         for size in [1, 4, 5, 6, 100] {
-            let read: Pair = one(in_pieces(bytes.clone(), size).await, 100).await.unwrap();
+            let read = one_pair(in_pieces(bytes.clone(), size).await, 100).await.unwrap();
             assert_eq!(read, pair("value"), "{size}");
         }
     }
@@ -216,7 +253,7 @@ mod tests {
     async fn a_unary_call_has_one_message() {
         let two: Vec<u8> = [pair("a"), pair("b")].iter().flat_map(put).collect();
         for size in [1, 100] {
-            let read = one::<Pair>(in_pieces(two.clone().into(), size).await, 100).await;
+            let read = one_pair(in_pieces(two.clone().into(), size).await, 100).await;
             assert!(matches!(read, Err(Error::More)), "{size}: {read:?}");
         }
     }
@@ -235,7 +272,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_message_over_the_limit_is_refused_by_its_declared_length() {
-        let error = one::<Pair>(Body::full(put(&pair(&"x".repeat(100)))), 50).await.unwrap_err();
+        let error = one_pair(Body::full(put(&pair(&"x".repeat(100)))), 50).await.unwrap_err();
         let text = "grpc: received message larger than max (105 vs. 50); --max-body-size sets the limit";
         assert_eq!(error.to_string(), text);
         assert_eq!(error.code(), Code::ResourceExhausted);
@@ -251,7 +288,7 @@ mod tests {
             (Bytes::from_static(b"\x01\0\0\0\0"), Code::Unimplemented),
             (Bytes::from_static(b"\0\0\0\0\x01\xff"), Code::Internal),
         ] {
-            assert_eq!(one::<Pair>(Body::full(bytes.clone()), 100).await.unwrap_err().code(), code, "{bytes:?}");
+            assert_eq!(one_pair(Body::full(bytes.clone()), 100).await.unwrap_err().code(), code, "{bytes:?}");
         }
     }
 }

@@ -14,6 +14,8 @@ use serde::{Deserialize, Serialize};
 pub struct SubscriberOffer {
     /// The namespace of the node's app.
     pub namespace: String,
+    /// The id of the node's app.
+    pub app_id: String,
     /// The name of the component.
     pub pubsub: String,
     /// The stored name of the topic. A `*` at its end stands for one or more characters.
@@ -46,6 +48,11 @@ impl SubscriberOffer {
     /// Whether the subscription gets the events of the topic with this stored name.
     pub fn covers(&self, topic: &str) -> bool {
         covers(&self.topic, topic)
+    }
+
+    /// Whose share of the compute pool the expressions of the subscription take.
+    pub fn compute_user(&self) -> String {
+        format!("events/{}/{}", self.namespace, self.app_id)
     }
 
     /// Whether the same events have to wait for each other under both offers.

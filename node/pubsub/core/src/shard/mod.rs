@@ -5,6 +5,7 @@
 //! durable consumer in NATS JetStream, with an order per key as in Pulsar's `Key_Shared` subscriptions.
 //!
 //! ```text
+//!   classifier   whether a group wants an event, and which actor gets it
 //!   window       the open events of one group: order, retries, what has to be recorded
 //!   instances    which subscriber gets the next delivery
 //!   retention    which events may be deleted, and which groups are forgotten
@@ -13,6 +14,7 @@
 //!   publish      the shard of an event, and the operation that appends it
 //! ```
 
+pub mod classifier;
 pub mod directory;
 pub mod instances;
 pub mod outcome;

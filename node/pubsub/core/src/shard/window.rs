@@ -16,24 +16,25 @@
 //! - Events are read without a gap, so no event overtakes an earlier one of its lane, not even after a crash.
 //! - A failed event holds its lanes until the log has the failure. Otherwise a later event could raise the mark of its
 //!   actor, and after a crash the failed one would count as seen.
+//! - An event over its budget is parked without an attempt. Its actor is not known, so it holds all lanes until the log
+//!   has that: the next owner may have the memory to find its actor.
 //! - At most [`MAX_OPEN`] events are open. If failing keys hold that many, the other keys of the shard wait, too.
 //!
 //! Deliberately absent: a time limit for an event at work. Only its outcome ends an attempt.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use callboard_engine::Instant;
-use callboard_machine::partition::topic::{BacklogLimit, GroupProgress, StoredEvent, TopicOp};
-use callboard_types::{NodeId, Timestamp, TopicKey};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+use callboard_machine::partition::topic::{BacklogLimit, TopicOp};
+use callboard_types::{NodeId, Timestamp};
 
+use super::classifier::{ClassifiedEvents, EventClass, EventClassifier};
 use super::directory::{GroupOffers, SubscriberOffer};
 use super::instances::GroupInstances;
 use super::outcome::DeliveryOutcome;
 use super::publish::backlog_limit;
 use crate::component::BrokerSettings;
-use crate::expression::EventExpression;
-use crate::received::ReceivedEvent;
 
 /// The most open events of one group in one shard. The same number limits the outcomes that wait for the log.
 pub const MAX_OPEN: usize = 4_096;
@@ -43,8 +44,6 @@ pub const READ_AT_ONCE: usize = 256;
 const MAX_BATCH: usize = 1_024;
 /// No further event goes out while this many bytes are at work.
 const MAX_BYTES_AT_WORK: usize = 4 << 20;
-/// The lane of events that all wait for each other.
-const COMMON_LANE: u64 = 0;
 
 /// Both clocks at one moment. Pauses use the monotonic one, and the log has the wall clock.
 pub type BothClocks = (Instant, Timestamp);
@@ -52,15 +51,7 @@ pub type BothClocks = (Instant, Timestamp);
 /// The open events of one group in one shard.
 #[derive(Debug)]
 pub struct GroupWindow {
-    topic: TopicKey,
-    group: String,
-    /// The offer that says which events wait for each other. Instances that disagree with it get nothing.
-    terms: SubscriberOffer,
-    /// `None` also if this node cannot compile `terms.actor_id`.
-    actor_id: Option<EventExpression>,
-    since: Option<Timestamp>,
-    /// What the log had when the window was opened.
-    stored: GroupProgress,
+    classifier: Arc<EventClassifier>,
     /// The first position that has not been read.
     read_to: u64,
     open: BTreeMap<u64, OpenEvent>,
@@ -76,11 +67,12 @@ pub struct GroupWindow {
     gathered: GroupOutcomes,
     /// The outcomes in `gathered`, and those on their way to the log.
     unrecorded: usize,
+    /// The events among them that are over their budget.
+    over_budget: BTreeSet<u64>,
 }
 
 #[derive(Debug)]
 struct OpenEvent {
-    /// Hashes of its key and of its actor. A collision only makes two events wait for each other.
     lanes: [Option<u64>; 2],
     size: usize,
     failed: u32,
@@ -162,23 +154,11 @@ impl EventFailure {
 }
 
 impl GroupWindow {
-    /// The window of the group that `terms` names, at the owner `own`. It has no instance until [`Self::set_offers`].
-    /// The group wants no event that was published before `since`.
-    pub fn new(
-        own: NodeId,
-        topic: TopicKey,
-        terms: SubscriberOffer,
-        stored: GroupProgress,
-        since: Option<Timestamp>,
-    ) -> Self {
+    /// The window of a group at the owner `own`. It has no instance until [`Self::set_offers`].
+    pub fn new(own: NodeId, classifier: EventClassifier) -> Self {
         Self {
-            topic,
-            group: terms.group.clone(),
-            actor_id: terms.actor_id.as_deref().and_then(|text| EventExpression::compile(text).ok()),
-            terms,
-            since,
-            read_to: stored.cursor,
-            stored,
+            read_to: classifier.stored.cursor,
+            classifier: Arc::new(classifier),
             open: BTreeMap::new(),
             lanes: BTreeSet::new(),
             ready: BTreeSet::new(),
@@ -188,12 +168,18 @@ impl GroupWindow {
             lingers_until: None,
             gathered: GroupOutcomes::default(),
             unrecorded: 0,
+            over_budget: BTreeSet::new(),
         }
+    }
+
+    /// Prepares events for [`Self::admit`].
+    pub fn classifier(&self) -> &Arc<EventClassifier> {
+        &self.classifier
     }
 
     /// Replaces the instances. What is at work in one that is gone stays at work.
     pub fn set_offers(&mut self, mut offers: GroupOffers) {
-        offers.retain(|_, offer| offer.orders_like(&self.terms));
+        offers.retain(|_, offer| offer.orders_like(&self.classifier.terms));
         self.instances.set_offers(offers);
     }
 
@@ -210,30 +196,23 @@ impl GroupWindow {
     }
 
     /// Takes the kept events from [`Self::wanted_from`] on, in order, and at most [`READ_AT_ONCE`].
-    pub fn admit(&mut self, events: &[StoredEvent], (now, wall): BothClocks) {
-        for stored in events {
-            let position = stored.position;
+    pub fn admit(&mut self, events: ClassifiedEvents, clocks: BothClocks) {
+        for (position, class) in events {
             if position < self.read_to {
                 continue;
             }
             self.read_to = position.saturating_add(1);
-            if self.stored.is_acknowledged(position) {
-                continue;
+            match class {
+                EventClass::Acknowledged => {}
+                EventClass::Unwanted => self.acknowledge(position),
+                EventClass::Wanted { lanes, size } => self.open_event(position, lanes, size, clocks),
+                EventClass::OverBudget(over) => {
+                    let reason = format!("the expression of actorId is over its budget: {over}");
+                    self.unrecorded += 1;
+                    self.over_budget.insert(position);
+                    self.gathered.failures.push(EventFailure { position, attempts: 1, reason, fate: EventFate::Park });
+                }
             }
-            if !self.is_meant(stored) {
-                self.acknowledge(position);
-                continue;
-            }
-            let before = self.stored.attempts.remove(&position);
-            let event = OpenEvent {
-                lanes: self.lanes_of(stored),
-                size: stored.event.size(),
-                failed: before.map_or(0, |before| before.attempts),
-                due: before.map(|before| now.saturating_add(before.next_at.saturating_since(wall))),
-            };
-            self.lanes.extend(event.lanes.into_iter().flatten().map(|lane| (lane, position)));
-            self.open.insert(position, event);
-            self.unblock(position);
         }
     }
 
@@ -252,7 +231,8 @@ impl GroupWindow {
             self.resting.pop_first();
             self.ready.insert(position);
         }
-        if self.ready.is_empty() || self.bytes_at_work >= MAX_BYTES_AT_WORK || self.unrecorded >= MAX_OPEN {
+        let waits_for_log = self.unrecorded >= MAX_OPEN || !self.over_budget.is_empty();
+        if self.ready.is_empty() || self.bytes_at_work >= MAX_BYTES_AT_WORK || waits_for_log {
             return None;
         }
         let (node, offer) = self.instances.choose(now)?;
@@ -278,7 +258,7 @@ impl GroupWindow {
         }
         self.lingers_until = None;
         self.instances.begin(node);
-        PlannedDelivery { node, events, actor_id: self.terms.actor_id.clone() }
+        PlannedDelivery { node, events, actor_id: self.classifier.terms.actor_id.clone() }
     }
 
     /// Ends a delivery. `outcomes` are in the order of its events; an event without one is given back.
@@ -327,6 +307,7 @@ impl GroupWindow {
     pub fn recorded(&mut self, outcomes: GroupOutcomes) {
         self.unrecorded -= outcomes.count();
         for EventFailure { position, fate, .. } in outcomes.failures {
+            self.over_budget.remove(&position);
             self.bytes_at_work -= self.open.get(&position).map_or(0, |event| event.size);
             match fate {
                 EventFate::Retry(_) => self.unblock(position),
@@ -341,37 +322,18 @@ impl GroupWindow {
         times.into_iter().flatten().filter(|time| now < *time).min()
     }
 
-    fn is_meant(&self, stored: &StoredEvent) -> bool {
-        match &stored.only_group {
-            Some(group) => *group == self.group,
-            None => self.since.is_none_or(|since| since <= stored.published_at),
-        }
-    }
-
-    fn lanes_of(&self, stored: &StoredEvent) -> [Option<u64>; 2] {
-        let of_key = stored.event.key.as_ref().map(|key| xxh3_64_with_seed(key.as_bytes(), 1));
-        let of_actor = match &self.actor_id {
-            // The subscriber's node finds no actor for such an event either.
-            Some(expression) => self.actor_of(expression, stored).map(|id| xxh3_64_with_seed(id.as_bytes(), 2)),
-            None => self.terms.actor_id.as_ref().map(|_| COMMON_LANE),
-        };
-        [of_key.or(self.terms.is_ordered.then_some(COMMON_LANE)), of_actor]
-    }
-
-    fn actor_of(&self, expression: &EventExpression, stored: &StoredEvent) -> Option<String> {
-        let (record, TopicKey { pubsub, name, .. }) = (&stored.event, &self.topic);
-        let event = if self.terms.is_raw {
-            let metadata = record.metadata.iter().cloned().collect();
-            ReceivedEvent::wrap_raw(&record.data, &stored.position.to_string(), pubsub, name, &metadata)
-        } else {
-            ReceivedEvent::read(record.data.clone()).ok()?
-        };
-        expression.text(&event).ok()
+    fn open_event(&mut self, position: u64, lanes: [Option<u64>; 2], size: usize, (now, wall): BothClocks) {
+        let before = self.classifier.stored.attempts.get(&position);
+        let failed = before.map_or(0, |before| before.attempts);
+        let due = before.map(|before| now.saturating_add(before.next_at.saturating_since(wall)));
+        self.lanes.extend(lanes.into_iter().flatten().map(|lane| (lane, position)));
+        self.open.insert(position, OpenEvent { lanes, size, failed, due });
+        self.unblock(position);
     }
 
     /// A dead letter that the same subscription would get again is parked, because it could go round without end.
     fn dead_letter(&self, topic: String) -> EventFate {
-        let offer = self.instances.offers().values().next().unwrap_or(&self.terms);
+        let offer = self.instances.offers().values().next().unwrap_or(&self.classifier.terms);
         let SubscriberOffer { max_events, max_bytes, drops_oldest, .. } = *offer;
         let limit = backlog_limit(&BrokerSettings { max_events, max_bytes, drops_oldest, ..BrokerSettings::default() });
         if topic.is_empty() || offer.covers(&topic) { EventFate::Park } else { EventFate::DeadLetter(topic, limit) }

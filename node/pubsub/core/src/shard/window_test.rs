@@ -1,11 +1,15 @@
 //! A window with a log in memory: tables of single rules, and random runs with crashes.
 
+use std::task::Poll;
 use std::time::Duration;
 
-use callboard_machine::partition::topic::{EventRecord, FailedAttempts};
+use callboard_engine::work::{OverBudget, WorkBudget, WorkHost};
+use callboard_machine::partition::topic::{EventRecord, FailedAttempts, GroupProgress, StoredEvent};
+use callboard_types::TopicKey;
 use proptest::prelude::*;
 
 use super::*;
+use crate::expression::EventExpression;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -41,7 +45,10 @@ fn failed(dead_letter: Option<&str>) -> DeliveryOutcome {
 }
 
 fn opened(offer: &SubscriberOffer, progress: &GroupProgress, since: Option<Timestamp>) -> GroupWindow {
-    let mut window = GroupWindow::new(NodeId(1), TopicKey::new("n", "p", "t"), offer.clone(), progress.clone(), since);
+    let actor_id = offer.actor_id.as_ref().and_then(|text| EventExpression::compile(text, &WorkBudget::default()).ok());
+    let topic = TopicKey::new("n", "p", "t");
+    let classifier = EventClassifier { topic, terms: offer.clone(), actor_id, since, stored: progress.clone() };
+    let mut window = GroupWindow::new(NodeId(1), classifier);
     window.set_offers([(NodeId(1), offer.clone())].into());
     window
 }
@@ -68,7 +75,8 @@ impl WindowRig {
                 self.at_work.push(delivery);
             } else if let Some(from) = self.window.wanted_from(next as u64) {
                 let from = from as usize;
-                self.window.admit(&self.events[from..next.min(from + READ_AT_ONCE)], clocks);
+                let events = &self.events[from..next.min(from + READ_AT_ONCE)];
+                self.window.admit(self.window.classifier().classify(events, &WorkBudget::default()), clocks);
             } else {
                 return sent;
             }
@@ -302,4 +310,46 @@ proptest! {
         }
         prop_assert_eq!(rig.progress.cursor, events.len() as u64);
     }
+}
+
+#[test]
+fn an_event_over_its_budget_is_parked_before_later_ones_go_out() {
+    let pairs = "event.data.all(a, event.data.all(b, a == b)) ? 'same' : 'other'";
+    let with_items = |count: usize| {
+        let data = serde_json::json!({"data": vec![1; count]}).to_string().into();
+        StoredEvent { event: EventRecord { data, ..EventRecord::default() }, ..StoredEvent::default() }
+    };
+    let mut rig =
+        WindowRig::new(SubscriberOffer { actor_id: Some(pairs.into()), ..offer() }, [2_000, 100, 1].map(with_items));
+    assert_eq!(rig.window.classifier().classify_inline(&rig.events[1..]), None);
+    assert!(rig.window.classifier().classify_inline(&rig.events[2..]).is_some());
+    assert_eq!(rig.send(), []);
+    assert!(matches!(rig.window.gathered.failures[..], [EventFailure { position: 0, fate: EventFate::Park, .. }]));
+    rig.commit();
+    assert_eq!(rig.send(), [(1, 1)], "the last event waits for this one of its actor");
+}
+
+#[test]
+fn an_event_for_which_the_node_has_no_memory_at_the_moment_stays_unread() {
+    #[derive(Debug)]
+    struct FullHost;
+
+    impl WorkHost for FullHost {
+        fn is_cancelled(&self) -> bool {
+            false
+        }
+
+        fn reserve(&self, _bytes: u64) -> Result<(), OverBudget> {
+            Err(OverBudget::NoMemory)
+        }
+
+        fn release(&self, _bytes: u64) {}
+
+        fn poll_offload(&self) -> Poll<Result<(), OverBudget>> {
+            Poll::Ready(Ok(()))
+        }
+    }
+
+    let rig = WindowRig::new(to_actors(), [event(None, 1)]);
+    assert_eq!(rig.window.classifier().classify(&rig.events, &WorkBudget::new(u64::MAX, Some(Arc::new(FullHost)))), []);
 }

@@ -13,7 +13,8 @@ use std::time::Duration;
 use callboard_actors::owner::RunningJob;
 use callboard_base::clock;
 use callboard_engine::Instant;
-use callboard_machine::partition::topic::{ShardHead, StoredEvent};
+use callboard_machine::partition::topic::ShardHead;
+use callboard_pubsub_core::shard::classifier::ClassifiedEvents;
 use callboard_pubsub_core::shard::directory::{GroupOffers, SubscriberDirectory};
 use callboard_pubsub_core::shard::outcome::DeliveryOutcome;
 use callboard_pubsub_core::shard::window::{GroupOutcomes, GroupWindow, PlannedDelivery};
@@ -46,7 +47,7 @@ pub(super) enum RunnerEnd {
 /// The result of one step.
 enum ShardStep {
     Opened(String, Option<Box<GroupWindow>>),
-    Read(String, Vec<StoredEvent>),
+    Read(String, ClassifiedEvents),
     Delivered(String, PlannedDelivery, Vec<DeliveryOutcome>, Option<RunningJob>),
     Recorded(Vec<(String, GroupOutcomes)>),
     /// `None`: the round has failed.
@@ -172,7 +173,7 @@ impl ShardRunner {
             }
             ShardStep::Read(group, events) => {
                 self.reading.remove(&group);
-                self.windows.get_mut(&group)?.admit(&events, clock::both());
+                self.windows.get_mut(&group)?.admit(events, clock::both());
             }
             ShardStep::Delivered(group, planned, outcomes, job) => {
                 let window = self.windows.get_mut(&group)?;
@@ -252,8 +253,9 @@ impl ShardRunner {
             let Some(from) = window.wanted_from(next).filter(|_| !self.reading.contains(group)) else { continue };
             self.reading.insert(group.clone());
             let (log, group) = (self.log.clone(), group.clone());
+            let classifier = window.classifier().clone();
             self.steps.push(Box::pin(async move {
-                let events = log.events(from, next).await.unwrap_or_default();
+                let events = log.classified(classifier, from, next).await.unwrap_or_default();
                 if events.is_empty() {
                     tokio::time::sleep(AGAIN_AFTER).await;
                 }

@@ -5,8 +5,11 @@ use std::time::Duration;
 
 use callboard_actors::owner::{Error, OwnedEpoch};
 use callboard_base::clock;
+use callboard_engine::work::REQUEST_STEPS;
 use callboard_machine::partition::ActorOp;
 use callboard_machine::partition::topic::{BacklogLimit, EventBatch, EventRecord, ShardProgress, StoredEvent, TopicOp};
+use callboard_pubsub_core::expression::{EVENT_STEPS, EventExpression};
+use callboard_pubsub_core::shard::classifier::{ClassifiedEvents, EventClassifier};
 use callboard_pubsub_core::shard::directory::SubscriberOffer;
 use callboard_pubsub_core::shard::outcome::{DeliveredEvent, DeliveryOutcome, DeliveryRequest};
 use callboard_pubsub_core::shard::publish::outgoing;
@@ -59,13 +62,45 @@ impl ShardLog {
             let Some(earliest) = records.map(|record| record.since).min() else { return Ok(None) };
             since = earliest;
         }
+        let mut actor_id = None;
+        if let Some(text) = terms.actor_id.clone() {
+            let user = terms.compute_user();
+            let pool = self.context.tasks.compute();
+            let compiled = pool.run(&user, REQUEST_STEPS, move |budget| EventExpression::compile(&text, budget));
+            let Ok(compiled) = compiled.await else { return Ok(None) };
+            actor_id = compiled.ok();
+        }
         let mut progress = self.progress().await?;
         if !progress.groups.contains_key(&group) {
             self.commit(vec![TopicOp::Join { group: group.clone() }]).await?;
             progress = self.progress().await?;
         }
-        let stored = progress.groups.remove(&group);
-        Ok(stored.map(|stored| GroupWindow::new(self.context.node, topic.clone(), terms, stored, since)))
+        let Some(stored) = progress.groups.remove(&group) else { return Ok(None) };
+        let classifier = EventClassifier { topic: topic.clone(), terms, actor_id, since, stored };
+        Ok(Some(GroupWindow::new(self.context.node, classifier)))
+    }
+
+    /// The classes of the first of [`Self::events`]. `None`: the disk or the compute pool cannot do it at the moment.
+    pub async fn classified(
+        self: &Arc<Self>,
+        classifier: Arc<EventClassifier>,
+        from: u64,
+        next: u64,
+    ) -> Option<ClassifiedEvents> {
+        let events = self.events(from, next).await.ok()?;
+        if let Some(classes) = classifier.classify_inline(&events) {
+            return Some(classes);
+        }
+        // Many groups may wait for the pool, so they keep no events meanwhile.
+        let count = events.len();
+        drop(events);
+        let log = self.clone();
+        let user = classifier.terms.compute_user();
+        let classes = self.context.tasks.compute().run(&user, EVENT_STEPS, move |turn| {
+            let events = log.epoch.reader().events(&log.shard, from, count).ok()?;
+            Some(classifier.classify(&events, turn))
+        });
+        classes.await.ok()?
     }
 
     /// The first kept events of `from..next`, and perhaps later ones. There is no gap between them.

@@ -5,7 +5,9 @@
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
+use callboard_base::problems::{Problem, ProblemKind};
+use callboard_base::tasks::Tasks;
+use callboard_engine::work::{OverBudget, REQUEST_STEPS, WorkBudget};
 use callboard_proto::dapr::runtime as wire;
 use callboard_pubsub_core::subscription::{
     BulkWindow, RefusedSubscription, SubscriptionKind, SubscriptionSpec, TopicSubscription, read_list,
@@ -25,12 +27,12 @@ pub type ListedEntries = Vec<Result<TopicSubscription, RefusedSubscription>>;
 
 /// Calls `take` after each request: with the list, or with `None` if the app has given none. It never ends, because
 /// `app` keeps its own view open.
-pub async fn follow(app: &AppChannel, problems: &NodeProblems, take: impl Fn(Option<ListedEntries>)) {
+pub async fn follow(app: &AppChannel, tasks: &Tasks, take: impl Fn(Option<ListedEntries>)) {
     let mut views = app.watch();
     loop {
         let Ok(process) = views.wait_for(is_up).await.map(|view| view.app_process) else { return };
         let asking = async {
-            ask_process(app, process, problems, &take).await;
+            ask_process(app, process, tasks, &take).await;
             std::future::pending().await
         };
         tokio::select! {
@@ -46,12 +48,12 @@ fn is_up(view: &AppView) -> bool {
 }
 
 /// Asks one process of the app until it answers.
-async fn ask_process(app: &AppChannel, process: u64, problems: &NodeProblems, take: &impl Fn(Option<ListedEntries>)) {
+async fn ask_process(app: &AppChannel, process: u64, tasks: &Tasks, take: &impl Fn(Option<ListedEntries>)) {
     let routes = app.callback_routes();
     let begun = clock::monotonic();
     let mut pause = FIRST_PAUSE;
     let list = loop {
-        let why = match ask(app).await {
+        let why = match ask(app, tasks).await {
             Ok(list) => break list,
             Err(why) => why,
         };
@@ -59,7 +61,7 @@ async fn ask_process(app: &AppChannel, process: u64, problems: &NodeProblems, ta
             tracing::info!(why, "the app has not named its subscriptions: the node asks again");
         }
         if clock::monotonic().saturating_since(begun) >= FAILING_AFTER {
-            problems.raise(keeps_failing());
+            tasks.problems().raise(keeps_failing());
             routes.settle(process);
         }
         take(None);
@@ -73,22 +75,28 @@ async fn ask_process(app: &AppChannel, process: u64, problems: &NodeProblems, ta
         routes.set_listed(rules.map(|rule| &rule.path).chain(of_refused).map(String::as_str));
     }
     routes.settle(process);
-    problems.clear(ProblemKind::SubscriptionsUnknown, "");
+    tasks.problems().clear(ProblemKind::SubscriptionsUnknown, "");
     take(list);
 }
 
 /// `None`: the app answers with something else than a list, as many apps without subscriptions do for each unknown path.
 /// That is a failure only if the app has had routes before. The error is a text for the log.
-async fn ask(app: &AppChannel) -> Result<Option<ListedEntries>, String> {
+async fn ask(app: &AppChannel, tasks: &Tasks) -> Result<Option<ListedEntries>, String> {
     let answer = tokio::time::timeout(ANSWERS_WITHIN, app.list_subscriptions()).await;
     let why = match answer.map_err(|_elapsed| "no answer in time")?.map_err(|error| error.to_string())? {
         ListedSubscriptions::Absent => return Ok(Some(Vec::new())),
-        ListedSubscriptions::Grpc(list) => return Ok(Some(list.subscriptions.into_iter().map(of_grpc).collect())),
-        ListedSubscriptions::Json(body) => match read_list(&body) {
-            Ok(list) => return Ok(Some(list)),
-            Err(error) if body.trim_ascii().starts_with(b"[") => return Err(error.to_string()),
-            Err(error) => error.to_string(),
-        },
+        ListedSubscriptions::Grpc(list) => {
+            let entries = list.subscriptions.into_iter();
+            return compile(tasks, |budget| Ok(Some(entries.map(|entry| of_grpc(entry, budget)).collect()))).await;
+        }
+        ListedSubscriptions::Json(body) => {
+            let is_array = body.trim_ascii().starts_with(b"[");
+            match compile(tasks, move |budget| budget.hold_json(&body).map(|_memory| read_list(&body, budget))).await? {
+                Ok(list) => return Ok(Some(list)),
+                Err(error) if is_array => return Err(error.to_string()),
+                Err(error) => error.to_string(),
+            }
+        }
         ListedSubscriptions::Failed(why) => return Err(why),
         ListedSubscriptions::Refused(why) => why,
     };
@@ -97,6 +105,14 @@ async fn ask(app: &AppChannel) -> Result<Option<ListedEntries>, String> {
     }
     tracing::warn!("cannot read the app's list of subscriptions: {why}");
     Ok(None)
+}
+
+/// Reads a list in the compute pool. All its expressions share one budget.
+async fn compile<T: Send + 'static>(
+    tasks: &Tasks,
+    read: impl FnOnce(&WorkBudget) -> Result<T, OverBudget> + Send + 'static,
+) -> Result<T, String> {
+    tasks.compute().run("subscriptions", REQUEST_STEPS, read).await.flatten().map_err(|over| over.to_string())
 }
 
 fn keeps_failing() -> Problem {
@@ -108,7 +124,7 @@ fn keeps_failing() -> Problem {
     )
 }
 
-fn of_grpc(entry: wire::TopicSubscription) -> Result<TopicSubscription, RefusedSubscription> {
+fn of_grpc(entry: wire::TopicSubscription, budget: &WorkBudget) -> Result<TopicSubscription, RefusedSubscription> {
     let routes = entry.routes.unwrap_or_default();
     let bulk = entry.bulk_subscribe.filter(|bulk| bulk.enabled);
     // An app without routes finds its handler by the topic, and gets an empty path.
@@ -123,7 +139,7 @@ fn of_grpc(entry: wire::TopicSubscription) -> Result<TopicSubscription, RefusedS
         bulk: bulk.map(|bulk| BulkWindow::new(bulk.max_messages_count.into(), bulk.max_await_duration_ms.into())),
     };
     let (pubsub, topic) = (entry.pubsub_name, entry.topic);
-    spec.compile(SubscriptionKind::Programmatic).map_err(|why| RefusedSubscription {
+    spec.compile(SubscriptionKind::Programmatic, budget).map_err(|why| RefusedSubscription {
         pubsub,
         topic,
         paths: Vec::new(),

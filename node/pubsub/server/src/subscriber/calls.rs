@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_actors::{Actors, EventMark};
-use callboard_base::http::grpc::{Code, GrpcStatus, headers};
+use callboard_base::compute::ComputePool;
+use callboard_base::http::grpc::{Code, GrpcStatus, frame, headers};
 use callboard_base::http::trace_context::{SpanContext, TRACEPARENT, TRACESTATE};
 use callboard_base::telemetry::repeated::RepeatedLine;
 use callboard_base::telemetry::span::Span;
 use callboard_engine::policy::resiliency::breaker::BreakerRefusal;
 use callboard_engine::policy::resiliency::retry::FailureKind;
+use callboard_engine::work::INLINE_STEPS;
 use callboard_proto::dapr::runtime::topic_event_bulk_request_entry::Event;
 use callboard_proto::dapr::runtime::topic_event_response::TopicEventResponseStatus;
 use callboard_proto::dapr::runtime::{
@@ -28,8 +30,8 @@ use callboard_sidecar::app::{self, AppChannel};
 use callboard_sidecar::policy::executor::{AttemptOutcome, CallTimeout, PolicyExecutor, RepeatableCall};
 use callboard_types::ShardKey;
 use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderName, HeaderValue};
-use prost::Message;
+use http::{HeaderMap, HeaderName, HeaderValue, Response};
+use prost::Name;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
@@ -42,6 +44,7 @@ const ON_BULK: &str = "/dapr.proto.runtime.v1.AppCallback/OnBulkTopicEvent";
 const ON_BULK_ALPHA: &str = "/dapr.proto.runtime.v1.AppCallbackAlpha/OnBulkTopicEventAlpha1";
 
 /// An event that waits for its next attempt.
+#[derive(Clone)]
 pub struct PendingEvent {
     pub shard: ShardKey,
     /// A random number for `pubsub.in-memory`.
@@ -66,6 +69,7 @@ pub struct RoutedEvent<'a> {
 
 pub struct EventCall<'a> {
     pub app: &'a AppChannel,
+    pub pool: &'a ComputePool,
     pub actors: &'a Actors,
     pub stream: Option<&'a TopicStream>,
     pub subscription: &'a TopicSubscription,
@@ -177,7 +181,7 @@ impl EventCall<'_> {
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(CLOUD_EVENT));
         let answer = self.app.post_event(&event.target, headers, event.envelope.json().clone()).await;
         let answer = answer.map_err(|error| self.unanswered(&error))?;
-        Ok(AppVerdict::of_http(answer.status().as_u16(), answer.body()))
+        self.read_answer(answer, AppVerdict::of_http).await
     }
 
     async fn post_batch(&self, first: &RoutedEvent<'_>) -> Result<Vec<AppVerdict>, AppVerdict> {
@@ -188,8 +192,25 @@ impl EventCall<'_> {
         }
         let answer = self.app.post_event(&first.target, headers, self.batch_body(first, &ids)).await;
         let answer = answer.map_err(|error| self.unanswered(&error))?;
-        let ids: Vec<&str> = ids.iter().map(String::as_str).collect();
-        Ok(AppVerdict::of_http_batch(answer.status().as_u16(), answer.body(), &ids))
+        let read = move |status, body: &[u8]| {
+            AppVerdict::of_http_batch(status, body, &ids.iter().map(String::as_str).collect::<Vec<_>>())
+        };
+        self.read_answer(answer, read).await
+    }
+
+    /// Gives `read` the status and the body: in the compute pool, if the body is large.
+    async fn read_answer<T: Send + 'static>(
+        &self,
+        answer: Response<Bytes>,
+        read: impl FnOnce(u16, &[u8]) -> T + Send + 'static,
+    ) -> Result<T, AppVerdict> {
+        let status = answer.status().as_u16();
+        let body = answer.into_body();
+        if body.len() as u64 <= INLINE_STEPS {
+            return Ok(read(status, &body));
+        }
+        let verdict = Box::pin(self.pool.run("answers", 0, move |_| read(status, &body))).await;
+        verdict.map_err(|busy| AppVerdict::failure(format!("cannot read the app's answer: {busy}")))
     }
 
     fn batch_body(&self, first: &RoutedEvent<'_>, ids: &[String]) -> Bytes {
@@ -283,7 +304,7 @@ impl EventCall<'_> {
             data,
             pubsub_name: self.subscription.pubsub.clone(),
             path: event.target.clone(),
-            extensions: Some(struct_of(event.envelope.extensions())),
+            extensions: Some(struct_of(event.envelope.extensions().map_err(AppVerdict::unusable)?)),
         })
     }
 
@@ -304,12 +325,14 @@ impl EventCall<'_> {
         headers
     }
 
-    fn decoded<M: Message + Default>(
+    fn decoded<M: Name + Default>(
         &self,
         answer: Result<Result<Bytes, GrpcStatus>, app::Error>,
     ) -> Result<M, AppVerdict> {
         match answer.map_err(|error| self.unanswered(&error))? {
-            Ok(message) => M::decode(message).map_err(|error| AppVerdict::failure(error.to_string())),
+            Ok(message) => frame::decode(message)
+                .map(|(answer, _memory)| answer)
+                .map_err(|error| AppVerdict::failure(error.to_string())),
             Err(status) if status.code == Code::Unimplemented => Err(AppVerdict::Drop(DropReason::NoHandler)),
             Err(status) => {
                 let reason = format!("the app has answered with the gRPC status {:?}", status.code);

@@ -11,10 +11,13 @@ use callboard_base::clock;
 use callboard_base::http::server::{OpenCount, OpenCounter};
 use callboard_base::metrics::deliveries::DeliveryCounts;
 use callboard_base::problems::NodeProblems;
+use callboard_base::tasks::Tasks;
 use callboard_base::telemetry::repeated::RepeatedLine;
 use callboard_engine::policy::resiliency::retry::RetryPolicy;
+use callboard_engine::work::{INLINE_STEPS, OverBudget, WorkBudget};
 use callboard_pubsub_core::component::PubsubComponent;
 use callboard_pubsub_core::delivery::{AppVerdict, DropReason};
+use callboard_pubsub_core::expression::EVENT_STEPS;
 use callboard_pubsub_core::received::ReceivedEvent;
 use callboard_pubsub_core::shard::directory::SubscriberOffer;
 use callboard_pubsub_core::shard::outcome::{DeliveryOutcome, default_pause, retry_pause};
@@ -38,6 +41,8 @@ const MAX_CONCURRENCY: u32 = 10_000;
 
 /// What all handlers of a node share.
 pub struct SubscriberParts {
+    pub tasks: Tasks,
+    pub app_id: String,
     pub namespace: String,
     pub problems: NodeProblems,
     pub app: AppChannel,
@@ -86,6 +91,7 @@ impl TopicHandler {
         let window = settings.concurrency.unwrap_or(usual).clamp(1, MAX_CONCURRENCY);
         let offer = SubscriberOffer {
             namespace: parts.namespace.clone(),
+            app_id: parts.app_id.clone(),
             pubsub: component.name.clone(),
             topic: component.stored_topic(&subscription.topic),
             group: subscription.group.as_ref().unwrap_or(&component.group).clone(),
@@ -132,12 +138,13 @@ impl TopicHandler {
         let resources = self.parts.resources.now();
         let executor = resources.executors.as_ref().and_then(|all| all.inbound.of_pubsub(&self.component.name));
         let mut verdicts = vec![AppVerdict::Away; events.len()];
-        for batch in self.batches(events, &mut verdicts) {
+        for batch in self.batches(events, &mut verdicts).await {
             if self.closed.is_cancelled() {
                 break;
             }
             let mut call = EventCall {
                 app: &self.parts.app,
+                pool: self.parts.tasks.compute(),
                 actors: &self.parts.actors,
                 stream: self.stream.as_deref(),
                 subscription: &self.subscription,
@@ -164,10 +171,15 @@ impl TopicHandler {
 
     /// The events of each call: one, or with bulk delivery all of one route. An event that cannot be sent gets its
     /// verdict here.
-    fn batches<'a>(&self, events: &'a [PendingEvent], verdicts: &mut [AppVerdict]) -> Vec<Vec<RoutedEvent<'a>>> {
+    async fn batches<'a>(&self, events: &'a [PendingEvent], verdicts: &mut [AppVerdict]) -> Vec<Vec<RoutedEvent<'a>>> {
         let mut batches: Vec<Vec<RoutedEvent<'a>>> = Vec::new();
+        let mut inline_steps = 0;
         for (index, pending) in events.iter().enumerate() {
-            match self.route(index, pending) {
+            if inline_steps > INLINE_STEPS {
+                inline_steps = 0;
+                tokio::task::yield_now().await;
+            }
+            match self.route(index, pending, &mut inline_steps).await {
                 Ok(event) => {
                     let shares = |first: &RoutedEvent<'_>| {
                         self.subscription.bulk.is_some() && first.target == event.target && first.topic == event.topic
@@ -186,31 +198,44 @@ impl TopicHandler {
         batches
     }
 
-    fn route<'a>(&self, index: usize, pending: &'a PendingEvent) -> Result<RoutedEvent<'a>, AppVerdict> {
-        let (subscription, event, stored) = (&self.subscription, &pending.event, &*pending.shard.topic.name);
+    /// Adds the steps that it takes on this thread to `inline_steps`.
+    async fn route<'a>(
+        &self,
+        index: usize,
+        pending: &'a PendingEvent,
+        inline_steps: &mut u64,
+    ) -> Result<RoutedEvent<'a>, AppVerdict> {
+        let stored = &*pending.shard.topic.name;
         let topic = stored.strip_prefix(self.component.stored_topic("").as_str()).unwrap_or(stored);
-        if event.expires_at.is_some_and(|end| end <= clock::wall()) {
+        if pending.event.expires_at.is_some_and(|end| end <= clock::wall()) {
             return Err(AppVerdict::Drop(DropReason::Expired));
         }
-        let envelope = if subscription.is_raw {
-            let id = format!("{}@{}", pending.shard, pending.position);
-            ReceivedEvent::wrap_raw(&event.payload, &id, &subscription.pubsub, topic, &event.metadata)
-        } else if subscription.actor.is_none()
-            && let Some(envelope) = ReceivedEvent::of_binary_mode(&event.payload, &event.metadata)
-        {
-            // Not for actors: the owner finds the actor of an event in its stored envelope.
-            envelope
-        } else {
-            ReceivedEvent::read(event.payload.clone()).map_err(AppVerdict::unusable)?
-        };
-        let target = match &subscription.actor {
-            Some(actors) => actors.id(&envelope).map_err(AppVerdict::unusable)?,
-            None => {
-                let path = subscription.route(&envelope).map_err(AppVerdict::unusable)?;
-                path.ok_or(AppVerdict::Drop(DropReason::NoRoute))?.to_owned()
-            }
+        let inline = WorkBudget::try_inline(|budget| {
+            let found = find_target(&self.subscription, pending, topic, budget);
+            *inline_steps += INLINE_STEPS - budget.steps_left();
+            found
+        });
+        let (envelope, target) = match inline {
+            Some(found) => found?,
+            // Boxed, because it is rare.
+            None => Box::pin(self.find_target_in_pool(pending.clone(), topic.to_owned())).await?,
         };
         Ok(RoutedEvent { index, pending, topic, envelope, target })
+    }
+
+    /// If the node has no thread or no memory at the moment, the event is given back, and that is no attempt.
+    async fn find_target_in_pool(
+        &self,
+        pending: PendingEvent,
+        topic: String,
+    ) -> Result<(ReceivedEvent, String), AppVerdict> {
+        let subscription = self.subscription.clone();
+        let user = self.offer.compute_user();
+        let found = self.parts.tasks.compute().run(&user, EVENT_STEPS, move |budget| {
+            let found = find_target(&subscription, &pending, &topic, budget);
+            if budget.check().is_err_and(OverBudget::is_transient) { Err(AppVerdict::Away) } else { found }
+        });
+        self.closed.run_until_cancelled(found).await.and_then(Result::ok).unwrap_or(Err(AppVerdict::Away))
     }
 
     fn count(&self, verdicts: &[AppVerdict], took: Duration) {
@@ -276,4 +301,34 @@ impl TopicHandler {
         let topic = self.subscription.dead_letter_topic.as_deref().filter(|topic| self.component.may_publish(topic))?;
         Some(self.component.stored_topic(topic)).filter(|stored| **stored != *pending.shard.topic.name)
     }
+}
+
+/// The envelope of an event, and its path or the id of its actor.
+fn find_target(
+    subscription: &TopicSubscription,
+    pending: &PendingEvent,
+    topic: &str,
+    budget: &WorkBudget,
+) -> Result<(ReceivedEvent, String), AppVerdict> {
+    let event = &pending.event;
+    budget.spend(ReceivedEvent::steps(&event.payload, event.metadata.iter())).map_err(AppVerdict::unusable)?;
+    let envelope = if subscription.is_raw {
+        let id = format!("{}@{}", pending.shard, pending.position);
+        ReceivedEvent::wrap_raw(&event.payload, &id, &subscription.pubsub, topic, &event.metadata)
+    } else if subscription.actor.is_none()
+        && let Some(envelope) = ReceivedEvent::of_binary_mode(&event.payload, &event.metadata)
+    {
+        // Not for actors: the owner finds the actor of an event in its stored envelope.
+        envelope
+    } else {
+        ReceivedEvent::read(event.payload.clone()).map_err(AppVerdict::unusable)?
+    };
+    let target = match &subscription.actor {
+        Some(actors) => actors.id(&envelope, budget).map_err(AppVerdict::unusable)?,
+        None => {
+            let path = subscription.route(&envelope, budget).map_err(AppVerdict::unusable)?;
+            path.ok_or(AppVerdict::Drop(DropReason::NoRoute))?.to_owned()
+        }
+    };
+    Ok((envelope, target))
 }

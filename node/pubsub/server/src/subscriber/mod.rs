@@ -147,6 +147,8 @@ impl Subscriber {
     ) -> Self {
         let asks = app.is_initialized() && config.app.as_ref().is_some_and(|app| app.read_subscriptions);
         let parts = SubscriberParts {
+            tasks: tasks.clone(),
+            app_id: config.app_id.clone(),
             namespace: config.namespace.clone(),
             problems: tasks.problems().clone(),
             app,
@@ -330,7 +332,7 @@ impl Subscriber {
             biased;
             () = self.0.tasks.stopping() => {}
             () = changes => {}
-            () = asking::follow(&parts.app, &parts.problems, |list| self.take_list(list)), if asks => {}
+            () = asking::follow(&parts.app, &parts.tasks, |list| self.take_list(list)), if asks => {}
         }
     }
 

@@ -6,6 +6,7 @@
 //!
 //! Sources: Dapr's reference pages "Component spec" and "Subscription spec".
 
+use callboard_engine::work::WorkBudget;
 use callboard_pubsub_core::component::{ComponentUser, PubsubComponent, SCOPE_SETTINGS, is_known_setting};
 use callboard_pubsub_core::subscription::{SubscriptionKind, SubscriptionSpec, TopicSubscription};
 
@@ -71,7 +72,8 @@ pub(super) fn component(
 pub(super) fn subscription(document: ResourceDocument) -> Result<TopicSubscription, String> {
     let spec: serde_json::Value = document.spec()?;
     let spec = SubscriptionSpec::from_json(spec.to_string().as_bytes());
-    spec.and_then(|spec| spec.compile(SubscriptionKind::Declarative)).map_err(|why| why.to_string())
+    spec.and_then(|spec| spec.compile(SubscriptionKind::Declarative, &WorkBudget::default()))
+        .map_err(|why| why.to_string())
 }
 
 /// A warning for each Subscription whose component does not exist.

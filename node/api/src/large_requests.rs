@@ -1,0 +1,173 @@
+//! Requests whose bodies take long to read, or grow much in memory.
+//!
+//! The handler of such a request begins in the compute pool, and returns to the workers when it first waits. By then it
+//! has parsed and checked the body. What it makes of the body counts as body memory until the request has its answer.
+//!
+//! Values of state and data of events stay text. So no limit applies to what is inside them.
+
+use callboard_base::http::body::Body;
+use callboard_base::http::error::ApiError;
+use callboard_base::http::held::HeldMemory;
+use callboard_engine::work::{OverBudget, REQUEST_STEPS, WorkBudget, WorkMemory};
+use futures_util::future::BoxFuture;
+use http::{Request, Response};
+
+use crate::context::NodeContext;
+
+/// A body of more bytes is large. Reading a smaller one costs little more than the change of threads.
+pub const LARGE_BODY: usize = 32 << 10;
+/// Whose share of the compute pool the requests of this node's app take.
+pub const API_USER: &str = "api";
+
+/// The members whose values the node passes on without parsing them.
+const PAYLOADS: [&[u8]; 3] = [b"value", b"data", b"event"];
+/// The most JSON values of a body outside of [`PAYLOADS`], and the memory of each in bytes.
+const MAX_VALUES: u64 = 500_000;
+const VALUE_BYTES: u64 = 192;
+/// The most copies of entries of a request's metadata, and their most bytes.
+const MAX_COPIES: u64 = 100_000;
+const MAX_COPIED_BYTES: u64 = 16 << 20;
+
+/// How much of a JSON body its handler parses.
+#[derive(Debug, Clone, Copy)]
+pub enum ParsedPart {
+    /// A fixed number of values. The handler only checks the syntax of the rest.
+    Few,
+    /// All but the values of [`PAYLOADS`].
+    Outline,
+    Whole,
+}
+
+impl ParsedPart {
+    fn hold(self, body: &[u8], budget: &WorkBudget) -> Result<WorkMemory, OverBudget> {
+        match self {
+            Self::Few => budget.hold(0),
+            Self::Outline => {
+                let values = outline_values(body);
+                OverBudget::at_most(values, MAX_VALUES, "JSON values outside of its data")?;
+                budget.hold(values * VALUE_BYTES)
+            }
+            Self::Whole => budget.hold_json(body),
+        }
+    }
+}
+
+/// Whether the body is large, or does not declare its length.
+pub fn may_be_large(body: &Body) -> bool {
+    body.known_length().is_none_or(|length| length > LARGE_BODY as u64)
+}
+
+/// Collects the body of a request over HTTP, and runs its handler.
+pub async fn answer(
+    node: &NodeContext,
+    parsed: ParsedPart,
+    request: Request<Body>,
+    handler: impl FnOnce(Request<Body>) -> BoxFuture<'static, Response<Body>>,
+) -> Response<Body> {
+    let (head, body) = request.into_parts();
+    let body = match body.collect(node.config.http.max_body).await {
+        Ok(body) => body,
+        // Each handler has its own answer to this.
+        Err(error) => return handler(Request::from_parts(head, Body::failed(error))).await,
+    };
+    let handling = handler(Request::from_parts(head, Body::full(body.clone())));
+    if body.len() <= LARGE_BODY {
+        return handling.await;
+    }
+    let answer = begin_in_pool(node, move |budget| async move {
+        let _memory = parsed.hold(&body, &budget)?;
+        Ok(handling.await)
+    });
+    answer.await.unwrap_or_else(ApiError::into_response)
+}
+
+/// Runs `work` in the compute pool until it first waits.
+pub async fn begin_in_pool<T, F>(
+    node: &NodeContext,
+    work: impl FnOnce(WorkBudget) -> F + Send + 'static,
+) -> Result<T, ApiError>
+where
+    T: Send + 'static,
+    F: Future<Output = Result<T, ApiError>> + Send,
+{
+    let driven = node.tasks().compute().drive(API_USER, REQUEST_STEPS, |budget| {
+        Box::pin(async move {
+            budget.offload().await?;
+            work(budget).await
+        })
+    });
+    driven.await
+}
+
+/// Counts the memory for giving each of so many `items` a copy of the request's metadata. The limit of the body does
+/// not limit this product.
+pub fn hold_copies<'a>(
+    metadata: impl ExactSizeIterator<Item = (&'a String, &'a String)>,
+    items: usize,
+) -> Result<Option<HeldMemory>, OverBudget> {
+    if items <= 1 || metadata.len() == 0 {
+        return Ok(None);
+    }
+    let copies = metadata.len().saturating_mul(items) as u64;
+    OverBudget::at_most(copies, MAX_COPIES, "entries of metadata, counted once for each item")?;
+    let bytes = metadata.map(|(name, value)| name.len() + value.len()).sum::<usize>().saturating_mul(items) as u64;
+    OverBudget::at_most(bytes, MAX_COPIED_BYTES, "bytes of metadata, counted once for each item")?;
+    HeldMemory::of_tree(bytes + copies * VALUE_BYTES).map(Some)
+}
+
+/// The values of a JSON text, without those inside of [`PAYLOADS`]. It does not check the syntax.
+fn outline_values(text: &[u8]) -> u64 {
+    let mut values = 1;
+    // How many arrays and objects of a payload are open.
+    let mut depth = 0_usize;
+    let mut follows_payload_name = false;
+    let mut bytes = text.iter();
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'"' => {
+                let rest = bytes.as_slice();
+                while bytes.find(|byte| matches!(byte, b'"' | b'\\')) == Some(&b'\\') {
+                    bytes.next();
+                }
+                let string = &rest[..(rest.len() - bytes.len()).saturating_sub(1)];
+                follows_payload_name = PAYLOADS.iter().any(|name| name.eq_ignore_ascii_case(string));
+            }
+            b'[' | b'{' if depth > 0 || follows_payload_name => depth += 1,
+            b']' | b'}' => depth = depth.saturating_sub(1),
+            b'[' | b'{' | b',' if depth == 0 => {
+                values += 1;
+                follows_payload_name = false;
+            }
+            _ => {}
+        }
+    }
+    values
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    #[test]
+    fn a_payload_counts_as_one_value() {
+        for (text, values) in [
+            (r#"[{"key":"k","value":1}]"#, 4),
+            (r#"[{"key":"k","Value" : [1,{"a":"]}\""},[2,3]]}]"#, 4),
+            (r#"{"data":{"value":[]},"metadata":{"a":"1","b":"2"}}"#, 5),
+            (r#"["data",[1,2,3]]"#, 6),
+            (r#"]""#, 1),
+        ] {
+            assert_eq!(outline_values(text.as_bytes()), values, "{text}");
+        }
+    }
+
+    #[test]
+    fn the_copies_of_metadata_are_limited_by_number_and_size() {
+        for (entries, length, items, fits) in [(5, 100, 10_000, true), (500, 1, 500, false), (1, 1 << 20, 100, false)] {
+            let metadata: BTreeMap<_, _> = (0..entries).map(|at| (format!("{at}"), "x".repeat(length))).collect();
+            assert_eq!(hold_copies(metadata.iter(), items).is_ok(), fits, "{entries} {length} {items}");
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! What each stored event is to one consumer group: whether the group wants it, and which events it must wait for.
+//!
+//! This runs the group's expression for the id of the actor, which can take long. So it is apart from the window, has no
+//! state that changes, and may run on any thread.
+
+use callboard_engine::work::{OverBudget, WorkBudget};
+use callboard_machine::partition::topic::{GroupProgress, StoredEvent};
+use callboard_types::{Timestamp, TopicKey};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::directory::SubscriberOffer;
+use crate::expression::{EVENT_STEPS, EventExpression, EventScope};
+use crate::received::ReceivedEvent;
+
+/// The lane of events that all wait for each other.
+const COMMON_LANE: u64 = 0;
+
+/// Classifies the events of one shard for one group.
+#[derive(Debug)]
+pub struct EventClassifier {
+    /// With its stored name.
+    pub topic: TopicKey,
+    /// The offer that says which events wait for each other. Instances that disagree with it get nothing.
+    pub terms: SubscriberOffer,
+    /// `terms.actor_id`. `None` also if this node cannot compile it.
+    pub actor_id: Option<EventExpression>,
+    /// The group wants no event that was published before this time.
+    pub since: Option<Timestamp>,
+    /// What the log had when the group's window was opened.
+    pub stored: GroupProgress,
+}
+
+/// What an event is to a group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum EventClass {
+    /// The log has its acknowledgement.
+    Acknowledged,
+    /// It is not meant for the group.
+    Unwanted,
+    /// The group must get it.
+    Wanted {
+        /// Hashes of its key and of its actor. A collision only makes two events wait for each other.
+        lanes: [Option<u64>; 2],
+        /// In bytes.
+        size: usize,
+    },
+    /// Finding its actor needs more than an event may use.
+    OverBudget(OverBudget),
+}
+
+/// The position and the class of each of some events, in order and without a gap.
+pub type ClassifiedEvents = Vec<(u64, EventClass)>;
+
+impl EventClassifier {
+    /// Classifies all events if that is little work.
+    pub fn classify_inline(&self, events: &[StoredEvent]) -> Option<ClassifiedEvents> {
+        WorkBudget::try_inline(|budget| events.iter().map(|one| (one.position, self.class_of(one, budget))).collect())
+    }
+
+    /// Classifies the first events, each with [`EVENT_STEPS`] of its own. It ends when they have used the steps of
+    /// `turn`, and before an event for which the node has no memory at the moment.
+    pub fn classify(&self, events: &[StoredEvent], turn: &WorkBudget) -> ClassifiedEvents {
+        let mut classes = Vec::new();
+        for stored in events {
+            let budget = turn.renewed(EVENT_STEPS);
+            let class = self.class_of(stored, &budget);
+            if matches!(class, EventClass::OverBudget(over) if over.is_transient()) {
+                break;
+            }
+            classes.push((stored.position, class));
+            if turn.spend(EVENT_STEPS - budget.steps_left()).is_err() {
+                break;
+            }
+        }
+        classes
+    }
+
+    fn class_of(&self, stored: &StoredEvent, budget: &WorkBudget) -> EventClass {
+        if self.stored.is_acknowledged(stored.position) {
+            return EventClass::Acknowledged;
+        }
+        if !self.is_meant(stored) {
+            return EventClass::Unwanted;
+        }
+        let of_key = stored.event.key.as_ref().map(|key| xxh3_64_with_seed(key.as_bytes(), 1));
+        let of_actor = match &self.actor_id {
+            Some(expression) => self.actor_of(expression, stored, budget).map(|id| xxh3_64_with_seed(id.as_bytes(), 2)),
+            None => self.terms.actor_id.as_ref().map(|_| COMMON_LANE),
+        };
+        let lanes = [of_key.or(self.terms.is_ordered.then_some(COMMON_LANE)), of_actor];
+        budget.check().map_or_else(EventClass::OverBudget, |()| EventClass::Wanted { lanes, size: stored.event.size() })
+    }
+
+    fn is_meant(&self, stored: &StoredEvent) -> bool {
+        match &stored.only_group {
+            Some(group) => *group == self.terms.group,
+            None => self.since.is_none_or(|since| since <= stored.published_at),
+        }
+    }
+
+    /// `None`: the budget has ended, or the subscriber's node finds no actor for this event either.
+    fn actor_of(&self, expression: &EventExpression, stored: &StoredEvent, budget: &WorkBudget) -> Option<String> {
+        let record = &stored.event;
+        budget
+            .spend(ReceivedEvent::steps(&record.data, record.metadata.iter().map(|(name, value)| (name, value))))
+            .ok()?;
+        let event = if self.terms.is_raw {
+            let TopicKey { pubsub, name, .. } = &self.topic;
+            let metadata = record.metadata.iter().cloned().collect();
+            ReceivedEvent::wrap_raw(&record.data, &stored.position.to_string(), pubsub, name, &metadata)
+        } else {
+            ReceivedEvent::read(record.data.clone()).ok()?
+        };
+        expression.text(&mut EventScope::new(&event, budget)).ok()
+    }
+}

@@ -1,0 +1,57 @@
+//! Counts the fields of a message without decoding it. A field of two bytes can become a struct of two hundred.
+//!
+//! Source: "Encoding" in the documentation of Protocol Buffers.
+
+use prost::encoding::{DecodeContext, decode_key, decode_varint, skip_field};
+
+/// The fields of a type that are messages themselves: the number of each, and its row in [`NESTING`].
+type NestedFields = &'static [(u32, usize)];
+
+/// All types of messages, sorted by their full names.
+const NESTING: &[(&str, NestedFields)] = include!(concat!(env!("OUT_DIR"), "/nesting.rs"));
+
+/// The fields of a message at all levels, but no more than `most`. `name` is the full name of its type. A string or a
+/// value of bytes is one field. The count ends at a mistake, as the decoder does.
+pub fn count_fields(name: &str, mut encoded: &[u8], most: u64) -> u64 {
+    let root = NESTING.binary_search_by_key(&name, |(name, _)| name).map_or(&[][..], |row| NESTING[row].1);
+    // The messages around the next field, each with the number of bytes that follow it.
+    let mut open = vec![(root, 0)];
+    let mut count = 0;
+    while let Some(&(nested, following)) = open.last().filter(|_| count < most) {
+        if encoded.len() <= following {
+            open.pop();
+            continue;
+        }
+        let Ok((number, wire_type)) = decode_key(&mut encoded) else { break };
+        count += 1;
+        let message = nested.iter().find(|(known, _)| *known == number);
+        if let Some((_, row)) = message {
+            // The decoder reads the entry of a map with every wire type.
+            let Ok(length) = decode_varint(&mut encoded) else { break };
+            open.push((NESTING[*row].1, encoded.len().saturating_sub(length as usize)));
+        } else if skip_field(wire_type, number, &mut encoded, DecodeContext::default()).is_err() {
+            break;
+        }
+    }
+    count
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::{Message, Name};
+
+    use super::*;
+    use crate::dapr::common::StateItem;
+    use crate::dapr::runtime::SaveStateRequest;
+
+    #[test]
+    fn fields_are_counted_in_nested_messages_and_not_in_bytes() {
+        let saving = |states| SaveStateRequest { states, ..SaveStateRequest::default() }.encode_to_vec();
+        let wide = saving(vec![StateItem::default(); 500]);
+        assert_eq!(count_fields(&SaveStateRequest::full_name(), &wide, 1_000), 500);
+        assert_eq!(count_fields(&SaveStateRequest::full_name(), &wide, 100), 100);
+        let metadata = [("a".to_owned(), "b".to_owned())].into();
+        let item = StateItem { value: wide.into(), metadata, ..StateItem::default() };
+        assert_eq!(count_fields(&SaveStateRequest::full_name(), &saving(vec![item; 2]), 1_000), 10);
+    }
+}
