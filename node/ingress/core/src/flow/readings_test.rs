@@ -100,3 +100,13 @@ fn a_request_that_would_skip_a_step_of_the_response_reaches_no_target() {
     assert_eq!(ingress.get(&proxy, "/p/a/", &[]).status, 400);
     assert!(ingress.lines().is_empty());
 }
+
+#[test]
+fn a_claim_stays_one_name_in_the_path_of_a_target() {
+    let claim = "<AssignMessage name='A'><AssignVariable><Name>jwt.J.claim.subject</Name><Value>%61nn;/x</Value>\
+                 </AssignVariable></AssignMessage>";
+    let route = "<RouteRule><URL>callboard://app/shop/users/{jwt.J.claim.subject}</URL></RouteRule>";
+    let ingress = TestIngress::default();
+    ingress.get(&TestBundle::of(&[claim]).with_endpoint(route).compile(), "/p", &[]);
+    assert_eq!(ingress.lines(), ["GET /users/%2561nn%3B%2Fx"]);
+}

@@ -24,8 +24,8 @@ use crate::variable::{FlowState, VariableId, VariableNames};
 
 /// The longest template that a variable may hold, in bytes.
 const LONGEST_LATE: u64 = 1 << 20;
-/// Characters that are escaped in the id of an actor, so that the id cannot change the method.
-const ID_VALUE: &AsciiSet = &PATH_VALUE.add(b'/').add(b'%');
+/// Characters that are escaped in the id of an actor and in a claim, so that it stays one name of a path.
+const ID_VALUE: &AsciiSet = &PATH_VALUE.add(b'/').add(b'%').add(b';').add(b'\\');
 /// Characters that are escaped in the value of one query parameter, so that it cannot add another parameter.
 const PARAMETER_VALUE: &AsciiSet = &QUERY_VALUE.add(b'&').add(b';');
 
@@ -119,14 +119,14 @@ impl MessageTemplate {
     /// As [`MessageTemplate::render`], for a URL or a path: values are escaped. So a value in a path cannot begin a
     /// query or a fragment, and that of a parameter cannot add another one.
     pub(crate) fn render_url(&self, state: &FlowState, ignores_unresolved: bool) -> Result<String, UnresolvedVariable> {
-        self.render_with(state, ignores_unresolved, |before, value| {
+        self.render_with(state, ignores_unresolved, |before, value, in_path| {
             let is_path =
                 before.split_once("://").map_or(before, |(_, rest)| rest).contains('/') && !before.contains('?');
             // A variable that stands for whole parameters, as in `?{request.querystring}`, has no `=` before it.
             let parameter = before.split_once('?').and_then(|(_, query)| query.rsplit('&').next());
             let escaped = match is_path {
                 true if before.starts_with("callboard://actor/") => ID_VALUE,
-                true => PATH_VALUE,
+                true => in_path,
                 false if parameter.is_some_and(|parameter| parameter.contains('=')) => PARAMETER_VALUE,
                 false => QUERY_VALUE,
             };
@@ -140,22 +140,22 @@ impl MessageTemplate {
         state: &FlowState,
         ignores_unresolved: bool,
     ) -> Result<String, UnresolvedVariable> {
-        self.render_with(state, ignores_unresolved, |_, value| utf8_percent_encode(value, PATH_VALUE).to_string())
+        self.render_with(state, ignores_unresolved, |_, value, in_path| utf8_percent_encode(value, in_path).to_string())
     }
 
     /// # Errors
     ///
     /// A variable has no value, and no default. With `ignores_unresolved` it becomes an empty text.
     pub(crate) fn render(&self, state: &FlowState, ignores_unresolved: bool) -> Result<String, UnresolvedVariable> {
-        self.render_with(state, ignores_unresolved, |_, value| value.to_owned())
+        self.render_with(state, ignores_unresolved, |_, value, _| value.to_owned())
     }
 
-    /// `escape` gets the text before a value, and the value.
+    /// `escape` gets the text before a value, the value, and what a path must escape in it.
     fn render_with(
         &self,
         state: &FlowState,
         ignores_unresolved: bool,
-        escape: impl Fn(&str, &str) -> String,
+        escape: impl Fn(&str, &str, &'static AsciiSet) -> String,
     ) -> Result<String, UnresolvedVariable> {
         if let Some(text) = self.as_plain() {
             return Ok(text.to_owned());
@@ -166,7 +166,7 @@ impl MessageTemplate {
             let text: Cow<'_, str> = match part {
                 TemplatePart::Text(text) => text.into(),
                 TemplatePart::Variable { variable, default } => match (variable.text(state), default) {
-                    (Some(text), _) => escape(&rendered, &text).into(),
+                    (Some(text), _) => escape(&rendered, &text, variable.escaped_in_path(state)).into(),
                     (None, Some(default)) => default.into(),
                     (None, None) if ignores_unresolved => continue,
                     (None, None) => return Err(UnresolvedVariable(variable.name(state).to_owned())),
@@ -176,7 +176,7 @@ impl MessageTemplate {
                         Some(expression) => expression.apply(&arguments, state),
                         None => function.call(&arguments, state),
                     });
-                    escape(&rendered, &text.unwrap_or_default()).into()
+                    escape(&rendered, &text.unwrap_or_default(), PATH_VALUE).into()
                 }
             };
             // No policy may use half a text. The flow replaces its fault by that of the budget.
@@ -221,6 +221,11 @@ impl FunctionArgument {
 }
 
 impl TemplateVariable {
+    /// A claim of a token is an id: the user `%61nn` must not get the path of `ann`. Other variables may hold a path.
+    fn escaped_in_path(&self, state: &FlowState) -> &'static AsciiSet {
+        if self.name(state).starts_with("jwt.") { ID_VALUE } else { PATH_VALUE }
+    }
+
     fn text(&self, state: &FlowState) -> Option<String> {
         match self {
             Self::Known(variable) => state.text(*variable),
