@@ -17,6 +17,7 @@ use anyhow::Context;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use callboard_machine::meta::{MetaCommand, MetaResponse, NodeRecord, OperatorSecret, StoredRole};
+use callboard_network::discovery::NodeRegistry;
 use callboard_network::mtls::authority::derived;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -27,6 +28,9 @@ use crate::meta_records::secret_after;
 
 /// A committed change reaches this node within this time.
 const ARRIVES_WITHIN: Duration = Duration::from_secs(10);
+/// How long the start of a gateway waits for the files of a storage node, and how often it looks for them.
+const WRITTEN_WITHIN: Duration = Duration::from_secs(5);
+const LOOK_AGAIN: Duration = Duration::from_millis(10);
 
 /// What the holder of a token may do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,6 +72,8 @@ pub struct OperatorTokens {
     own: Option<OperatorSecret>,
     /// The role in that record. It counts while the cluster has no record of the node.
     own_role: StoredRole,
+    /// The cluster did not ask for tokens before this node started, and does so because of it.
+    is_first_to_ask: bool,
     current: watch::Sender<Option<OperatorSecret>>,
     /// Held while the files are written.
     adopting: Mutex<()>,
@@ -87,10 +93,12 @@ pub enum Error {
 impl OperatorTokens {
     /// `record`: what the node registers.
     pub(crate) fn start(joined: Arc<JoinedNode>, record: &NodeRecord) -> anyhow::Result<Arc<Self>> {
+        let is_first_to_ask = record.operator_secret.is_some() && !joined.meta.state().wants_operator_token();
         let tokens = Self {
             joined,
             own: record.operator_secret,
             own_role: record.role,
+            is_first_to_ask,
             current: watch::Sender::new(None),
             adopting: Mutex::new(()),
         };
@@ -101,6 +109,25 @@ impl OperatorTokens {
     /// The secret of the tokens that are valid. `None`: operators need none.
     pub fn watch(&self) -> watch::Receiver<Option<OperatorSecret>> {
         self.current.subscribe()
+    }
+
+    /// Waits until commands of this machine find the tokens. A gateway that is the first to ask for them demands them
+    /// at once, but the storage nodes write their files only after its record is committed.
+    pub async fn wait_for_files(&self) {
+        if !self.is_first_to_ask || self.node_role() == StoredRole::Storage {
+            return;
+        }
+        let state = self.joined.meta.state();
+        let mut storage = NodeRegistry::of_user().members_beside(&self.joined.local.dir);
+        storage.retain(|entry| state.nodes.get(&entry.node).is_some_and(|record| record.role == StoredRole::Storage));
+        let written = async {
+            while !storage.iter().all(|entry| OperatorRole::Operator.file(&entry.data).exists()) {
+                tokio::time::sleep(LOOK_AGAIN).await;
+            }
+        };
+        if tokio::time::timeout(WRITTEN_WITHIN, written).await.is_err() {
+            tracing::warn!("commands may not find the operator's token yet: a storage node has not written it");
+        }
     }
 
     /// Replaces both tokens on all nodes. A node that is down accepts the old ones until it has caught up.

@@ -33,6 +33,11 @@ pub async fn announce_when_ready(node: Arc<NodeContext>, announce: StartupAnnoun
         () = node.tasks().stopping() => return,
         () = warn_when_late("an owner of a partition", node.actors.served(FOR_ALL_PARTITIONS)) => {}
     }
+    tokio::select! {
+        biased;
+        () = node.tasks().stopping() => return,
+        () = node.cluster.operator_tokens.wait_for_files() => {}
+    }
     if node.config.app.is_some() {
         let mut app = node.app().watch();
         tokio::select! {

@@ -6,7 +6,7 @@
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
@@ -101,11 +101,11 @@ impl NodeRegistry {
         running
     }
 
-    /// The data directories of the other nodes that run in the cluster of `node`. The id decides, not the cluster's name.
-    pub fn data_dirs_beside(&self, node: &RunningNode) -> Vec<PathBuf> {
-        let (own, others): (Vec<_>, Vec<_>) = self.entries().into_iter().partition(|entry| entry.data == node.data_dir);
+    /// The other nodes in the cluster of the node with this data directory. The id decides, not the cluster's name.
+    pub fn members_beside(&self, data_dir: &Path) -> Vec<LocalEntry> {
+        let (own, others): (Vec<_>, Vec<_>) = self.entries().into_iter().partition(|entry| entry.data == data_dir);
         let Some(cluster) = own.iter().find_map(|entry| entry.cluster) else { return Vec::new() };
-        others.into_iter().filter(|entry| entry.cluster == Some(cluster)).map(|entry| entry.data).collect()
+        others.into_iter().filter(|entry| entry.cluster == Some(cluster)).collect()
     }
 
     fn entries(&self) -> Vec<LocalEntry> {

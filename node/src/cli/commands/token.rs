@@ -82,7 +82,8 @@ pub async fn run(context: ClientContext<'_>, args: TokenArgs, out: &mut impl Wri
 
 /// The token of a role in the cluster of `node`. For a gateway it comes from a storage node of this user on this machine.
 pub fn read(registry: &NodeRegistry, node: &RunningNode, role: OperatorRole) -> anyhow::Result<String> {
-    for dir in [node.data_dir.clone()].into_iter().chain(registry.data_dirs_beside(node)) {
+    let others = registry.members_beside(&node.data_dir).into_iter().map(|entry| entry.data);
+    for dir in [node.data_dir.clone()].into_iter().chain(others) {
         let file = role.file(&data_dir::shared_data_of(&dir).unwrap_or(dir));
         match std::fs::read_to_string(&file) {
             Ok(line) => return Ok(line.trim().to_owned()),
