@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use callboard_base::http::compression::gzip;
 use callboard_ingress_core::POLICY_TYPES;
+use callboard_tests::app::App;
 use callboard_tests::http::Outgoing;
 use callboard_tests::ingress::{IngressNode, write_proxy};
 use callboard_tests::node::{Node, Setup};
@@ -16,6 +17,8 @@ use futures_util::FutureExt;
 use futures_util::future::join_all;
 use serde_json::json;
 use tempfile::TempDir;
+
+mod api;
 
 const BODY_MEMORY: u64 = 128 << 20;
 /// For copies that a step makes and drops, and for what the allocator has not given back yet.
@@ -214,7 +217,7 @@ fn text_rows() -> Vec<PolicyRow> {
 }
 
 /// A node with the proxies `/p0`, `/p1` and so on. It has one worker, so any long work there stops all answers.
-async fn start(rows: &[PolicyRow], folder: &Path) -> IngressNode {
+async fn start(rows: &[PolicyRow], folder: &Path, app: &App) -> IngressNode {
     let schema = json!({"items": {"properties": {"a": {"pattern": "^\\w+$"}}}});
     let operation = json!({"post": {"requestBody": {"content": {"application/json": {"schema": schema}}}}});
     let api = json!({"openapi": "3.0.3", "paths": {"/": operation}}).to_string();
@@ -239,6 +242,7 @@ async fn start(rows: &[PolicyRow], folder: &Path) -> IngressNode {
     }
     let setup = |setup: Setup| {
         setup
+            .app(app)
             .arg(format!("--proxies-path={}", folder.display()))
             .arg(format!("--max-body-memory={}Mi", BODY_MEMORY >> 20))
             .env("TOKIO_WORKER_THREADS", "1")
@@ -267,10 +271,12 @@ async fn the_worst_inputs_stall_nothing_and_stay_within_the_body_memory() {
     let covered: BTreeSet<_> = rows.iter().map(|row| row.kind).chain(PARSE_NO_BODY.split_whitespace()).collect();
     assert_eq!(covered, BTreeSet::from(POLICY_TYPES), "each type of policy needs a row");
     let folder = TempDir::new().expect("make a folder");
-    let ingress = start(&rows, folder.path()).await;
+    let app = api::subscribing_app().await;
+    let ingress = start(&rows, folder.path(), &app).await;
     let before = process::forget_peak(ingress.node.id());
 
     let attacks = async {
+        api::attack(&ingress.node).await;
         let mut wrong = Vec::new();
         for (at, row) in rows.iter().enumerate() {
             for (body, status) in &row.bodies {
@@ -313,7 +319,8 @@ async fn the_worst_inputs_stall_nothing_and_stay_within_the_body_memory() {
 #[tokio::test(flavor = "multi_thread")]
 async fn long_work_delays_no_other_proxy_and_ends_when_its_clients_have_left() {
     let folder = TempDir::new().expect("make a folder");
-    let ingress = start(&[row("XSL", TRANSFORM, &[]), row("XMLToJSON", "", &[])], folder.path()).await;
+    let app = App::plain().await;
+    let ingress = start(&[row("XSL", TRANSFORM, &[]), row("XMLToJSON", "", &[])], folder.path(), &app).await;
     let endless = xml("cubic", format!("<a>{}</a>", "<b/>".repeat(9_000)));
     let mut clients = tokio::task::JoinSet::new();
     for _ in 0..40 {
