@@ -84,7 +84,7 @@ fn contract_rows() -> [(&'static str, String); 4] {
     [
         ("aliases", format!("a0: &a0 1\n{laughs}")),
         ("anchors", nested("&a [", &list("0", 100_000), "]", 60)),
-        ("wide", list("[0]", 250_000)),
+        ("wide", list("[0]", 110_000)),
         ("references", shared_references("one")),
     ]
 }

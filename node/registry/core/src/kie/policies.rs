@@ -20,7 +20,7 @@ use super::values::{change_value, create_value, required};
 use crate::answer::{Failure, Handled, RegistryAnswer};
 use crate::call::Call;
 use crate::document;
-use crate::draft::Draft;
+use crate::draft::{Draft, encode};
 
 /// A policy as the API shows it. The misspelled name `creatTime` is the API's.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -143,7 +143,17 @@ fn policies_of(call: &Call<'_>, kind: &PolicyKind, draft: &mut Draft<'_>) -> Res
     });
     found.sort_by_key(|stored| in_list(&stored.shown));
     let values = with_texts(found, &call.tenant, draft)?;
-    Ok(values.into_iter().filter_map(|value| GovernancePolicy::of(value, kind, draft)).collect())
+    let mut policies = Vec::new();
+    for value in values {
+        let Some(policy) = GovernancePolicy::of(value, kind, draft) else { continue };
+        // With aliases, a policy is much larger in the answer than its text. The answer doubles while it grows.
+        let in_answer = 2 * encode(&policy).len() as u64;
+        draft.budget().spend(in_answer)?;
+        draft.keep([draft.budget().hold(in_answer)?]);
+        policies.push(policy);
+    }
+    draft.budget().check()?;
+    Ok(policies)
 }
 
 /// `GET {kind}?app=&environment=`
