@@ -29,9 +29,8 @@ pub const EVENT_STEPS: u64 = 1 << 27;
 const VARIABLE: &str = "event";
 /// The longest expression in bytes.
 const MAX_TEXT: usize = 4_096;
-/// The most levels of brackets, and of the tree, in which each operator of a chain is one. Each level needs stack.
+/// The most levels of brackets or operators. Parsing and running need stack for each.
 const MAX_DEPTH: u16 = 32;
-const MAX_TREE_DEPTH: usize = 100;
 /// The steps to parse one byte of an expression.
 const PARSING_STEPS: u64 = 2 << 10;
 /// The work of one step of the interpreter, and the size of a number.
@@ -119,7 +118,7 @@ impl EventExpression {
             Error::Invalid(found.errors.into_iter().next().map(|first| first.msg).unwrap_or_default())
         })?;
         let mut patterns = Vec::new();
-        prepare(&mut tree, MAX_TREE_DEPTH, &mut patterns, budget)?;
+        compile_patterns(&mut tree, &mut patterns, budget)?;
         let mut fields = Some(BTreeSet::new());
         check(&tree, &[], &mut fields).map_err(Error::Invalid)?;
         Ok(Self { text: text.to_owned(), tree: Arc::new(tree), fields, patterns: patterns.into() })
@@ -244,16 +243,8 @@ fn converted(value: &Value) -> Box<dyn Val> {
     }
 }
 
-/// Refuses a tree with more than so many `levels`, and compiles its patterns.
-fn prepare(
-    node: &mut IdedExpr,
-    levels: usize,
-    patterns: &mut Vec<CelPattern>,
-    budget: &WorkBudget,
-) -> Result<(), Error> {
-    let too_deep = || Error::Invalid(format!("it has a chain of more than {MAX_TREE_DEPTH} operators"));
-    let levels = levels.checked_sub(1).ok_or_else(too_deep)?;
-    let mut below = |node: &mut IdedExpr| prepare(node, levels, patterns, budget);
+fn compile_patterns(node: &mut IdedExpr, patterns: &mut Vec<CelPattern>, budget: &WorkBudget) -> Result<(), Error> {
+    let mut below = |node: &mut IdedExpr| compile_patterns(node, patterns, budget);
     match &mut node.expr {
         Expr::Call(call) => {
             call.target.as_deref_mut().into_iter().chain(&mut call.args).try_for_each(below)?;

@@ -63,7 +63,7 @@ fn a_mistake_is_found_before_the_first_event() {
         ".matches(event.type, event.subject)",
         "event.type.matches('(')",
         r"event.type.matches(r'(\pL{100}){100}')",
-        &format!("event{}", ".a".repeat(MAX_TREE_DEPTH)),
+        &format!("event{}", ".a".repeat(100)),
         "event.data.exists(event, true)",
         "Order{id: 1} == event",
         deep.as_str(),

@@ -345,6 +345,10 @@ fn an_event_for_which_the_node_has_no_memory_at_the_moment_stays_unread() {
 
         fn release(&self, _bytes: u64) {}
 
+        fn isolate(&self, _request: &[&str], _budget: &WorkBudget) -> Result<Vec<String>, OverBudget> {
+            Err(OverBudget::Busy)
+        }
+
         fn poll_offload(&self) -> Poll<Result<(), OverBudget>> {
             Poll::Ready(Ok(()))
         }
