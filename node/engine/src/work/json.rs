@@ -1,6 +1,12 @@
 //! Measures a JSON text (RFC 8259) without building its tree. A tree can be a hundred times larger than its text.
 
+use serde::de::{DeserializeOwned, Error};
+
 use super::OverBudget;
+
+/// When serde_json builds a `Value`, it parses the string of a member with this name as JSON, with a new limit of
+/// depth. So a string could hide a large tree, and 32 KB of nested ones overflow the stack.
+pub const RESERVED_MEMBER: &str = "$serde_json::private::RawValue";
 
 const MAX_VALUES: u64 = 1_000_000;
 /// serde_json refuses one level more, but as a syntax error.
@@ -27,10 +33,11 @@ impl JsonShape {
     ///
     /// # Errors
     ///
-    /// [`OverBudget::Shape`] above a million values or 127 levels of nesting.
+    /// [`OverBudget::Shape`] above a million values or 127 levels of nesting, and for a [`RESERVED_MEMBER`].
     pub fn of(text: &[u8]) -> Result<Self, OverBudget> {
         let mut shape = Self { values: 1, tree_bytes: text.len() as u64 };
         let mut depth = 0;
+        let mut last_string: &[u8] = &[];
         let mut bytes = text.trim_ascii_start().iter();
         while let Some(byte) = bytes.next() {
             match byte {
@@ -44,11 +51,21 @@ impl JsonShape {
                 b']' | b'}' if depth == 1 => break,
                 b']' | b'}' => depth -= 1,
                 b',' => shape.values += 1,
-                b':' => shape.tree_bytes += MEMBER_BYTES,
+                b':' => {
+                    if is_reserved(std::mem::take(&mut last_string)) {
+                        return Err(OverBudget::Shape {
+                            what: "members with a name that serde_json reserves",
+                            limit: 0,
+                        });
+                    }
+                    shape.tree_bytes += MEMBER_BYTES;
+                }
                 b'"' => {
+                    let start = text.len() - bytes.len() - 1;
                     while bytes.find(|byte| matches!(byte, b'"' | b'\\')) == Some(&b'\\') {
                         bytes.next();
                     }
+                    last_string = &text[start..text.len() - bytes.len()];
                 }
                 _ => {}
             }
@@ -59,9 +76,39 @@ impl JsonShape {
     }
 }
 
+/// Parses a small text from outside into a type that has a `serde_json::Value`. A large text needs a budget:
+/// [`WorkBudget::hold_json`](super::WorkBudget::hold_json).
+///
+/// # Errors
+///
+/// As [`JsonShape::of`] and `serde_json::from_slice`.
+pub fn parse_json<T: DeserializeOwned>(text: &[u8]) -> serde_json::Result<T> {
+    JsonShape::of(text).map_err(serde_json::Error::custom)?;
+    serde_json::from_slice(text)
+}
+
+/// `name` has its quotes, and may have escapes.
+fn is_reserved(name: &[u8]) -> bool {
+    name.len() > RESERVED_MEMBER.len()
+        && matches!(name, [_, b'$' | b'\\', ..])
+        && serde_json::from_slice::<String>(name).is_ok_and(|name| name == RESERVED_MEMBER)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_string_cannot_hide_a_tree() {
+        use serde_json::Value;
+        for name in [RESERVED_MEMBER, r"\u0024serde_json::private::RawValue", r"$serde_json::private::Raw\u0056alue"] {
+            let hiding = format!(r#" [0,{{"{name}" : "[1]"}}]"#);
+            assert!(serde_json::from_str::<Value>(&hiding).unwrap()[1].is_array(), "the library has changed");
+            assert!(parse_json::<Value>(hiding.as_bytes()).is_err(), "{name}");
+            let harmless = format!(r#"{{"a":"{name}","{name}s":1}}"#);
+            assert!(parse_json::<Value>(harmless.as_bytes()).is_ok(), "{name}");
+        }
+    }
 
     #[test]
     fn values_are_counted_outside_of_strings() {

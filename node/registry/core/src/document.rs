@@ -6,7 +6,7 @@
 use std::cell::{Cell, RefCell};
 use std::fmt;
 
-use callboard_engine::work::{JsonShape, NODE_STEPS, OverBudget, WorkBudget, WorkMemory};
+use callboard_engine::work::{JsonShape, NODE_STEPS, OverBudget, RESERVED_MEMBER, WorkBudget, WorkMemory};
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 use serde_saphyr::options::DuplicateKeyPolicy;
@@ -252,6 +252,9 @@ impl<'de> Visitor<'de> for ValueSeed<'_> {
         let mut values = Map::new();
         while let Some(name) = fields.next_key_seed(seed)? {
             let name = match name {
+                Value::String(name) if name == RESERVED_MEMBER => {
+                    return Err(A::Error::custom("a name in it is reserved"));
+                }
                 Value::String(name) => name,
                 // In YAML the response codes `200:` are numbers.
                 Value::Null | Value::Bool(_) | Value::Number(_) => name.to_string(),
@@ -301,6 +304,7 @@ mod tests {
             ("a: 1\n---\nb: 2".to_owned(), "as YAML"),
             ("{\"a\":1} 2".to_owned(), "as JSON"),
             ("{\"a\":".to_owned(), "as JSON"),
+            (format!(r#"{{"{RESERVED_MEMBER}":"[]"}}"#), "a name in it is reserved"),
             ("a: *b".to_owned(), "as YAML"),
         ];
         for (text, reason) in refused {

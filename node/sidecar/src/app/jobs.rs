@@ -12,7 +12,7 @@ use callboard_base::clock;
 use callboard_base::http::client::http1::OPEN;
 use callboard_base::http::grpc::frame;
 use callboard_engine::reminder::job;
-use callboard_engine::work::{INLINE_BYTES, OverBudget};
+use callboard_engine::work::{INLINE_BYTES, OverBudget, parse_json};
 use callboard_proto::value::Kind;
 use callboard_proto::{Any, ListValue, Struct, Value};
 use http::header::{CONTENT_TYPE, HeaderValue};
@@ -105,7 +105,7 @@ fn decode_json(encoded: &[u8]) -> Result<Option<Json>, OverBudget> {
 
 /// Reads JSON text. `None`: it is not JSON, or nested too deeply for a protobuf message.
 pub fn read_json(text: &[u8]) -> Option<Any> {
-    let value = value_of(serde_json::from_slice(text).ok()?).encode_to_vec();
+    let value = value_of(parse_json(text).ok()?).encode_to_vec();
     Value::decode(&*value).ok()?;
     Some(Any { type_url: JSON.to_owned(), value })
 }

@@ -17,6 +17,7 @@ use callboard_base::http::server::tls::ServerCertificate;
 use callboard_base::http::server::{HttpServer, RequestHandler, ServedAnswer, ServerLimits, ServerProtocols};
 use callboard_base::http::{error, held};
 use callboard_base::tasks::{ShutdownSignal, Tasks};
+use callboard_engine::work::parse_json;
 use callboard_network::mtls::token;
 use clap::Args;
 use http::{Request, Response, StatusCode};
@@ -98,7 +99,7 @@ impl RequestHandler for InjectorWebhook {
             ("GET", "/healthz") => error::no_content(),
             ("POST", "/inject") => {
                 let (body, _until_answer) = Body::received(body, head.version, MAX_REVIEW);
-                match body.collect(MAX_REVIEW).await.map(|bytes| serde_json::from_slice::<AdmissionReview>(&bytes)) {
+                match body.collect(MAX_REVIEW).await.map(|bytes| parse_json::<AdmissionReview>(&bytes)) {
                     Ok(Ok(review)) => error::json(decide(review.request, &self.0).to_string()),
                     Ok(Err(why)) => error::text(StatusCode::BAD_REQUEST, format!("not an AdmissionReview: {why}")),
                     Err(why) => error::text(why.status(), why.to_string()),

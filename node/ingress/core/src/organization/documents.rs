@@ -1,6 +1,7 @@
 //! Entities as the vendor writes them. Its XML has the fields of its JSON with a capital first letter, and each list is
 //! an element around its items.
 
+use callboard_engine::work::parse_json;
 use serde_json::{Map, Value, json};
 
 use crate::bundle::XmlElement;
@@ -37,7 +38,7 @@ pub(super) fn read(body: &[u8]) -> Result<Value, String> {
     let text = std::str::from_utf8(body).map_err(|error| error.to_string())?.trim_start_matches('\u{feff}').trim();
     let value = match text.starts_with('<') {
         true => of_xml(&XmlElement::parse(text)?),
-        false => with_texts(serde_json::from_str(text).map_err(|error| format!("the body is no JSON: {error}"))?),
+        false => with_texts(parse_json(text.as_bytes()).map_err(|error| format!("the body is no JSON: {error}"))?),
     };
     if value.is_object() { Ok(value) } else { Err("the body has no fields".to_owned()) }
 }

@@ -14,7 +14,7 @@ use http::header::AUTHORIZATION;
 use http::{HeaderMap, StatusCode};
 use jwt_compact::{Algorithm, AlgorithmExt, AlgorithmSignature, Claims, UntrustedToken};
 use serde::Deserialize;
-use serde_json::Value;
+use serde::de::IgnoredAny;
 
 use super::MiddlewareSettings;
 use super::issuer_keys::IssuerKeys;
@@ -33,14 +33,21 @@ type BearerToken<'a> = UntrustedToken<'a, BearerHeader>;
 #[derive(Clone, Deserialize)]
 struct BearerHeader {
     /// Extensions that a reader must understand. This one knows none.
-    crit: Option<Value>,
+    crit: Option<IgnoredAny>,
 }
 
 #[derive(Deserialize)]
 struct BearerClaims {
     iss: String,
-    /// One text, or a list of texts.
-    aud: Value,
+    aud: BearerAudience,
+}
+
+/// The library reads the claims before it checks the signature, so they must not become a `serde_json::Value`.
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum BearerAudience {
+    One(String),
+    Several(Vec<String>),
 }
 
 impl BearerCheck {
@@ -69,9 +76,12 @@ impl BearerCheck {
 
     fn fits(&self, claims: &Claims<BearerClaims>, now: i64) -> bool {
         let BearerClaims { iss, aud } = &claims.custom;
-        let audiences = aud.as_array().map_or(std::slice::from_ref(aud), Vec::as_slice);
+        let audiences = match aud {
+            BearerAudience::One(one) => std::slice::from_ref(one),
+            BearerAudience::Several(all) => all.as_slice(),
+        };
         *iss == self.keys.issuer
-            && audiences.iter().any(|audience| audience.as_str() == Some(self.audience.as_str()))
+            && audiences.contains(&self.audience)
             && claims.expiration.is_none_or(|end| now - SKEW < end.timestamp())
             && [claims.not_before, claims.issued_at].into_iter().flatten().all(|begin| begin.timestamp() <= now + SKEW)
     }

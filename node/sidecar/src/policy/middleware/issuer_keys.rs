@@ -18,6 +18,7 @@ use callboard_base::http::client::net::{ServerAddress, TlsTarget};
 use callboard_base::http::client::tls;
 use callboard_engine::Instant;
 use callboard_engine::policy::web_keys::{WebKey, key_set, named};
+use callboard_engine::work::parse_json;
 use http::header::{HOST, LOCATION, PROXY_AUTHORIZATION, USER_AGENT};
 use http::{Request, Response, StatusCode, Uri};
 use parking_lot::Mutex;
@@ -149,7 +150,7 @@ async fn document(mut url: Uri) -> Result<Value, String> {
         if head.status == StatusCode::OK {
             let bytes = body.collect(MAX_DOCUMENT).await.map_err(|why| format!("{url}: {why}"))?;
             let bytes = bytes.ok_or_else(|| format!("{url}: the answer is too large"))?;
-            return serde_json::from_slice(&bytes).map_err(|why| format!("{url}: {why}"));
+            return parse_json(&bytes).map_err(|why| format!("{url}: {why}"));
         }
         let location = head.headers.get(LOCATION).and_then(|value| value.to_str().ok());
         let (Some(location), true) = (location, head.status.is_redirection()) else {

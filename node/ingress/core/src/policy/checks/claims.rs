@@ -1,6 +1,6 @@
 //! What `GenerateJWT` and `VerifyJWT` read in the same way: algorithms, secret keys, claims and times.
 
-use callboard_engine::work::OverBudget;
+use callboard_engine::work::{OverBudget, parse_json};
 use http::StatusCode;
 use serde_json::Value;
 
@@ -155,7 +155,7 @@ fn check_size(text: &str, state: &FlowState) -> Result<(), OverBudget> {
 impl ClaimType {
     /// `None`: the text is no value of this type.
     fn value(self, text: &str) -> Option<Value> {
-        let parsed = || serde_json::from_str::<Value>(text).ok();
+        let parsed = || parse_json::<Value>(text.as_bytes()).ok();
         match self {
             Self::Text => Some(text.into()),
             Self::Number => parsed().filter(Value::is_number),
@@ -166,7 +166,7 @@ impl ClaimType {
 
     /// `text`: a JSON array, or values with commas between them.
     fn values(self, text: &str) -> Option<Value> {
-        let array = |text: &str| serde_json::from_str::<Value>(text).ok().filter(Value::is_array);
+        let array = |text: &str| parse_json::<Value>(text.as_bytes()).ok().filter(Value::is_array);
         match self {
             Self::Map => array(text).or_else(|| array(&format!("[{text}]"))),
             Self::Text | Self::Number | Self::Boolean => {
@@ -242,7 +242,7 @@ impl GivenClaims {
         if let Some(whole) = &self.whole {
             let text = step.read(whole, state)?;
             check_size(&text, state)?;
-            fields = serde_json::from_str(&text).map_err(|_| step.fault(JwtError::InvalidJsonFormat))?;
+            fields = parse_json(text.as_bytes()).map_err(|_| step.fault(JwtError::InvalidJsonFormat))?;
         }
         for GivenClaim { name, value, template, kind, is_array } in &self.claims {
             let text = match template {

@@ -7,6 +7,7 @@
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use callboard_engine::policy::web_keys::WebKey;
+use callboard_engine::work::parse_json;
 use ring::hmac;
 use ring::rand::SystemRandom;
 use ring::signature::{self, EcdsaKeyPair, EcdsaSigningAlgorithm, Ed25519KeyPair, RsaEncoding, RsaKeyPair};
@@ -85,7 +86,7 @@ impl<'a> SignedToken<'a> {
     pub fn parse(text: &'a str) -> Result<Self, JwtError> {
         let bytes = |part: &str| BASE64_URL_SAFE_NO_PAD.decode(part).map_err(|_| JwtError::FailedToDecode);
         let fields = |part: &str| -> Result<TokenFields, JwtError> {
-            serde_json::from_slice(&bytes(part)?).map_err(|_| JwtError::InvalidJsonFormat)
+            parse_json(&bytes(part)?).map_err(|_| JwtError::InvalidJsonFormat)
         };
         let parts = text.rsplit_once('.').filter(|_| text.len() <= MAX_TOKEN);
         let (signed, signature) = parts.ok_or(JwtError::FailedToDecode)?;
@@ -182,5 +183,18 @@ fn sign_with_pair(algorithm: &str, key: &str, message: &[u8]) -> Result<Vec<u8>,
             Ok(pair.sign(message).as_ref().to_vec())
         }
         _ => Err(JwtError::SigningFailed),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use callboard_engine::work::RESERVED_MEMBER;
+
+    use super::*;
+
+    #[test]
+    fn a_string_of_a_token_is_not_parsed_as_json() {
+        let header = BASE64_URL_SAFE_NO_PAD.encode(format!(r#"{{"a":{{"{RESERVED_MEMBER}":"[]"}}}}"#));
+        assert_eq!(SignedToken::parse(&format!("{header}.e30.")).err(), Some(JwtError::InvalidJsonFormat));
     }
 }

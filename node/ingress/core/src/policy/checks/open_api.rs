@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use callboard_engine::policy::path_readings;
-use callboard_engine::work::WorkBudget;
+use callboard_engine::work::{WorkBudget, parse_json};
 use http::StatusCode;
 use http::header::COOKIE;
 use percent_encoding::percent_decode_str;
@@ -250,7 +250,7 @@ fn check_parameter(
     let is_exploded = parameter["explode"].as_bool().unwrap_or(*place == "query" && ["", "form"].contains(&style));
     let (mut names, texts) = (vec![name.to_owned()], named(name));
     let found: Vec<Value> = if of_content.is_some() {
-        texts.iter().map(|text| serde_json::from_str(text).unwrap_or_else(|_| Value::from(*text))).collect()
+        texts.iter().map(|text| parse_json(text.as_bytes()).unwrap_or_else(|_| Value::from(*text))).collect()
     } else if has_type(schema, "array") && !texts.is_empty() {
         let separator = match style {
             "spaceDelimited" => ' ',
@@ -284,7 +284,7 @@ fn check_parameter(
 /// A parameter is a text. It stands for a number or a boolean if its schema takes no such text.
 fn typed(text: &str, schema: &Value, check: &SchemaCheck<'_>) -> Value {
     let plain = Value::from(text);
-    let scalar = serde_json::from_str::<Value>(text).ok().filter(|value| value.is_number() || value.is_boolean());
+    let scalar = parse_json::<Value>(text.as_bytes()).ok().filter(|value| value.is_number() || value.is_boolean());
     scalar.filter(|_| check.check(schema, &plain).is_err()).unwrap_or(plain)
 }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_engine::policy::web_keys::{WebKey, key_set, named};
+use callboard_engine::work::parse_json;
 use indexmap::IndexMap;
 use parking_lot::Mutex;
 
@@ -97,5 +98,5 @@ async fn fetch(url: TargetUrl, clock: &dyn FlowClock, outside: &impl Outside) ->
 
 /// `None`: the document is no key set.
 pub fn keys_in(document: &[u8]) -> Option<Vec<WebKey>> {
-    key_set(&serde_json::from_slice(document).ok()?)
+    key_set(&parse_json(document).ok()?)
 }
