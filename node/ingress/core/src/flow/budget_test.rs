@@ -36,6 +36,14 @@ fn only_small_messages_with_cheap_steps_stay_on_a_worker() {
 }
 
 #[test]
+fn even_a_small_message_leaves_the_worker_to_become_xml() {
+    let mut ingress = TestIngress::default();
+    ingress.pool = TestPool::Busy;
+    let bundle = TestBundle::of(&["<JSONToXML name='X'><Source>request</Source></JSONToXML>"]);
+    assert_eq!(post(&ingress, &bundle, "{}").status, 503);
+}
+
+#[test]
 fn no_policy_hides_the_end_of_the_budget() {
     let ingress = TestIngress::default();
     let bundle = TestBundle::of(&[&assign("{jsonPath('$.a',request.content)}")]).with_target(TARGET);

@@ -92,6 +92,8 @@ impl ConvertPolicy {
         let text = |name: &str, usual: &str| given(name).unwrap_or(usual).to_owned();
         let flag = |name: &str| given(name).is_some_and(|text| text.eq_ignore_ascii_case("true"));
         let to_xml = element.name == "JSONToXML";
+        // XML repeats the name of a list for each item, so 8 KiB can become 16 MiB.
+        compiler.names.is_costly |= to_xml;
         let source = compiler.message(element.text_of("Source").unwrap_or("message"));
         let output = element.text_of("OutputVariable").map(|name| compiler.message(name));
         Self {
