@@ -21,6 +21,9 @@ pub struct FlowFault {
     pub reason: Option<&'static str>,
     /// The answer that RaiseFault has made, or that a target has sent. `None`: the usual one.
     pub answer: Option<Box<HttpMessage>>,
+    /// Servers may read the request in different ways. `continueOnError` does not skip such a fault, because a later
+    /// check may depend on the step that has failed.
+    pub is_ambiguous: bool,
 }
 
 /// The body of an error of a route: `{"error":"Forbidden","message":"..."}`.
@@ -30,7 +33,7 @@ pub(crate) fn plain_error(status: StatusCode, text: &str) -> String {
 
 impl From<AmbiguousPath> for FlowFault {
     fn from(_: AmbiguousPath) -> Self {
-        Self::new(StatusCode::BAD_REQUEST, "protocol.http.InvalidPath", "Servers may read this path in different ways")
+        Self::ambiguous("protocol.http.InvalidPath", "Servers may read this path in different ways")
     }
 }
 
@@ -46,7 +49,12 @@ impl From<OverBudget> for FlowFault {
 impl FlowFault {
     /// A fault with the usual answer, and without a `reason`.
     pub fn new(status: StatusCode, code: impl Into<String>, text: impl Into<String>) -> Self {
-        Self { code: code.into(), text: text.into(), status, reason: None, answer: None }
+        Self { code: code.into(), text: text.into(), status, reason: None, answer: None, is_ambiguous: false }
+    }
+
+    /// The readings of a request lead to different decisions: 400.
+    pub(crate) fn ambiguous(code: &str, text: impl Into<String>) -> Self {
+        Self { is_ambiguous: true, ..Self::new(StatusCode::BAD_REQUEST, code, text) }
     }
 
     /// A fault of a policy of this type.

@@ -12,7 +12,6 @@ mod readings;
 use callboard_engine::policy::path_readings::AmbiguousPath;
 use callboard_engine::work::OverBudget;
 use comparison::ValueComparison;
-use http::StatusCode;
 pub(crate) use matcher::ValueMatcher;
 pub use parse::{ConditionPrecedence, ParsedCondition, parse};
 pub(crate) use readings::{RequestName, RequestReadings};
@@ -35,9 +34,7 @@ impl From<UndecidedCondition> for FlowFault {
     fn from(undecided: UndecidedCondition) -> Self {
         match undecided {
             UndecidedCondition::Path(ambiguous) => ambiguous.into(),
-            UndecidedCondition::Readings => {
-                Self::new(StatusCode::BAD_REQUEST, "protocol.http.AmbiguousRequest", undecided.to_string())
-            }
+            UndecidedCondition::Readings => Self::ambiguous("protocol.http.AmbiguousRequest", undecided.to_string()),
             UndecidedCondition::Budget(error) => error.into(),
         }
     }

@@ -58,6 +58,21 @@ fn a_key_on_a_path_holds_in_any_case_and_with_a_final_slash() {
 }
 
 #[test]
+fn continue_on_error_lets_no_reading_around_a_key() {
+    let extract = EXTRACT.replace("name='E'", "name='E' continueOnError='true'");
+    let key = "<PostFlow><Request><Step><Name>V</Name><Condition>user != null</Condition></Step></Request></PostFlow>";
+    let bundle = TestBundle::of(&[extract.as_str()])
+        .with_policies(&[VERIFY])
+        .with_endpoint(key)
+        .in_environment("apiKeys: [{key: k}]");
+    for (path, expected) in
+        [("users/ann", 401), ("USERS/ann", 400), ("users/ann/", 400), ("users%2Fann", 400), ("pets", 200)]
+    {
+        assert_eq!(status(&bundle, &format!("GET /p/{path}")), expected, "{path}");
+    }
+}
+
+#[test]
 fn a_request_that_skips_no_step_in_any_reading_is_served() {
     check("proxy.pathsuffix ~/ '/pets/**'", &[("GET /p/pets", 200), ("GET /p/pets/Tom/?key=k", 200)]);
     check("proxy.pathsuffix ~~ '(?i)/admin/?'", &[("GET /p/ADMIN/", 401), ("GET /p/ADMIN/?key=k", 200)]);

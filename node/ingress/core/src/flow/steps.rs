@@ -213,7 +213,10 @@ impl SharedFlowCall {
             }
         };
         state.set(self.failed, ended.is_err());
-        if self.continues_on_error { Ok(()) } else { ended }
+        match ended {
+            Err(fault) if self.continues_on_error && !fault.is_ambiguous => Ok(()),
+            ended => ended,
+        }
     }
 }
 

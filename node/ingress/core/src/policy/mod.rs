@@ -181,7 +181,11 @@ impl CompiledPolicy {
         for variable in &self.failed {
             state.set(*variable, ended.is_err());
         }
-        if self.continues_on_error && !matches!(self.action, PolicyAction::RaiseFault(_)) { Ok(()) } else { ended }
+        let continues = self.continues_on_error && !matches!(self.action, PolicyAction::RaiseFault(_));
+        match ended {
+            Err(fault) if continues && !fault.is_ambiguous => Ok(()),
+            ended => ended,
+        }
     }
 
     async fn act(&self, state: &mut FlowState, outside: &impl Outside) -> Result<(), FlowFault> {
