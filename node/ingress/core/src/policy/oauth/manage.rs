@@ -7,11 +7,13 @@ use http::StatusCode;
 use super::profile::{TokenAttribute, attributes_of, field, fields_of, prefix_of, set_fields};
 use super::records::{
     OAuthTokenKind, OAuthTokenStatus, TokenRecord, TokenRevocation, change_record, find_record, read_marks,
+    read_stored, revoke_family,
 };
 use super::refusal::key_fault;
 use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
 use crate::fault::FlowFault;
+use crate::message::pairs;
 use crate::outside::Outside;
 use crate::outside::tokens::TokenFreshness;
 use crate::policy::GivenText;
@@ -212,8 +214,14 @@ impl FoundToken {
     ) -> Result<Self, FlowFault> {
         let text = token.read(state);
         state.hide(&text);
-        let found = find_record(outside, &kind.key(&text), TokenFreshness::Latest).await?;
+        let found = read_stored::<TokenRecord>(outside, &kind.key(&text), TokenFreshness::Latest).await?;
         let (record, _) = found.ok_or_else(|| unknown(kind))?;
+        if is_replay(&record, state) {
+            revoke_family(outside, &record.family, state.clock.now()).await?;
+        }
+        if record.is_used() {
+            return Err(unknown(kind));
+        }
         let marks = read_marks(outside, &record, TokenFreshness::Recent).await?;
         Ok(Self { text, is_revoked: record.is_revoked(&marks), record })
     }
@@ -285,6 +293,17 @@ impl FoundToken {
         }
         set_fields(&prefix_of(record.kind, step), &fields, state);
     }
+}
+
+/// Whether the request wants to exchange a code or a refresh token that an earlier request has exchanged. Some bundles
+/// read its attributes first. Their flow then ends before the policy that would notice the replay.
+fn is_replay(record: &TokenRecord, state: &FlowState) -> bool {
+    let OAuthTokenStatus::Used(used_by) = &record.status else { return false };
+    let Some(request) = state.message(VariableId::REQUEST) else { return false };
+    let grant_type = if record.kind == OAuthTokenKind::Code { "authorization_code" } else { "refresh_token" };
+    let names_grant = |parameters: &str| pairs::values(parameters, "grant_type").any(|given| given == grant_type);
+    let is_exchange = names_grant(&request.query) || request.form().is_some_and(names_grant);
+    is_exchange && !record.family.is_empty() && *used_by != state.facts.message_id
 }
 
 fn publish_client(step: &str, id: &str, state: &mut FlowState, outside: &impl Outside) -> Result<(), FlowFault> {

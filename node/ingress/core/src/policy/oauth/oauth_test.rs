@@ -73,6 +73,8 @@ impl OAuthSite {
             "<RevokeOAuthV2 name='revoke'/>".to_owned(),
             "<RevokeOAuthV2 name='cascade'><Cascade>true</Cascade></RevokeOAuthV2>".to_owned(),
             format!("<GetOAuthV2Info name='get'>{token}</GetOAuthV2Info>"),
+            "<GetOAuthV2Info name='getCode'><AuthorizationCode/></GetOAuthV2Info>".to_owned(),
+            "<GetOAuthV2Info name='getRefresh'><RefreshToken/></GetOAuthV2Info>".to_owned(),
             format!("<DeleteOAuthV2Info name='delete'>{token}</DeleteOAuthV2Info>"),
             format!(
                 "<SetOAuthV2Info name='set'>{token}<Attributes><Attribute name='tier'>top</Attribute></Attributes>\
@@ -294,6 +296,21 @@ fn a_replayed_refresh_token_revokes_all_tokens_that_came_from_it() {
         }
         assert_eq!(site.refresh(policy, &third)["error"], "invalid_grant");
         assert_eq!(site.outcome("read", &unrelated), "200");
+    }
+}
+
+#[test]
+fn a_replay_counts_if_the_bundle_reads_the_grant_before_the_exchange() {
+    let site = OAuthSite::start();
+    let login = site.ask("token", PASSWORD);
+    let refresh = format!("grant_type=refresh_token&refresh_token={}", text(&login, "refresh_token"));
+    for (reader, issuer, exchange) in [("getCode", "token", site.code("")), ("getRefresh", "refresh", refresh)] {
+        assert_eq!(site.post(reader, &exchange).status, 200);
+        let tokens = site.ask(issuer, &exchange);
+        assert_eq!(site.post(reader, &exchange.replace("grant_type", "hint")).status, 404);
+        assert_eq!(site.outcome("read", &tokens), "200", "a question about it is no second use");
+        assert_eq!(site.post(reader, &exchange).status, 404);
+        assert_eq!(site.outcome("read", &tokens), "401 access_token_not_approved");
     }
 }
 
