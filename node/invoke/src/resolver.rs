@@ -104,12 +104,14 @@ impl AppResolver {
     }
 
     /// The instance of an app. As with Dapr, apps of one machine need not name their namespaces. The ingress must:
-    /// otherwise a route could publish the app of another namespace.
+    /// otherwise a route could publish the app of another namespace. If names have owners, apps must, too: otherwise
+    /// an app of another namespace would get the calls of a stopped app with the same id.
     fn instance_here(&self, name: AppName<'_>, call: &InvokeRequest<'_>) -> Result<CalleeLocation, ResolveError> {
         let (remote, key) = (self.remote.get(), call.key.as_ref());
         let found = self.instance(name, remote, key);
         if let (Err(ResolveError::Unknown), None, Some(remote)) = (&found, name.namespace, remote)
             && call.origin == CallOrigin::App
+            && !self.services(call.origin).is_some_and(ServiceDirectory::has_name_owners)
             && let Some(namespace) = remote.namespace_here(name.app_id)
         {
             return self.instance(AppName { namespace: Some(&namespace), ..name }, Some(remote), key);

@@ -188,6 +188,11 @@ impl ServiceDirectory {
         }
     }
 
+    /// Whether the cluster has `--name-owners`.
+    pub(crate) fn has_name_owners(&self) -> bool {
+        self.registry.names().is_on()
+    }
+
     /// Whether this node has read the registry.
     pub(crate) fn is_loaded(&self) -> bool {
         self.registry.index() > 0

@@ -128,8 +128,14 @@ async fn an_app_gets_neither_the_calls_nor_the_values_of_another_namespace() {
     let public = async |path: &str| request(([127, 0, 0, 1], port).into(), "POST", path).send().await.status;
     eventually(TIMEOUT, "a service of prod is called", async || (public("/stock/login").await == 200).then_some(()))
         .await;
+    let _same_id = release.sidecar("test", "shop").app(&app).ready().await;
+    until_status(&edge, "/v1.0/invoke/shop.test/method/login", 200).await;
     app.forget_calls();
-    tokio::join!(public("/shop/login"), status(&thief, "POST", "/v1.0/invoke/edge.prod/method/login"));
+    tokio::join!(
+        public("/shop/login"),
+        status(&edge, "POST", "/v1.0/invoke/shop/method/login"),
+        status(&thief, "POST", "/v1.0/invoke/edge.prod/method/login"),
+    );
     assert_eq!(app.count("/login"), 0);
 
     app_request(&edge, "POST", VALUES).json(&json!({ "key": "stock", "value": "v" })).send().await.expect(200);
