@@ -118,7 +118,7 @@ impl NameKeeper {
     }
 
     pub(crate) fn on_changes(&self, changes: &[RowChange]) {
-        if changes.iter().any(|change| names::decides_owners(&change.key)) {
+        if changes.iter().any(names::decides_owners) {
             self.changes.send_replace(());
         }
     }

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::keys::{RegistryTable, RowKey};
 use crate::request::SidecarCaller;
+use crate::store::RowChange;
 
 /// The path of the requests of nodes.
 pub const PATH: [&str; 2] = ["internal", "names"];
@@ -158,9 +159,11 @@ impl NameRefusal {
     }
 }
 
-/// Whether a change of this row can change the answer to a claim.
-pub fn decides_owners(key: &[u8]) -> bool {
-    [RegistryTable::NameOwner, RegistryTable::KnownApp].iter().any(|table| key.first() == Some(&(*table as u8)))
+/// Whether this can change the answer to a claim. The row of an app is written often, but only its existence counts.
+pub fn decides_owners(change: &RowChange) -> bool {
+    let table = change.key.first().copied();
+    let comes_or_goes = change.before.is_none() || change.after.is_none();
+    table == Some(RegistryTable::NameOwner as u8) || (table == Some(RegistryTable::KnownApp as u8) && comes_or_goes)
 }
 
 pub fn app_key(namespace: &str, app_id: &str) -> RowKey<()> {

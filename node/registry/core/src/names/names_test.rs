@@ -198,6 +198,18 @@ fn an_app_at_its_limit_of_services_stops_no_other() {
 }
 
 #[test]
+fn nodes_decide_again_after_a_new_app_or_name_but_not_after_a_new_instance() {
+    let client = &mut TestClient::default();
+    let (_, of_start) = client.registry.run(&claim_request(&app("shop"), &Default::default(), 0));
+    assert!(of_start.iter().any(decides_owners));
+    act_as(client, "shop");
+    client.done("POST microservices", &service("stock"));
+    assert!(client.changes.iter().any(decides_owners));
+    client.done("POST microservices/stock/instances", &json!({ "instance": { "hostName": "b" } }));
+    assert!(!client.changes.iter().any(decides_owners));
+}
+
+#[test]
 fn the_list_goes_on_behind_its_cursor() {
     let client = &mut TestClient::default();
     granted(client, "shop", ["a", "b", "c"].map(group));
