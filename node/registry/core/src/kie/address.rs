@@ -23,13 +23,25 @@ pub fn is_for_values(request: &RegistryRequest) -> bool {
 }
 
 /// Whether a request only reads values of the domain `default`. The operator may allow this without an account.
+/// If names have owners, that domain is the namespace of the app that asks.
 pub fn reads_default_values(request: &RegistryRequest) -> bool {
-    request.verb == Some(Verb::Get) && is_for_values(request) && tenant_of(request, "").domain == "default"
+    let open_domain = request.app.as_ref().map_or("default", |app| app.namespace.as_str());
+    request.verb == Some(Verb::Get) && is_for_values(request) && tenant_of(request, "").domain == open_domain
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::request::SidecarCaller;
+
+    #[test]
+    fn the_default_domain_of_an_app_is_its_namespace() {
+        for (domain, is_open) in [("prod", true), ("default", false)] {
+            let mut request = RegistryRequest::internal(Verb::Get, &["v1", "shop", "kie", "kv"], domain, "", 0);
+            request.app = Some(SidecarCaller { namespace: "prod".to_owned(), app_id: "shop".to_owned() });
+            assert_eq!(reads_default_values(&request), is_open, "{domain}");
+        }
+    }
 
     #[test]
     fn only_reads_of_values_in_the_default_domain_can_be_open() {
