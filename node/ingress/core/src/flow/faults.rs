@@ -96,17 +96,12 @@ impl FaultRule {
     }
 }
 
-/// If the budget has ended, this is the fault. In a response flow the client is not its cause.
+/// If the budget has ended, this is the fault. In a response flow the client is not its cause, and must not be told to
+/// try again: the target has acted.
 fn of_budget(state: &FlowState) -> Option<FlowFault> {
-    let error = state.budget.check().err()?;
-    let mut fault = FlowFault::from(error);
-    if !error.is_transient()
-        && state.facts.target.is_some()
-        && state.resolve(VariableId::MESSAGE) == VariableId::RESPONSE
-    {
-        fault.status = StatusCode::BAD_GATEWAY;
-    }
-    Some(fault)
+    let fault = FlowFault::from(state.budget.check().err()?);
+    let has_answer = state.facts.target.is_some() && state.resolve(VariableId::MESSAGE) == VariableId::RESPONSE;
+    Some(if has_answer { FlowFault { status: StatusCode::BAD_GATEWAY, answer: None, ..fault } } else { fault })
 }
 
 /// The fault of a route. If a limit has caused it, it says after how many seconds the client may try again.
