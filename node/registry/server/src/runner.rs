@@ -141,9 +141,13 @@ impl DraftedRequest {
     }
 }
 
-/// Whose share of the compute pool a request takes. A client can name any domain, but not any address.
+/// Whose share of the compute pool a request takes. Clients without a sidecar have one together, so that a few
+/// addresses cannot fill the pool.
 fn compute_user(request: &RegistryRequest) -> String {
-    format!("registry/{}", request.client)
+    request
+        .app
+        .as_ref()
+        .map_or_else(|| "registry".to_owned(), |app| format!("registry/{}/{}", app.namespace, app.app_id))
 }
 
 /// Half of the processors hash passwords at most, so that the others serve everything else.
