@@ -124,7 +124,7 @@ fn xml_rows() -> Vec<PolicyRow> {
     let worst = worst_xml();
     let extract = |path: &str| format!("<XMLPayload><Variable name='v'><XPath>{path}</XPath></Variable></XMLPayload>");
     let search = "<XMLPayload><XPath><Expression>//*</Expression><Pattern>drop</Pattern></XPath></XMLPayload>";
-    let join = format!("<a><c>{}</c><d>{}</d></a>", "<e/>".repeat(90_000), "<b>x</b>".repeat(50_000));
+    let join = format!("<a><c>{}</c><d>{}</d></a>", "<e/>".repeat(70_000), "<b/>".repeat(70_000));
     let repeated = xml("text on each level", nested("<a>", &"x".repeat(1 << 20), "</a>", 99));
     vec![
         row("ExtractVariables", &extract("//c/@id"), &worst),

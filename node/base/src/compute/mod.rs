@@ -210,7 +210,8 @@ impl WorkHost for ComputeJob {
 
     fn reserve(&self, bytes: u64) -> Result<(), OverBudget> {
         let total = self.memory.bytes().saturating_add(bytes);
-        if total > self.memory.limit_at(total) {
+        // The input of the work counts elsewhere. Without room for it, a client would be told to try again in vain.
+        if total > self.memory.limit_at(total) / 6 * 5 {
             return Err(OverBudget::TooLarge);
         }
         self.memory.grow_by(bytes).map_err(|_full| OverBudget::NoMemory)
