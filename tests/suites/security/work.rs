@@ -28,7 +28,7 @@ const WORK_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// These types of policies use variables as they are, or in templates and conditions, which have their rows.
 const PARSE_NO_BODY: &str = "AccessControl AccessEntity BasicAuthentication CORS DeleteOAuthV2Info GetOAuthV2Info \
-    InvalidateCache KeyValueMapOperations LookupCache MessageLogging Quota RevokeOAuthV2 SetOAuthV2Info SpikeArrest \
+    InvalidateCache LookupCache MessageLogging Quota RevokeOAuthV2 SetOAuthV2Info SpikeArrest \
     VerifyAPIKey";
 
 /// For each `b` it counts all of them, for each `b`.
@@ -205,6 +205,17 @@ fn text_rows() -> Vec<PolicyRow> {
         row("DecodeJWT", "<Source>request.content</Source>", &long(401)),
         row("VerifyJWT", &format!("{key}<Source>request.content</Source>"), &long(401)),
         row("GenerateJWT", &format!("{key}<AdditionalClaims ref='request.content'/>"), &long(413)),
+        row(
+            "AssignMessage",
+            &assign("{escapeXML(request.content)}"),
+            &[(text("quotes", "'".repeat(9 << 20)).packed(), 413)],
+        ),
+        row("AssignMessage", &assign("{timeFormatUTC(request.content,'1')}"), &long(413)),
+        row(
+            "KeyValueMapOperations",
+            "<Put><Key><Parameter>k</Parameter></Key><Value ref='request.content'/></Put>",
+            &long(413),
+        ),
         row("HMAC", hmac, &long(200)),
         row("PopulateCache", cached, &long(200)),
         row("ResponseCache", cached, &long(200)),

@@ -22,9 +22,13 @@ impl<'a> ResultMeter<'a> {
         Self { budget, bytes: 0, paid: INLINE_BYTES as u64, memory: Vec::new() }
     }
 
+    pub fn check_size(bytes: u64, budget: &WorkBudget) -> Result<(), OverBudget> {
+        OverBudget::at_most(bytes, LARGEST, "bytes in a result").map_err(|error| budget.fail(error))
+    }
+
     pub fn add(&mut self, bytes: usize) -> Result<(), OverBudget> {
         self.bytes += bytes as u64;
-        OverBudget::at_most(self.bytes, LARGEST, "bytes in a result").map_err(|error| self.budget.fail(error))?;
+        Self::check_size(self.bytes, self.budget)?;
         while self.paid < self.bytes {
             self.budget.spend(self.paid)?;
             self.memory.push(self.budget.hold(self.paid)?);

@@ -12,6 +12,9 @@ use crate::message::HttpMessage;
 use crate::outside::Outside;
 use crate::variable::{FlowState, MASK, VariableId};
 
+/// Bytes. The text of a fault may quote a whole body.
+const LONGEST_TEXT: usize = 4 << 10;
+
 #[derive(Debug, Clone)]
 pub struct FaultRule {
     pub condition: Option<FlowCondition>,
@@ -128,6 +131,7 @@ fn enter(mut fault: FlowFault, state: &mut FlowState) {
     for secret in &state.names().secrets {
         fault.text = fault.text.replace(secret.as_str(), MASK);
     }
+    fault.text.truncate(fault.text.floor_char_boundary(LONGEST_TEXT));
     let category = fault.code.split('.').next().unwrap_or_default();
     let is_step = category == "steps";
     let known = state.names().flow;

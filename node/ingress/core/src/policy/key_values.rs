@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::pin::pin;
 use std::time::Duration;
 
+use callboard_engine::work::OverBudget;
 use futures_util::future::{Either, select};
 
 use super::caches::GivenText;
@@ -89,6 +90,7 @@ impl KeyValueMapPolicy {
         };
         for (parts, action) in &self.operations {
             let parts: Vec<String> = parts.iter().map(|part| part.read(state)).collect();
+            check_size(&parts)?;
             let key = ScopedKey { store: self.store.read(state), scope: self.scope.clone(), key: parts.join("__") };
             let entry = MapEntry { initial: self.initial.get(&key.key).cloned(), key };
             let value = match action {
@@ -106,6 +108,7 @@ impl KeyValueMapPolicy {
                 }
                 MapUse::Put { values, replaces } => {
                     let values: Vec<String> = values.iter().map(|value| value.read(state)).collect();
+                    check_size(&values)?;
                     let known = if *replaces { Ok(None) } else { outside.map_value(&entry).await };
                     if known.map_err(|why| failed("GetVariableFailed", why))?.is_some() {
                         continue;
@@ -118,4 +121,9 @@ impl KeyValueMapPolicy {
         }
         Ok(())
     }
+}
+
+/// The node stores an entry as JSON, which can be six times larger.
+fn check_size(parts: &[String]) -> Result<(), OverBudget> {
+    OverBudget::at_most(parts.iter().map(|part| part.len() as u64).sum(), 1 << 20, "bytes in an entry of a map")
 }

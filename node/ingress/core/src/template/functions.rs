@@ -4,6 +4,7 @@ use std::fmt::Write;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use callboard_engine::work::{OverBudget, WorkBudget, WorkMemory};
 use hmac::{Hmac, Mac};
 use md5::Md5;
 use sha1::Sha1;
@@ -11,6 +12,7 @@ use sha2::{Digest, Sha224, Sha256, Sha384, Sha512};
 
 use super::expression::ExpressionKind;
 use super::java_time;
+use crate::extract::ResultMeter;
 use crate::variable::FlowState;
 use crate::variable::context::{FlowClock, uuid};
 
@@ -104,11 +106,40 @@ impl TemplateFunction {
         allowed.contains(&count)
     }
 
+    /// Pays for a call, and holds the memory for its longest result.
+    fn pay<'a>(self, arguments: impl Iterator<Item = &'a str>, budget: &WorkBudget) -> Result<WorkMemory, OverBudget> {
+        let weight = |text: &str| match self {
+            // An escape has up to six bytes.
+            Self::Escape(_) => {
+                text.len() + 5 * text.matches(|letter| letter < ' ' || "\"'&<>\\".contains(letter)).count()
+            }
+            // Each letter of a pattern can be a field.
+            Self::Time { .. } => 128 * text.len(),
+            Self::Hash { .. }
+            | Self::Hmac(_)
+            | Self::EncodeBase64
+            | Self::DecodeBase64
+            | Self::Upper
+            | Self::Lower
+            | Self::Substring
+            | Self::Uuid
+            | Self::Random
+            | Self::FirstNonNull
+            | Self::Expression(_) => text.len(),
+        };
+        let bytes = arguments.map(weight).sum::<usize>() as u64;
+        ResultMeter::check_size(bytes, budget)?;
+        budget.spend(2 * bytes)?;
+        // A string doubles its capacity while it grows.
+        budget.hold(2 * bytes)
+    }
+
     /// An argument or a result without a value is `None`.
     pub fn call(self, arguments: &[Option<String>], state: &FlowState) -> Option<String> {
         let clock = &*state.clock;
         let argument = |at: usize| arguments.get(at).and_then(Option::as_deref);
         let first = argument(0).unwrap_or_default();
+        let _result = self.pay(arguments.iter().flatten().map(String::as_str), &state.budget).ok()?;
         match self {
             Self::Hash { kind, is_hex } => {
                 let digest = kind.digest(first.as_bytes());
