@@ -25,11 +25,15 @@ pub struct OpenedCallback;
 
 /// Refuses calls that only the node may make. An app without actors may use the paths of actors for itself. Until the app
 /// has named its types, it may host any type, so such a call waits.
-pub(super) async fn refuse_callback(channel: &AppChannel, request: &Parts) -> Result<(), LocalError> {
+pub(super) async fn refuse_callback(
+    channel: &AppChannel,
+    request: &Parts,
+    length: Option<u64>,
+) -> Result<(), LocalError> {
     let Parts { method, uri, headers, .. } = request;
     let path = uri.path();
     let closes_notices = !channel.speaks_grpc() && !headers.contains_key(internal_headers::OPENED);
-    if is_grpc_job(path) || (closes_notices && is_notice(method, uri, headers)) {
+    if is_grpc_job(path) || (closes_notices && is_notice(method, uri, headers, length)) {
         return Err(refusal(path));
     }
     if !is_reserved(path, |_| true) {
@@ -76,12 +80,14 @@ pub fn is_reserved(path: &str, hosts: impl Fn(&str) -> bool) -> bool {
     })
 }
 
-/// Whether an app could read the request as the run of a job, or as the change of a configuration item.
-pub fn is_notice(verb: &Method, uri: &Uri, headers: &HeaderMap) -> bool {
+/// Whether an app could read the request as the run of a job, or as the change of a configuration item. A handler may
+/// take any verb, so each request with a body counts. `length`: that of the body, if it is known.
+pub fn is_notice(verb: &Method, uri: &Uri, headers: &HeaderMap, length: Option<u64>) -> bool {
     let has_path =
         some_reading(uri.path(), |first, rest| matches!((first, rest), ("job", [_]) | ("configuration", [_, ..])));
     let query = uri.query().unwrap_or_default();
-    has_path && (verb == Method::POST || other_verbs(verb.as_str(), headers, query).contains("POST"))
+    has_path
+        && (length != Some(0) || verb == Method::POST || other_verbs(verb.as_str(), headers, query).contains("POST"))
 }
 
 /// Whether this method of an actor is the one by which its node fires a reminder or a timer. The body of a timer names
@@ -105,7 +111,7 @@ mod tests {
     use super::*;
 
     fn is_callback(verb: Method, path: &str) -> bool {
-        is_reserved(path, |kind| kind == "cart") || is_notice(&verb, &path.parse().unwrap(), &HeaderMap::new())
+        is_reserved(path, |kind| kind == "cart") || is_notice(&verb, &path.parse().unwrap(), &HeaderMap::new(), Some(0))
     }
 
     #[test]
@@ -146,6 +152,9 @@ mod tests {
         }
         for path in ["/job/backup", "/configuration/store/key"] {
             assert!(!is_callback(Method::GET, path), "{path}");
+            for length in [Some(2), None] {
+                assert!(is_notice(&Method::PUT, &path.parse().unwrap(), &HeaderMap::new(), length), "{path}");
+            }
             assert!(is_callback(Method::GET, &format!("{path}?_method=post")), "{path}");
         }
         for service in [

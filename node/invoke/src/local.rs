@@ -170,7 +170,7 @@ impl LocalApp {
     async fn admit(&self, mut request: Request<Body>) -> Result<(Option<PipelineRun>, Request<Body>), LocalError> {
         let run = self.channel.pipeline(&mut request);
         let (head, body) = request.into_parts();
-        refuse_callback(&self.channel, &head).await?;
+        refuse_callback(&self.channel, &head, body.known_length()).await?;
         Ok((run, Request::from_parts(head, body)))
     }
 

@@ -334,7 +334,8 @@ impl RequestOutside {
     async fn to_cluster(&self, call: &mut OutboundCall) -> Result<Response<Body>, CallError> {
         let mut request = self.request(&mut call.message)?;
         // An app that no node serves may have these paths, too. The node of an app knows its other callbacks.
-        let is_notice = callbacks::is_notice(request.method(), request.uri(), request.headers());
+        let is_notice =
+            callbacks::is_notice(request.method(), request.uri(), request.headers(), request.body().known_length());
         if callbacks::is_reserved(&call.message.path, |_| true) || (is_notice && !call.opens_callback) {
             return Ok(closed_path());
         }
