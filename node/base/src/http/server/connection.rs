@@ -193,7 +193,8 @@ pub(super) async fn serve_http2<S: ServerStream, H: RequestHandler>(
                 // This code says that the request had no effect (RFC 9113, 8.7).
                 let ((place, _memory), head) = admitted.ok_or(h2::Reason::REFUSED_STREAM)?;
                 let answer = match head {
-                    Ok(request) => handler.handle(request).await,
+                    // The future of a handler has tens of kilobytes. An answer that waits for its client needs none.
+                    Ok(request) => Box::pin(handler.handle(request)).await,
                     Err(refusal) => refusal,
                 };
                 Ok::<_, h2::Error>(serving(answer, in_flight).map(|body| ServedBody { _stream: Some(place), ..body }))
