@@ -144,3 +144,18 @@ async fn the_memory_of_a_script_counts_as_body_memory() {
         eventually(TIMEOUT, "the memory is free again", async || fits().await.then_some(())).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_script_reads_current_values_and_no_refused_write_is_lost() {
+    let folder = TempDir::new().expect("make a folder");
+    let node = evaluating(folder.path(), &[]).await;
+    for (source, status, wanted) in [
+        ("context.getVariable('system.uuid') == context.getVariable('system.uuid')", 200, "false"),
+        ("request.queryParams.a; context.setVariable('request.querystring', 'a=7'); request.queryParams.a", 200, "7"),
+        (r"try { context.setVariable('request.header.a', 'b\r\nc') } catch (error) { 'caught' }", 200, "caught"),
+        ("for (var at = 0; at < 70; at++) context.setVariable('a', 'x'.repeat(1e6))", 500, "more than 64 MiB"),
+    ] {
+        let text = node.post("/long").body(source).send().await.expect(status).text();
+        assert!(text.contains(wanted), "{source}: {text}");
+    }
+}

@@ -107,6 +107,8 @@ fn values_and_failures_cross_to_a_remote_realm_unchanged() {
     } context.session.n = 1";
     run(&mut realm, &host, echo).unwrap();
     assert!(realm.keeps_objects());
+    host.set_variable("a", ScriptValue::Null).unwrap();
+    run(&mut realm, &host, "if (context.getVariable('a')) throw 'a value of the last step'").unwrap();
     for text in ["throw 'no'", "missing()", "httpClient.get('http://a')"] {
         assert_eq!(run(&mut realm, &host, text).unwrap_err().to_string(), failure_of(text));
     }

@@ -4,10 +4,12 @@
 //! them can compare megabytes or multiply huge numbers. Many of its native loops never ask: `slice`, `concat`, `join`,
 //! `reverse`, `shift`, `copyWithin`, `flat` and `sort` of a sparse array, and all searches in strings.
 //!
-//! The two sides take turns, so at most one message is on its way.
+//! A question to the node costs two context switches. So the process remembers answers until the script writes, and it
+//! does not wait for a write that has no invalid values.
 
 use std::borrow::Cow;
 use std::cell::RefCell;
+use std::collections::HashMap;
 use std::io::{self, BufReader, Read, Write};
 use std::rc::Rc;
 
@@ -16,6 +18,10 @@ use crate::host::{ScriptHost, ScriptValue};
 use crate::program::ScriptProgram;
 use crate::realm::{ScriptEngine, ScriptFailure, ScriptRealm};
 use crate::wire::{RealmOrder, RealmReport, RealmWire, unexpected};
+
+/// How many answers a process remembers, and the bytes of the longest text in one.
+const MAX_REMEMBERED: usize = 64;
+const MAX_REMEMBERED_TEXT: usize = 16 << 10;
 
 /// The node's side. To end a script, let the stream fail: the result is [`ScriptFailure::Interrupted`].
 pub struct RemoteRealm<S> {
@@ -38,7 +44,7 @@ impl<S: Read + Write> RemoteRealm<S> {
         self.keeps_objects = false;
         match self.ask(&RealmOrder::Renew)? {
             RealmReport::Ready => Ok(()),
-            RealmReport::Call { .. } | RealmReport::Ended { .. } => Err(unexpected()),
+            RealmReport::Written { .. } | RealmReport::Call { .. } | RealmReport::Ended { .. } => Err(unexpected()),
         }
     }
 
@@ -51,14 +57,21 @@ impl<S: Read + Write> RemoteRealm<S> {
 impl<S: Read + Write> ScriptEngine for RemoteRealm<S> {
     fn run(&mut self, program: &ScriptProgram, host: Rc<dyn ScriptHost>) -> Result<(), ScriptFailure> {
         let mut report = self.ask(&RealmOrder::Run(Cow::Borrowed(program)));
+        // Such a write fails only if the script has written too much. Then all that follows fails, too.
+        let mut written = Ok(());
         loop {
             match report {
+                Ok(RealmReport::Written { name, value }) => {
+                    written = written.and_then(|()| host.set_variable(&name, value));
+                    report = RealmReport::receive(&mut self.stream);
+                }
                 Ok(RealmReport::Call { operation, arguments }) => {
-                    report = self.ask(&RealmOrder::Return(host.call(operation, arguments)));
+                    let result = written.clone().and_then(|()| host.call(operation, arguments));
+                    report = self.ask(&RealmOrder::Return(result));
                 }
                 Ok(RealmReport::Ended { result, keeps_objects }) => {
                     self.keeps_objects = keeps_objects;
-                    return result;
+                    return written.map_err(ScriptFailure::Engine).and(result);
                 }
                 Ok(RealmReport::Ready) | Err(_) => return Err(ScriptFailure::Interrupted),
             }
@@ -76,9 +89,9 @@ impl<S: Read + Write> ScriptEngine for RemoteRealm<S> {
 ///
 /// It returns only when the stream ends or fails, or when there is no memory for a realm.
 pub fn serve_realms(stream: impl Read + Write + 'static) -> io::Result<()> {
-    let node = Rc::new(RemoteFlow(RefCell::new(BufReader::new(stream))));
+    let node = Rc::new(RemoteFlow { stream: RefCell::new(BufReader::new(stream)), answers: RefCell::default() });
     let mut realm: Option<ScriptRealm> = None;
-    let mut order = RealmOrder::receive(&mut *node.0.borrow_mut())?;
+    let mut order = RealmOrder::receive(&mut *node.stream.borrow_mut())?;
     loop {
         let report = match order {
             RealmOrder::Renew => {
@@ -89,6 +102,7 @@ pub fn serve_realms(stream: impl Read + Write + 'static) -> io::Result<()> {
             RealmOrder::Run(program) => {
                 let realm = realm.as_mut().ok_or_else(unexpected)?;
                 let result = realm.run_for(&program, node.clone());
+                node.answers.borrow_mut().clear();
                 RealmReport::Ended { result, keeps_objects: realm.keeps_objects() }
             }
             RealmOrder::Return(_) => return Err(unexpected()),
@@ -98,11 +112,31 @@ pub fn serve_realms(stream: impl Read + Write + 'static) -> io::Result<()> {
 }
 
 /// The flow of a script, at the other end of a stream.
-struct RemoteFlow<S>(RefCell<BufReader<S>>);
+struct RemoteFlow<S> {
+    stream: RefCell<BufReader<S>>,
+    /// What this step has read since its last write, by [`stable_question`].
+    answers: RefCell<HashMap<Vec<String>, ScriptValue>>,
+}
 
 impl<S: Read + Write> RemoteFlow<S> {
+    fn forward(&self, operation: String, mut arguments: Vec<ScriptValue>) -> Result<ScriptValue, String> {
+        let lost = || "the node does not answer".to_owned();
+        // Only a header can refuse a value, and the script may catch that error.
+        if let ("set", [ScriptValue::Text(name), value]) = (operation.as_str(), arguments.as_mut_slice())
+            && !name.contains(".header.")
+        {
+            let report =
+                RealmReport::Written { name: name.clone(), value: std::mem::replace(value, ScriptValue::Null) };
+            return report.send(self.stream.borrow_mut().get_mut()).map(|()| ScriptValue::Null).map_err(|_| lost());
+        }
+        match self.tell(&RealmReport::Call { operation, arguments }) {
+            Ok(RealmOrder::Return(result)) => result,
+            Ok(RealmOrder::Renew | RealmOrder::Run(_)) | Err(_) => Err(lost()),
+        }
+    }
+
     fn tell(&self, report: &RealmReport) -> io::Result<RealmOrder<'static>> {
-        let mut stream = self.0.borrow_mut();
+        let mut stream = self.stream.borrow_mut();
         report.send(stream.get_mut())?;
         RealmOrder::receive(&mut *stream)
     }
@@ -115,9 +149,31 @@ impl<S: Read + Write> ModelHost for RemoteFlow<S> {
     }
 
     fn call(&self, operation: String, arguments: Vec<ScriptValue>) -> Result<ScriptValue, String> {
-        match self.tell(&RealmReport::Call { operation, arguments }) {
-            Ok(RealmOrder::Return(result)) => result,
-            Ok(RealmOrder::Renew | RealmOrder::Run(_)) | Err(_) => Err("the node does not answer".to_owned()),
+        let mut answers = self.answers.borrow_mut();
+        let Some(question) = stable_question(&operation, &arguments) else {
+            answers.clear();
+            return self.forward(operation, arguments);
+        };
+        if let Some(answer) = answers.get(&question) {
+            return Ok(answer.clone());
         }
+        let answer = self.forward(operation, arguments)?;
+        let is_long = matches!(&answer, ScriptValue::Text(text) if text.len() > MAX_REMEMBERED_TEXT);
+        if !is_long && answers.len() < MAX_REMEMBERED {
+            answers.insert(question, answer.clone());
+        }
+        Ok(answer)
     }
+}
+
+/// The words of a call whose answer only the script can change. The variables `system.*` have the time and random ids.
+fn stable_question(operation: &str, arguments: &[ScriptValue]) -> Option<Vec<String>> {
+    use ScriptValue::Text;
+    let words: &[&str] = match (operation, arguments) {
+        ("flow", []) => &[operation],
+        ("get", [Text(name)]) if !name.starts_with("system.") => &[operation, name],
+        ("fields", [Text(message), Text(kind)]) => &[operation, message, kind],
+        _ => return None,
+    };
+    words.iter().map(|word| (word.len() <= MAX_REMEMBERED_TEXT).then(|| (*word).to_owned())).collect()
 }

@@ -15,7 +15,7 @@ const MAX_MESSAGE: u64 = 2 * MAX_MEMORY as u64;
 /// Items of a list.
 const MAX_ITEMS: u32 = 1 << 16;
 
-/// What the node sends. The process answers each order with one [`RealmReport`].
+/// What the node sends. The process answers each order with a [`RealmReport`].
 pub(crate) enum RealmOrder<'a> {
     /// Drop the realm, and make the next one.
     Renew,
@@ -27,8 +27,19 @@ pub(crate) enum RealmOrder<'a> {
 /// What the process sends.
 pub(crate) enum RealmReport {
     Ready,
-    Call { operation: String, arguments: Vec<ScriptValue> },
-    Ended { result: Result<(), ScriptFailure>, keeps_objects: bool },
+    /// A variable gets a value. The script goes on, so a further report follows.
+    Written {
+        name: String,
+        value: ScriptValue,
+    },
+    Call {
+        operation: String,
+        arguments: Vec<ScriptValue>,
+    },
+    Ended {
+        result: Result<(), ScriptFailure>,
+        keeps_objects: bool,
+    },
 }
 
 /// A message, or a part of one.
@@ -91,6 +102,7 @@ impl RealmWire for RealmReport {
         match self {
             Self::Ready => [0].put(out),
             Self::Call { operation, arguments } => put_variant(out, 1, operation).and_then(|()| arguments.put(out)),
+            Self::Written { name, value } => put_variant(out, 3, name).and_then(|()| value.put(out)),
             Self::Ended { result, keeps_objects } => put_variant(out, 2, result).and_then(|()| keeps_objects.put(out)),
         }
     }
@@ -100,6 +112,7 @@ impl RealmWire for RealmReport {
             [0] => Self::Ready,
             [1] => Self::Call { operation: get(input)?, arguments: get(input)? },
             [2] => Self::Ended { result: get(input)?, keeps_objects: get(input)? },
+            [3] => Self::Written { name: get(input)?, value: get(input)? },
             _ => return Err(unexpected()),
         })
     }

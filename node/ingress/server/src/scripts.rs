@@ -35,9 +35,9 @@ use super::outside::RequestOutside;
 /// So many processes are allowed, however small the node is.
 const FEWEST_PROCESSES: usize = 16;
 /// Further processes end when their request does.
-const MAX_IDLE: usize = 32;
+const MAX_IDLE: usize = 16;
 /// So does a process that still has more bytes with its next realm.
-const MAX_IDLE_BYTES: u64 = 8 << 20;
+const MAX_IDLE_BYTES: u64 = 12 << 20;
 const LONGEST_IDLE: Duration = Duration::from_secs(60);
 /// The longest wait for a process and a permit.
 const LONGEST_WAIT: Duration = Duration::from_secs(10);
@@ -74,7 +74,7 @@ impl Default for ScriptPool {
         // Small scripts that wait for a slow server must leave half of the body memory to bodies.
         let by_memory = usize::try_from(HeldMemory::default().limit() / 2 / FRESH_BYTES).unwrap_or(usize::MAX);
         let most = descriptors::budget().scripts.min(by_memory).max(FEWEST_PROCESSES);
-        let shares = PermitShares::reserving(most / 2, most / 8);
+        let shares = PermitShares::reserving(most / 4 * 3, most / 8);
         Self { idle: Arc::default(), processes: Arc::new(Semaphore::new(most)), shares }
     }
 }
@@ -104,8 +104,8 @@ impl ScriptPool {
 
 impl ScriptOutside for RequestOutside {
     async fn run_script(&self, step: ScriptStep) -> Result<(), ScriptFailure> {
-        let ScriptStep { proxy, time_limit, work } = step;
-        let user = format!("proxy/{proxy}");
+        let ScriptStep { time_limit, work } = step;
+        let user = self.user.clone();
         let admission = async {
             let processor = self.ingress.context.tasks.compute().admit(&user);
             if self.script.lock().is_some() {

@@ -13,8 +13,6 @@ pub type ScriptWork = Box<dyn FnOnce(&mut dyn ScriptEngine, Rc<dyn ScriptRunner>
 
 /// One run of a `Javascript` policy.
 pub struct ScriptStep {
-    /// The name of the proxy. Each proxy has its own share of the node's processors.
-    pub proxy: String,
     /// It counts from the start of the script, and includes the waits for calls.
     pub time_limit: Duration,
     /// It blocks its thread.

@@ -13,8 +13,8 @@ use rustix::process::{Signal, set_parent_process_death_signal};
 
 /// The first argument of a process for scripts.
 pub const SUBCOMMAND: &str = "__scripts";
-/// Bytes that a process with an unused realm does not share with others.
-pub(super) const FRESH_BYTES: u64 = 2 << 20;
+/// Bytes that a process with an unused realm does not share with others, roughly.
+pub(super) const FRESH_BYTES: u64 = 4 << 20;
 /// The longest time for the start of a process, or for its next realm.
 const READY_WITHIN: Duration = Duration::from_secs(10);
 

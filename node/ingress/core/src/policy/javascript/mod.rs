@@ -34,7 +34,6 @@ const OF_FLOW: &str = "target.url target.copy.pathsuffix target.copy.queryparams
 
 #[derive(Debug, Clone)]
 pub struct JavascriptPolicy {
-    proxy: String,
     program: Arc<ScriptProgram>,
     time_limit: Duration,
 }
@@ -67,7 +66,7 @@ impl JavascriptPolicy {
         announce(&survey, compiler);
         let time_limit = time_limit(element, compiler)?;
         let program = Arc::new(ScriptProgram { files: files.into_iter().collect::<Option<Vec<_>>>()?, properties });
-        Some(Self { proxy: compiler.owner.trim_end_matches('/').to_owned(), program, time_limit })
+        Some(Self { program, time_limit })
     }
 
     pub async fn run(&self, step: &str, state: &mut FlowState, outside: &impl Outside) -> Result<(), FlowFault> {
@@ -79,7 +78,7 @@ impl JavascriptPolicy {
         let work = Box::new(move |realm: &mut dyn ScriptEngine, runner: Rc<dyn ScriptRunner>| {
             realm.run(&program, Rc::new(FlowHost::new(variables, runner)))
         });
-        let ended = outside.run_script(ScriptStep { proxy: self.proxy.clone(), time_limit, work }).await;
+        let ended = outside.run_script(ScriptStep { time_limit, work }).await;
         std::mem::swap(state, &mut *lent.lock());
         ended.map_err(|failure| {
             let text = format!("Execution of {step} failed with error: {failure}");
