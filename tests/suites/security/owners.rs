@@ -215,7 +215,7 @@ async fn the_state_api_reaches_no_reserved_row_even_without_the_setting() {
         .resource("maps.yaml", &component("@keyValueMaps", "state.redis", json!([])))
         .ready()
         .await;
-    node.get("/v1.0/state/@keyValueMaps/k").send().await.expect(400);
+    node.get("/v1.0/state/@keyValueMaps/k").send().await.expect_error(500, "ERR_STATE_STORE_NOT_CONFIGURED", "");
     for reserved in ["callboard-history", "lock"] {
         let query = format!("?metadata.partitionKey={reserved}");
         let item = json!({ "key": "k", "value": 1, "metadata": { "partitionKey": reserved } });
