@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_base::clock;
-use callboard_base::http::held::HeldMemory;
+use callboard_base::held::HeldMemory;
 use callboard_base::tasks::Tasks;
 use callboard_engine::Instant;
 use callboard_engine::actor::mailbox::TurnRefusal;

@@ -5,9 +5,9 @@
 //!
 //! Values of state and data of events stay text. So no limit applies to what is inside them.
 
+use callboard_base::held::HeldMemory;
 use callboard_base::http::body::Body;
 use callboard_base::http::error::ApiError;
-use callboard_base::http::held::HeldMemory;
 use callboard_engine::work::{OverBudget, REQUEST_STEPS, WorkBudget, WorkMemory};
 use futures_util::future::BoxFuture;
 use http::{Request, Response};

@@ -9,6 +9,7 @@
 //! | [`simulated`] | where the simulation replaces the clock and the sockets |
 //! | [`descriptors`] | how many connections and files each part of the node may have open |
 //! | [`shares`] | how much of a common limit one actor type, app or client gets |
+//! | [`held`] | how much memory all bodies and their trees may hold |
 //! | [`http`] | bodies with limits, the server, the clients, gRPC on top of them, and Dapr's errors |
 //! | [`metrics`] | the page for Prometheus, with Dapr's names |
 //! | [`problems`] | the list to which each part reports what an operator must know |
@@ -23,6 +24,7 @@ pub mod compute;
 pub mod descriptors;
 #[doc(hidden)]
 pub mod fuzzing;
+pub mod held;
 pub mod http;
 pub mod metrics;
 pub mod problems;

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use callboard_base::http::held::{HeldAnswer, HeldMemory};
+use callboard_base::held::{HeldAnswer, HeldMemory};
 use callboard_sidecar::os::own_files::ClosedFiles;
 use callboard_sidecar::policy::resources::FolderBinding;
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, mkdirat, open, openat, renameat, statat, unlinkat};

@@ -7,8 +7,8 @@
 
 use std::collections::BTreeMap;
 
+use callboard_base::held::{HeldAnswer, HeldMemory};
 use callboard_base::http::body::{self, Body};
-use callboard_base::http::held::{HeldAnswer, HeldMemory};
 use callboard_base::http::trace_context::{BAGGAGE, TRACEPARENT, TRACESTATE};
 use callboard_engine::policy::path_readings;
 use callboard_engine::policy::resiliency::retry::FailureKind;

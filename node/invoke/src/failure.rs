@@ -1,9 +1,9 @@
 //! Why a call fails, and what its caller gets.
 
+use callboard_base::held::BodyMemoryFull;
 use callboard_base::http::body::{self, Body};
 use callboard_base::http::client::http1::SendError;
 use callboard_base::http::error::{ApiCode, ApiError};
-use callboard_base::http::held::BodyMemoryFull;
 use callboard_engine::policy::resiliency::retry::FailureKind;
 use callboard_sidecar::app::Error as AppError;
 use callboard_sidecar::policy::executor::{AttemptOutcome, CallFailure};

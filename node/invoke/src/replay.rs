@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
+use callboard_base::held::HeldMemory;
 use callboard_base::http::body::{Body, Error};
-use callboard_base::http::held::HeldMemory;
 use http::HeaderMap;
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use parking_lot::Mutex;

@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use callboard_base::http::held;
+use callboard_base::held;
 use callboard_base::metrics::spec::MetricsSpec;
 use callboard_engine::placement::ring::MAX_WEIGHT;
 use callboard_engine::reminder::missed;

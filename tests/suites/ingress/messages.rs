@@ -196,7 +196,8 @@ async fn the_bodies_that_flows_read_have_one_limit_together() {
     let (server, gate) = (App::plain().await, Arc::new(Gate::closed()));
     server.hold_at("/x", &gate);
     let folder = TempDir::new().expect("make a folder");
-    let read = "<AssignMessage name='Read'><AssignVariable><Name>body</Name><Ref>request.content</Ref></AssignVariable></AssignMessage>";
+    // It keeps no copy of the body, which would count, too.
+    let read = "<AssertCondition name='Read'><Condition>request.content != null</Condition></AssertCondition>";
     let endpoint = format!(
         "<PreFlow><Request><Step><Name>Read</Name></Step></Request></PreFlow>\
          <RouteRule name='r'><URL>http://{}</URL></RouteRule>",

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use callboard_base::http::held::HeldMemory;
+use callboard_base::held::HeldMemory;
 use callboard_base::problems::NodeProblems;
 use callboard_base::telemetry::repeated::RepeatedLine;
 use callboard_engine::actor::handlers::WriteOrigin;

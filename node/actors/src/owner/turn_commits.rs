@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_base::clock;
-use callboard_base::http::held::HeldMemory;
+use callboard_base::held::HeldMemory;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_engine::Instant;
 use callboard_engine::actor::activation::EndReason;

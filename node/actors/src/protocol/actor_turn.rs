@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_base::http::held::HeldMemory;
+use callboard_base::held::HeldMemory;
 use callboard_base::http::trace_context::SpanContext;
 use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 use callboard_engine::Instant;

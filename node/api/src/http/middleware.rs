@@ -11,9 +11,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use callboard_base::clock;
+use callboard_base::held::HeldMemory;
 use callboard_base::http::body::Body;
 use callboard_base::http::error::{ApiCode, text};
-use callboard_base::http::held::HeldMemory;
 use callboard_base::http::observed::ReadFrame;
 use callboard_base::http::server::{OpenCount, ServedAnswer};
 use callboard_base::http::sites::{LinkUse, SiteRules};

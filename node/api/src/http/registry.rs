@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use callboard_base::clock;
+use callboard_base::held::HeldAnswer;
 use callboard_base::http::body::{self, Body};
 use callboard_base::http::compression::{accepts_gzip, gzip};
 use callboard_base::http::error::text;
-use callboard_base::http::held::HeldAnswer;
 use callboard_base::http::server::{RequestHandler, ServedAnswer};
 use callboard_base::http::sites::{LinkUse, SiteRules};
 use callboard_base::metrics::Label;

@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-use crate::http::held::HeldMemory;
+use crate::held::HeldMemory;
 use crate::simulated;
 
 /// So many users can have their whole share at the same time.

@@ -22,7 +22,7 @@ use hyper::body::Incoming;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::held::{BodyMemoryFull, HeldMemory};
+use crate::held::{BodyMemoryFull, HeldMemory};
 
 /// Why a body could not be read to its end.
 #[derive(Debug, thiserror::Error)]

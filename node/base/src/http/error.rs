@@ -18,7 +18,7 @@ use serde::Serialize;
 use super::body::{self, Body};
 use super::grpc::Code as GrpcCode;
 use super::grpc::detail::ErrorDetail;
-use super::held::BodyMemoryFull;
+use crate::held::BodyMemoryFull;
 
 /// The `Retry-After` of errors that do not last long.
 pub const SOON: Duration = Duration::from_secs(1);

@@ -6,7 +6,6 @@ pub mod compression;
 pub mod error;
 pub mod escaping;
 pub mod grpc;
-pub mod held;
 pub mod internal_headers;
 pub mod observed;
 pub mod server;

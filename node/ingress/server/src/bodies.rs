@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use callboard_base::held::HeldMemory;
 use callboard_base::http::body::{self, Body};
 use callboard_base::http::compression::{self, DecodeError};
-use callboard_base::http::held::HeldMemory;
 use callboard_engine::work::{OverBudget, REQUEST_STEPS};
 use callboard_ingress_core::fault::FlowFault;
 use callboard_ingress_core::message::{HttpMessage, MessageContent};

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use callboard_base::compute::lower_priority;
 use callboard_base::descriptors;
-use callboard_base::http::held::HeldMemory;
+use callboard_base::held::HeldMemory;
 use callboard_base::shares::PermitShares;
 use callboard_ingress_core::outside::scripts::{ScriptOutside, ScriptStep};
 use callboard_ingress_script::ScriptFailure;

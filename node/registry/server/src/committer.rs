@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use callboard_base::http::held;
+use callboard_base::held;
 use callboard_machine::registry::{RegistryResponse, RowWrite};
 use callboard_proto::calls as wire;
 use callboard_raft::{ProposeError, RegistryReplica};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_base::http::held::HeldAnswer;
+use callboard_base::held::HeldAnswer;
 use callboard_registry_core::contract::ContractQuestion;
 use callboard_registry_core::kie::track::is_tracked;
 use callboard_registry_core::kie::{is_for_values, reads_default_values};

@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::{Bytes, BytesMut};
+use callboard_base::held::HeldAnswer;
 use callboard_base::http::body::{self, Body};
 use callboard_base::http::client::http1::{HttpExchange, ReadError};
 use callboard_base::http::client::http2::Http2Answer as H2Answer;
-use callboard_base::http::held::HeldAnswer;
 use http_body::{Frame, SizeHint};
 
 use super::{AppChannelInner, AppSlot, Error};

@@ -9,8 +9,8 @@ use callboard_proto::count_fields;
 use prost::{Message, Name};
 
 use super::{Code, GrpcStatus};
+use crate::held::HeldMemory;
 use crate::http::body::{self, Body, CollectPace};
-use crate::http::held::HeldMemory;
 
 /// The number of bytes before a message.
 const HEAD: usize = 5;

@@ -26,10 +26,10 @@ use super::{
     upgrade,
 };
 use crate::clock;
+use crate::held::HeldMemory;
 use crate::http::body;
 use crate::http::client::egress;
 use crate::http::error::text;
-use crate::http::held::HeldMemory;
 use crate::http::{CONNECTION_WINDOW, MAX_HEADERS};
 
 /// The first bytes of an HTTP/2 connection.

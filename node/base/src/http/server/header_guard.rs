@@ -13,7 +13,7 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::connection::PREFACE;
-use crate::http::held::HeldMemory;
+use crate::held::HeldMemory;
 
 /// A block with more fields ends its connection. A proxy can give a message 1,000 headers, and nodes add some.
 const MAX_FIELDS: usize = 1_200;

@@ -4,7 +4,7 @@ use callboard_engine::work::OverBudget;
 
 /// A parser or an evaluator has failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ReadError {
+pub enum DocumentError {
     /// The document or the expression is wrong. The text says how.
     #[error("{0}")]
     Invalid(String),
@@ -13,13 +13,13 @@ pub enum ReadError {
     OverBudget(#[from] OverBudget),
 }
 
-impl ReadError {
+impl DocumentError {
     pub(crate) fn invalid(why: impl ToString) -> Self {
         Self::Invalid(why.to_string())
     }
 }
 
-impl From<String> for ReadError {
+impl From<String> for DocumentError {
     fn from(why: String) -> Self {
         Self::Invalid(why)
     }

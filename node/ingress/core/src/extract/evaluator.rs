@@ -2,7 +2,7 @@
 
 use callboard_engine::work::WorkBudget;
 
-use super::error::ReadError;
+use super::error::DocumentError;
 use super::isolated::{FOUND, INVALID, IsolatedEvaluation, OVER_BUDGET};
 use super::java_regex::JavaRegex;
 use super::json::JsonQuery;
@@ -12,15 +12,15 @@ use super::{limited, xslt};
 /// What the child process does with a request. The request is an evaluation as JSON, and its input.
 pub fn evaluate(request: &[&str]) -> Vec<String> {
     let [evaluation, input] = request else { return Vec::new() };
-    let evaluation = serde_json::from_str::<IsolatedEvaluation>(evaluation).map_err(ReadError::invalid);
+    let evaluation = serde_json::from_str::<IsolatedEvaluation>(evaluation).map_err(DocumentError::invalid);
     match evaluation.and_then(|evaluation| results_of(evaluation, input)) {
         Ok(results) => std::iter::once(FOUND.to_owned()).chain(results).collect(),
-        Err(ReadError::Invalid(why)) => vec![INVALID.to_owned(), why],
-        Err(ReadError::OverBudget(_)) => vec![OVER_BUDGET.to_owned()],
+        Err(DocumentError::Invalid(why)) => vec![INVALID.to_owned(), why],
+        Err(DocumentError::OverBudget(_)) => vec![OVER_BUDGET.to_owned()],
     }
 }
 
-fn results_of(evaluation: IsolatedEvaluation, input: &str) -> Result<Vec<String>, ReadError> {
+fn results_of(evaluation: IsolatedEvaluation, input: &str) -> Result<Vec<String>, DocumentError> {
     let budget = WorkBudget::default();
     let results = match evaluation {
         IsolatedEvaluation::Xslt { sheet, parameters } => vec![xslt::transform_here(&sheet, input, parameters)?],
@@ -28,7 +28,7 @@ fn results_of(evaluation: IsolatedEvaluation, input: &str) -> Result<Vec<String>
             XmlQuery::parse(&expression, &namespaces)?.find_here(&xml::parse(input, &budget)?, wanted)?
         }
         IsolatedEvaluation::JsonPath { path, wanted } => {
-            let document = serde_json::from_str(input).map_err(ReadError::invalid)?;
+            let document = serde_json::from_str(input).map_err(DocumentError::invalid)?;
             JsonQuery::parse(&path)?.find_here(&document, wanted, &budget)?
         }
         IsolatedEvaluation::Search { pattern } => {

@@ -6,7 +6,7 @@
 use callboard_engine::work::{OverBudget, WorkBudget};
 use serde::{Deserialize, Serialize};
 
-use super::error::ReadError;
+use super::error::DocumentError;
 
 /// The first text of an answer says what follows: the results, the text of an error, or nothing.
 pub(super) const FOUND: &str = "found";
@@ -64,12 +64,12 @@ pub(crate) enum JsonResult {
 
 impl IsolatedEvaluation {
     /// The results for `input`. The flow must have left the workers of the node: see `FlowState::checkpoint`.
-    pub fn run(&self, input: &str, budget: &WorkBudget) -> Result<Vec<String>, ReadError> {
-        let evaluation = serde_json::to_string(self).map_err(ReadError::invalid)?;
+    pub fn run(&self, input: &str, budget: &WorkBudget) -> Result<Vec<String>, DocumentError> {
+        let evaluation = serde_json::to_string(self).map_err(DocumentError::invalid)?;
         let mut answer = budget.isolate(&[&evaluation, input])?.into_iter();
         match answer.next().as_deref() {
             Some(FOUND) => Ok(answer.collect()),
-            Some(INVALID) => Err(ReadError::Invalid(answer.collect())),
+            Some(INVALID) => Err(DocumentError::Invalid(answer.collect())),
             Some(_) | None => Err(budget.fail(OverBudget::Steps).into()),
         }
     }

@@ -4,7 +4,7 @@ use callboard_engine::work::{OverBudget, WorkBudget, WorkMemory};
 use serde_json::Value;
 use serde_json_path::JsonPath;
 
-use super::error::ReadError;
+use super::error::DocumentError;
 use super::isolated::{IsolatedEvaluation, JsonResult};
 use super::limited::{self, LimitedText};
 
@@ -23,9 +23,9 @@ pub struct JsonDocument<'a> {
 
 impl<'a> JsonDocument<'a> {
     /// Its queries use the same budget.
-    pub fn parse(text: &'a str, budget: &WorkBudget) -> Result<Self, ReadError> {
+    pub fn parse(text: &'a str, budget: &WorkBudget) -> Result<Self, DocumentError> {
         let memory = budget.hold_json(text.as_bytes())?;
-        let root = serde_json::from_str(text).map_err(ReadError::invalid)?;
+        let root = serde_json::from_str(text).map_err(DocumentError::invalid)?;
         Ok(Self { root, text, budget: budget.clone(), _memory: memory })
     }
 }
@@ -115,7 +115,7 @@ impl JsonQuery {
         self.find(document, wanted).ok()?.pop()
     }
 
-    pub fn find(&self, document: &JsonDocument<'_>, wanted: JsonResult) -> Result<Vec<String>, ReadError> {
+    pub fn find(&self, document: &JsonDocument<'_>, wanted: JsonResult) -> Result<Vec<String>, DocumentError> {
         let JsonDocument { root, text, budget, .. } = document;
         if self.is_costly {
             return IsolatedEvaluation::JsonPath { path: self.text.clone(), wanted }.run(text, budget);

@@ -13,7 +13,7 @@ pub(crate) mod pattern;
 pub mod xml;
 pub(crate) mod xslt;
 
-pub use error::ReadError;
+pub use error::DocumentError;
 pub use evaluator::evaluate;
 pub(crate) use isolated::{JsonResult, XpathType};
 pub(crate) use limited::{LimitedText, ResultMeter};

@@ -6,7 +6,7 @@ use callboard_engine::work::{WorkBudget, WorkMemory};
 use regex::Regex;
 use uppsala::{Document, Parser, XPathEvaluator, XPathValue};
 
-use super::error::ReadError;
+use super::error::DocumentError;
 use super::isolated::{IsolatedEvaluation, XpathType};
 use super::limited;
 use crate::xml_shape::{MAX_DEPTH, XmlShape};
@@ -79,7 +79,7 @@ impl XmlQuery {
         self.find(document, wanted).ok()?.pop()
     }
 
-    pub fn find(&self, document: &XmlDocument<'_>, wanted: XpathType) -> Result<Vec<String>, ReadError> {
+    pub fn find(&self, document: &XmlDocument<'_>, wanted: XpathType) -> Result<Vec<String>, DocumentError> {
         if self.is_costly {
             let Self { expression, namespaces, .. } = self.clone();
             let evaluation = IsolatedEvaluation::XPath { expression, namespaces, wanted };
@@ -90,9 +90,13 @@ impl XmlQuery {
         self.find_here(document, wanted)
     }
 
-    pub(super) fn find_here(&self, document: &XmlDocument<'_>, wanted: XpathType) -> Result<Vec<String>, ReadError> {
+    pub(super) fn find_here(
+        &self,
+        document: &XmlDocument<'_>,
+        wanted: XpathType,
+    ) -> Result<Vec<String>, DocumentError> {
         let tree = &document.tree;
-        let found = self.evaluator.evaluate(tree, tree.root(), &self.expression).map_err(ReadError::invalid)?;
+        let found = self.evaluator.evaluate(tree, tree.root(), &self.expression).map_err(DocumentError::invalid)?;
         if let XPathValue::NodeSet(nodes) = &found {
             if wanted == XpathType::EachText || nodes.is_empty() {
                 let texts = nodes.iter().map(|node| XPathValue::NodeSet(vec![*node]).to_string_value(tree));
@@ -115,10 +119,10 @@ impl XmlQuery {
 /// # Errors
 ///
 /// The text is no XML document, has a DTD, or is over the budget.
-pub fn parse<'a>(text: &'a str, budget: &WorkBudget) -> Result<XmlDocument<'a>, ReadError> {
+pub fn parse<'a>(text: &'a str, budget: &WorkBudget) -> Result<XmlDocument<'a>, DocumentError> {
     let (shape, memory) = XmlShape::paid(text.trim_start(), budget)?;
     let parser = Parser::new().with_max_depth(MAX_DEPTH).with_forbid_dtd(true);
-    let mut tree = parser.parse(shape.text).map_err(ReadError::invalid)?;
+    let mut tree = parser.parse(shape.text).map_err(DocumentError::invalid)?;
     tree.prepare_xpath();
     Ok(XmlDocument { tree, shape, budget: budget.clone(), _memory: memory })
 }
@@ -134,7 +138,8 @@ mod tests {
         for plain in ["/s:a/b[@id='ü']/text()", "//b[2]/@c", "/*[local-name() = \"a\"]//b[last()]"] {
             assert!(!is_costly(plain), "{plain}");
         }
-        for costly in ["//a//a", "//a[b=c]", "//a[..='x']", "//a[/r='x']", "//a/following::a", "concat(/,/)", "//a/.."]
+        for costly in
+            ["//a//a", "//a[b=c]", "//a[..='x']", "//a[/r='x']", "//a/following::a", "concat(/a,/a)", "//a/.."]
         {
             assert!(is_costly(costly), "{costly}");
         }

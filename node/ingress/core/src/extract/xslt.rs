@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use uppsala::xslt::ParameterValue;
 use uppsala::{Document, NodeId, Stylesheet, XSLT_NAMESPACE};
 
-use super::error::ReadError;
+use super::error::DocumentError;
 use super::isolated::IsolatedEvaluation;
 use super::xml;
 use crate::xml_shape::XmlShape;
@@ -34,7 +34,7 @@ const FUNCTIONS: &str = "last position current lang count local-name namespace-u
 pub struct XsltSheet(Arc<str>);
 
 impl XsltSheet {
-    pub fn parse(text: &str) -> Result<Self, ReadError> {
+    pub fn parse(text: &str) -> Result<Self, DocumentError> {
         compile(text).map(|_| Self(text.into()))
     }
 
@@ -44,7 +44,7 @@ impl XsltSheet {
         input: &str,
         parameters: Vec<(String, String)>,
         budget: &WorkBudget,
-    ) -> Result<String, ReadError> {
+    ) -> Result<String, DocumentError> {
         let at_most = |count, limit, what| OverBudget::at_most(count, limit, what).map_err(|error| budget.fail(error));
         at_most(input.len() as u64, MAX_INPUT_BYTES, "bytes for XSL")?;
         let nodes = XmlShape::paid(input.trim_start(), budget)?.0.nodes;
@@ -54,7 +54,11 @@ impl XsltSheet {
     }
 }
 
-pub(super) fn transform_here(sheet: &str, input: &str, parameters: Vec<(String, String)>) -> Result<String, ReadError> {
+pub(super) fn transform_here(
+    sheet: &str,
+    input: &str,
+    parameters: Vec<(String, String)>,
+) -> Result<String, DocumentError> {
     // A process mostly gets the same sheet again.
     static LAST: Mutex<Option<(String, Stylesheet)>> = Mutex::new(None);
     let mut last = LAST.lock();
@@ -64,17 +68,17 @@ pub(super) fn transform_here(sheet: &str, input: &str, parameters: Vec<(String, 
     };
     let values: Vec<_> = parameters.into_iter().map(|(name, value)| (name, ParameterValue::String(value))).collect();
     let document = xml::parse(input, &WorkBudget::default())?;
-    compiled.transform_with_params(&document.tree, &values).map_err(ReadError::invalid)
+    compiled.transform_with_params(&document.tree, &values).map_err(DocumentError::invalid)
 }
 
-fn compile(text: &str) -> Result<Stylesheet, ReadError> {
+fn compile(text: &str) -> Result<Stylesheet, DocumentError> {
     let document = xml::parse(text.trim_start_matches('\u{feff}'), &WorkBudget::default())?.tree;
     for node in document.descendants(document.root()) {
         if let Some(part) = unsupported(&document, node) {
-            return Err(ReadError::Invalid(format!("{part} does not run here")));
+            return Err(DocumentError::Invalid(format!("{part} does not run here")));
         }
     }
-    let sheet = Stylesheet::compile(&document).map_err(ReadError::invalid)?;
+    let sheet = Stylesheet::compile(&document).map_err(DocumentError::invalid)?;
     Ok(sheet.set_max_depth(MAX_DEPTH).set_max_output_bytes(MAX_OUTPUT_BYTES).set_max_result_tree_bytes(MAX_TREE_BYTES))
 }
 
@@ -123,4 +127,14 @@ fn unknown_function(expression: &str) -> Option<&str> {
 
 fn has(list: &str, name: &str) -> bool {
     list.split_whitespace().any(|known| known == name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn operators_and_literals_are_no_functions() {
+        assert_eq!(unknown_function("1-count(a) > 0 and (b = 'key(')"), None);
+    }
 }

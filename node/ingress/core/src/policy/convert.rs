@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
 use crate::extract::json::JsonDocument;
-use crate::extract::{LimitedText, ReadError};
+use crate::extract::{DocumentError, LimitedText};
 use crate::fault::FlowFault;
 use crate::variable::state::HeldKind;
 use crate::variable::{FlowState, VariableId};
@@ -151,7 +151,7 @@ impl ConvertPolicy {
         Ok(())
     }
 
-    fn convert(&self, text: &str, budget: &WorkBudget) -> Result<String, ReadError> {
+    fn convert(&self, text: &str, budget: &WorkBudget) -> Result<String, DocumentError> {
         if self.to_xml {
             return Ok(self.options.to_xml(&JsonDocument::parse(text, budget)?.root, budget)?);
         }

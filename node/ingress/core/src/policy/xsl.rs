@@ -150,6 +150,5 @@ mod tests {
         ] {
             assert!(XsltSheet::parse(&sheet(body)).is_err_and(|why| why.to_string().contains(part)), "{part}");
         }
-        XsltSheet::parse(&sheet(r#"<xsl:if test="1-count(a) > 0 and (b = 'key(')"/>"#)).unwrap();
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use callboard_base::clock;
 use callboard_base::compute::ComputePermit;
 use callboard_base::compute::child::CHECK_EVERY;
-use callboard_base::http::held::HeldMemory;
+use callboard_base::held::HeldMemory;
 use callboard_base::tasks::TaskKind;
 use callboard_ingress_core::message::HttpMessage;
 use callboard_ingress_core::outside::scripts::{ScriptRunner, ScriptWork};

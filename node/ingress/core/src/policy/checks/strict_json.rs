@@ -9,15 +9,15 @@ use std::fmt;
 use callboard_engine::work::WorkBudget;
 use serde::de::{self, Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 
-use crate::extract::ReadError;
+use crate::extract::DocumentError;
 use crate::extract::json::JsonDocument;
 
 /// # Errors
 ///
 /// The text is no JSON, is over the budget, or an object has a name twice.
-pub fn parse<'a>(text: &'a str, budget: &WorkBudget) -> Result<JsonDocument<'a>, ReadError> {
+pub fn parse<'a>(text: &'a str, budget: &WorkBudget) -> Result<JsonDocument<'a>, DocumentError> {
     let document = JsonDocument::parse(text, budget)?;
-    serde_json::from_str::<DistinctNames>(text).map_err(ReadError::invalid)?;
+    serde_json::from_str::<DistinctNames>(text).map_err(DocumentError::invalid)?;
     Ok(document)
 }
 

@@ -10,7 +10,7 @@ use crate::compile::BundleCompiler;
 use crate::extract::java_regex::JavaRegex;
 use crate::extract::json::{JsonDocument, JsonQuery};
 use crate::extract::xml::{self, XmlDocument, XmlQuery};
-use crate::extract::{JsonResult, ReadError, XpathType};
+use crate::extract::{DocumentError, JsonResult, XpathType};
 use crate::fault::FlowFault;
 use crate::message::{HttpMessage, pairs};
 use crate::variable::{FlowState, VariableId};
@@ -101,7 +101,7 @@ impl ThreatPatterns {
     ) -> Result<(), FlowFault> {
         let message = searched.message;
         let budget = &state.budget;
-        let unread = |error: ReadError| failed(step, &error.to_string());
+        let unread = |error: DocumentError| failed(step, &error.to_string());
         match &rule.part {
             SearchedPart::Path => {
                 let decoded = percent_decode_str(&message.path).decode_utf8_lossy().into_owned();
