@@ -6,7 +6,8 @@
 //!   leader. If most disks are slow, nothing moves, because an election needs their syncs and would only stop the calls.
 //! - Where most copies have no room, the owner refuses to store more ([`DiskRoom::is_short_for`]).
 //! - On a full disk, the copies take no more data from other nodes, and get the rest later (`Groups::set_full`). This
-//!   is only so for groups that can store without this copy.
+//!   is only so for groups that can store without this copy. In the others, a copy catches up only as far as its disk
+//!   has room ([`DiskRoom::room_for_backlog`]).
 //! - Where the topics are over their budget on the node of one copy, the owner refuses events for shards with a backlog.
 //!   At the hard limit there, it refuses all events.
 
@@ -79,7 +80,11 @@ impl ShortDiskWatch {
             } else {
                 exhausted_at.filter(|at| now.saturating_since(*at) < SNAPSHOT_PAUSE)
             };
-            self.joined.groups().set_full(RefusedData { entries: spared.collect(), snapshots: exhausted_at.is_some() });
+            self.joined.groups().set_full(RefusedData {
+                entries: spared.collect(),
+                snapshots: exhausted_at.is_some(),
+                backlog_beyond: disk.room_for_backlog().map(Into::into),
+            });
             disk.set_limited(self.limited_groups(&view));
             let pause = disk.check_interval().min(LOOK_AGAIN);
             tokio::select! {

@@ -8,33 +8,46 @@
 //!
 //! A deletion may wait in the log behind refused entries. Then only a snapshot brings it, so snapshots have their own
 //! limit.
+//!
+//! A leader admits new entries only as far as the disks have room. Nothing limits the *backlog* of a replica in that way:
+//! the entries that the group has committed without it. It arrives faster than a node measures its disk, so it is counted.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use callboard_machine::partition::PartitionCommand;
 use callboard_machine::registry::RowWrite;
 use callboard_types::GroupId;
 
 use crate::convert::peer::ReplicaRequest;
-use crate::type_config::{EntryPayload, LogProposal};
+use crate::type_config::{EntryPayload, LogId, LogProposal};
 
 /// About so many bytes of a snapshot are always taken. The snapshot of an emptied partition frees its old rows.
 const SMALL_SNAPSHOT: u64 = 1 << 20;
 
 /// What the replicas of a node do not take. By default they take everything.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub struct RefusedData {
     /// The groups whose replicas take no entries with new data.
     pub entries: BTreeSet<GroupId>,
     /// No partition takes a snapshot of more than about 1 MiB.
     pub snapshots: bool,
+    /// The bytes of backlog that all replicas together may still take. The last message may be larger. `None`: no limit.
+    pub backlog_beyond: Option<AtomicU64>,
 }
 
 impl RefusedData {
-    pub(crate) fn covers(&self, group: GroupId, ask: &ReplicaRequest) -> bool {
+    /// Whether the replica whose log ends with `last` refuses a message of so many `bytes`.
+    pub(crate) fn covers(&self, group: GroupId, last: Option<LogId>, ask: &ReplicaRequest, bytes: u64) -> bool {
         match ask {
             ReplicaRequest::Append { request, .. } => {
-                self.entries.contains(&group) && request.entries.iter().any(|entry| adds(&entry.payload))
+                let is_backlog = |id: LogId| last < Some(id) && Some(id) <= request.leader_commit;
+                let mut entries = request.entries.iter();
+                if self.entries.contains(&group) {
+                    entries.any(|entry| adds(&entry.payload))
+                } else {
+                    entries.any(|entry| is_backlog(entry.log_id) && adds(&entry.payload)) && !self.admit_backlog(bytes)
+                }
             }
             ReplicaRequest::SnapshotChunk { sequence, chunk, .. } => {
                 let so_far = sequence.saturating_add(1).saturating_mul(chunk.len() as u64);
@@ -46,6 +59,12 @@ impl RefusedData {
             | ReplicaRequest::SnapshotBegin { .. }
             | ReplicaRequest::SnapshotEnd { .. } => false,
         }
+    }
+
+    fn admit_backlog(&self, bytes: u64) -> bool {
+        let Some(room) = &self.backlog_beyond else { return true };
+        room.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| (left > 0).then(|| left.saturating_sub(bytes)))
+            .is_ok()
     }
 }
 

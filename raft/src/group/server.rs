@@ -26,7 +26,7 @@ pub async fn receive(inner: &GroupsInner, body: Bytes) -> Result<Bytes, ReceiveE
     };
     let replica = inner.replica(group).filter(|replica| replica.state.replica == to);
     let replica = replica.ok_or(ReceiveError::NotHere { group, replica: to })?;
-    if inner.full.read().covers(group, &ask) {
+    if inner.full.read().covers(group, replica.log.last(), &ask, body.len() as u64) {
         if matches!(ask, ReplicaRequest::SnapshotChunk { .. }) {
             // This frees the room of the earlier chunks.
             replica.incoming.close().await;

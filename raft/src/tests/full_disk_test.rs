@@ -12,7 +12,7 @@ async fn a_replica_on_a_full_disk_takes_deletions_and_gets_the_rest_when_there_i
     cluster.add_learner(P0, 2).await;
     cluster.write(0..2).await;
     cluster.await_keys(2, 0..2).await;
-    cluster.groups(2).set_full(RefusedData { entries: BTreeSet::from([P0]), snapshots: true });
+    cluster.groups(2).set_full(RefusedData { entries: BTreeSet::from([P0]), snapshots: true, backlog_beyond: None });
     let (_, lease) = cluster.claim().await;
     let delete = command(lease.epoch(), actor("tom"), vec![ActorOp::Delete { key: "key-0".to_owned() }]);
     assert_eq!(cluster.partition(1).propose(delete).await.unwrap(), PartitionResponse::Done);
@@ -22,5 +22,17 @@ async fn a_replica_on_a_full_disk_takes_deletions_and_gets_the_rest_when_there_i
     assert_eq!(cluster.has(2, 2..20), 0);
     cluster.groups(2).set_full(RefusedData::default());
     cluster.await_keys(2, 2..20).await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_without_room_for_a_backlog_takes_the_entries_that_wait_for_it() {
+    let mut cluster = Cluster::of_voters(2).await;
+    cluster.write(0..2).await;
+    for node in [1, 2] {
+        cluster.groups(node).set_full(RefusedData { backlog_beyond: Some(0.into()), ..RefusedData::default() });
+    }
+    cluster.write(2..20).await;
+    cluster.await_keys(2, 0..20).await;
     cluster.shutdown().await;
 }

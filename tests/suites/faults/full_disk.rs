@@ -242,3 +242,31 @@ async fn a_node_whose_smaller_disk_has_filled_gets_the_deletions_and_leads_again
     cluster.settled().await;
     assert_all_run(&mut cluster);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make faults"]
+async fn a_full_disk_survives_the_backlog_that_it_is_offered_when_another_node_fails() {
+    if let Some(why) = why_no_disks() {
+        return skip(&why);
+    }
+    let (mut cluster, disks) = on_disks(&[2_048, 2_048, 256]).await;
+    let value = noise();
+    // The third node is behind by more than its reserve, and by less than the logs of the others keep.
+    disks[2].leave(30 << 20);
+    until_problem(cluster.node(2), "disk-full", true).await;
+    let keys = 0..48 * PER_MIB;
+    for key in keys.clone() {
+        until_status(204, "two disks have room", || save(cluster.node(0), key, &value)).await;
+    }
+    let free = disks[2].free();
+    cluster.kill(1);
+    eventually(WITHIN, "the copies begin to catch up", async || (disks[2].free() + (2 << 20) < free).then_some(()))
+        .await;
+    cluster.node_mut(1).restart_ready().await;
+    for key in keys {
+        until_status(200, "a read", || of_key(cluster.node(0), "GET", key)).await;
+    }
+    assert_all_run(&mut cluster);
+    disks[2].make_room();
+    cluster.settled().await;
+}

@@ -152,6 +152,12 @@ impl DiskRoom {
         self.0.space.read().is_some_and(|space| space.free < space.reserve / 4)
     }
 
+    /// The bytes of entries that copies which are behind may take until the next check. They leave 3/8 of the reserve,
+    /// which is one compaction. `None`: the system does not say.
+    pub fn room_for_backlog(&self) -> Option<u64> {
+        self.0.space.read().map(|space| space.free.saturating_sub(space.reserve / 8 * 3) / WRITE_AMPLIFICATION)
+    }
+
     /// Whether a group that this node leads must not store more. There is no room here or on most other nodes, or the
     /// writes in flight may use it up.
     pub fn is_short_for(&self, group: GroupId) -> bool {
