@@ -170,6 +170,15 @@ impl WorkBudget {
         *self.0.error.get_or_init(|| error)
     }
 
+    /// Checks one measure of an input, and ends the budget if it is above its limit.
+    ///
+    /// # Errors
+    ///
+    /// As [`OverBudget::at_most`]. An earlier error of this budget takes its place.
+    pub fn at_most(&self, count: u64, limit: u64, what: &'static str) -> Result<(), OverBudget> {
+        OverBudget::at_most(count, limit, what).map_err(|error| self.fail(error))
+    }
+
     /// Pays for work before it is done.
     ///
     /// # Errors

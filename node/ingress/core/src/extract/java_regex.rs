@@ -136,8 +136,7 @@ impl JavaRegex {
 
 /// Pays for an expression that a request has chosen, before it is compiled.
 pub fn pay_for_pattern(pattern: &str, budget: &WorkBudget) -> Result<(), OverBudget> {
-    OverBudget::at_most(pattern.len() as u64, LONGEST_TEXT as u64, "bytes in an expression")
-        .map_err(|error| budget.fail(error))?;
+    budget.at_most(pattern.len() as u64, LONGEST_TEXT as u64, "bytes in an expression")?;
     budget.spend(COMPILE_STEPS)
 }
 

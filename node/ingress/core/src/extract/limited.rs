@@ -23,7 +23,7 @@ impl<'a> ResultMeter<'a> {
     }
 
     pub fn check_size(bytes: u64, budget: &WorkBudget) -> Result<(), OverBudget> {
-        OverBudget::at_most(bytes, LARGEST, "bytes in a result").map_err(|error| budget.fail(error))
+        budget.at_most(bytes, LARGEST, "bytes in a result")
     }
 
     pub fn add(&mut self, bytes: usize) -> Result<(), OverBudget> {

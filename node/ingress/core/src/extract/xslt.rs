@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use callboard_engine::work::{OverBudget, WorkBudget};
+use callboard_engine::work::WorkBudget;
 use parking_lot::Mutex;
 use uppsala::xslt::ParameterValue;
 use uppsala::{Document, NodeId, Stylesheet, XSLT_NAMESPACE};
@@ -45,10 +45,9 @@ impl XsltSheet {
         parameters: Vec<(String, String)>,
         budget: &WorkBudget,
     ) -> Result<String, DocumentError> {
-        let at_most = |count, limit, what| OverBudget::at_most(count, limit, what).map_err(|error| budget.fail(error));
-        at_most(input.len() as u64, MAX_INPUT_BYTES, "bytes for XSL")?;
+        budget.at_most(input.len() as u64, MAX_INPUT_BYTES, "bytes for XSL")?;
         let nodes = XmlShape::paid(input.trim_start(), budget)?.0.nodes;
-        at_most(nodes, MAX_INPUT_NODES, "XML nodes for XSL")?;
+        budget.at_most(nodes, MAX_INPUT_NODES, "XML nodes for XSL")?;
         let evaluation = IsolatedEvaluation::Xslt { sheet: self.0.to_string(), parameters };
         Ok(evaluation.run(input, budget)?.pop().unwrap_or_default())
     }

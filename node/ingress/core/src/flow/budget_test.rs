@@ -72,3 +72,16 @@ fn an_answer_over_the_budget_is_a_fault_of_the_target() {
     let bundle = TestBundle::of(&[]).with_target(TARGET).dump(&["jsonPath('$.a',response.content)"]);
     assert_eq!(post(&ingress, &bundle, "").status, 502);
 }
+
+#[test]
+fn continue_on_error_does_not_skip_the_limit_of_a_map() {
+    for operation in [
+        "<Put><Key><Parameter>k</Parameter></Key><Value ref='request.content'/></Put>",
+        "<Get assignTo='v'><Key><Parameter ref='request.content'/></Key></Get>",
+    ] {
+        let policy =
+            format!("<KeyValueMapOperations name='M' continueOnError='true'>{operation}</KeyValueMapOperations>");
+        let answer = post(&TestIngress::default(), &TestBundle::of(&[&policy]), &"a".repeat(2 << 20));
+        assert_eq!(answer.status, 413, "{operation}");
+    }
+}

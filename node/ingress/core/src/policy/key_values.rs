@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::pin::pin;
 use std::time::Duration;
 
-use callboard_engine::work::OverBudget;
+use callboard_engine::work::{OverBudget, WorkBudget};
 use futures_util::future::{Either, select};
 
 use super::caches::GivenText;
@@ -90,7 +90,7 @@ impl KeyValueMapPolicy {
         };
         for (parts, action) in &self.operations {
             let parts: Vec<String> = parts.iter().map(|part| part.read(state)).collect();
-            check_size(&parts)?;
+            check_size(&parts, &state.budget)?;
             let key = ScopedKey { store: self.store.read(state), scope: self.scope.clone(), key: parts.join("__") };
             let entry = MapEntry { initial: self.initial.get(&key.key).cloned(), key };
             let value = match action {
@@ -108,7 +108,7 @@ impl KeyValueMapPolicy {
                 }
                 MapUse::Put { values, replaces } => {
                     let values: Vec<String> = values.iter().map(|value| value.read(state)).collect();
-                    check_size(&values)?;
+                    check_size(&values, &state.budget)?;
                     let known = if *replaces { Ok(None) } else { outside.map_value(&entry).await };
                     if known.map_err(|why| failed("GetVariableFailed", why))?.is_some() {
                         continue;
@@ -124,6 +124,6 @@ impl KeyValueMapPolicy {
 }
 
 /// The node stores an entry as JSON, which can be six times larger.
-fn check_size(parts: &[String]) -> Result<(), OverBudget> {
-    OverBudget::at_most(parts.iter().map(|part| part.len() as u64).sum(), 1 << 20, "bytes in an entry of a map")
+fn check_size(parts: &[String], budget: &WorkBudget) -> Result<(), OverBudget> {
+    budget.at_most(parts.iter().map(|part| part.len() as u64).sum(), 1 << 20, "bytes in an entry of a map")
 }

@@ -10,7 +10,6 @@ mod parse;
 
 use std::borrow::Cow;
 
-use callboard_engine::work::OverBudget;
 use expression::FunctionExpression;
 use functions::TemplateFunction;
 pub(crate) use functions::{HashKind, escape_xml, from_hex, hash_named, hex};
@@ -83,9 +82,8 @@ impl MessageTemplate {
         let begins = |pair: &&[u8]| pair[0] == b'{' && (pair[1].is_ascii_alphabetic() || pair[1] == b'_');
         let braces = text.as_bytes().windows(2).filter(begins).count() as u64;
         let bytes = text.len() as u64;
-        let is_short = OverBudget::at_most(bytes, LONGEST_LATE, "bytes in a template");
-        if let Err(error) = is_short.and_then(|()| state.budget.spend(braces * bytes)) {
-            state.budget.fail(error);
+        let is_short = state.budget.at_most(bytes, LONGEST_LATE, "bytes in a template");
+        if is_short.and_then(|()| state.budget.spend(braces * bytes)).is_err() {
             return Self::default();
         }
         let names = state.names();

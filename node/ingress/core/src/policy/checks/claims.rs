@@ -149,7 +149,7 @@ enum ClaimType {
 
 /// A claim becomes a JSON tree, and a request may choose its text.
 fn check_size(text: &str, state: &FlowState) -> Result<(), OverBudget> {
-    OverBudget::at_most(text.len() as u64, 256 << 10, "bytes in a claim").map_err(|error| state.budget.fail(error))
+    state.budget.at_most(text.len() as u64, 256 << 10, "bytes in a claim")
 }
 
 impl ClaimType {
