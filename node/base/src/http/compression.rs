@@ -3,6 +3,7 @@
 use std::io::Read;
 
 use bytes::Bytes;
+use callboard_engine::work::OverBudget;
 use flate2::Compression;
 use flate2::read::{GzEncoder, MultiGzDecoder, ZlibDecoder};
 use http::HeaderMap;
@@ -10,6 +11,8 @@ use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, HeaderValue, VARY};
 
 /// Smaller bodies fit into one packet anyway.
 const MIN_COMPRESSED: usize = 1_400;
+/// So many bytes are unpacked at a time.
+const PIECE: u64 = 64 << 10;
 
 /// Whether a client accepts answers in gzip.
 pub fn accepts_gzip(headers: &HeaderMap) -> bool {
@@ -50,14 +53,23 @@ pub enum DecodeError {
     /// Its coding is neither gzip nor deflate, or it has several.
     #[error("the body has a Content-Encoding other than gzip or deflate")]
     Unsupported,
+    /// The node has no memory for it, or its client has left.
+    #[error(transparent)]
+    Budget(#[from] OverBudget),
 }
 
 /// The body without its compression, and at most `limit` bytes of that. Removes the header that names the compression.
+/// `hold` gets the bytes of each unpacked piece, before the result grows by them.
 ///
 /// # Errors
 ///
 /// See [`DecodeError`].
-pub fn decode(headers: &mut HeaderMap, body: Bytes, limit: u64) -> Result<Bytes, DecodeError> {
+pub fn decode(
+    headers: &mut HeaderMap,
+    body: Bytes,
+    limit: u64,
+    hold: impl FnMut(u64) -> Result<(), OverBudget>,
+) -> Result<Bytes, DecodeError> {
     let values = headers.get_all(CONTENT_ENCODING).iter().map(|value| value.as_bytes().to_ascii_lowercase());
     let named = values.collect::<Vec<_>>().join(&b',');
     let codings = named.split(|byte| *byte == b',').map(<[u8]>::trim_ascii);
@@ -66,18 +78,29 @@ pub fn decode(headers: &mut HeaderMap, body: Bytes, limit: u64) -> Result<Bytes,
     let decoded = match codings[..] {
         _ if body.is_empty() => return Ok(body),
         [] => return Ok(body),
-        [b"gzip" | b"x-gzip"] => read(MultiGzDecoder::new(&*body), limit)?,
-        [b"deflate"] => read(ZlibDecoder::new(&*body), limit)?,
+        [b"gzip" | b"x-gzip"] => read(MultiGzDecoder::new(&*body), limit, hold)?,
+        [b"deflate"] => read(ZlibDecoder::new(&*body), limit, hold)?,
         _ => return Err(DecodeError::Unsupported),
     };
     headers.remove(CONTENT_ENCODING);
     Ok(decoded.into())
 }
 
-fn read(decoder: impl Read, limit: u64) -> Result<Vec<u8>, DecodeError> {
+fn read(
+    mut decoder: impl Read,
+    limit: u64,
+    mut hold: impl FnMut(u64) -> Result<(), OverBudget>,
+) -> Result<Vec<u8>, DecodeError> {
     let mut decoded = Vec::new();
-    decoder.take(limit.saturating_add(1)).read_to_end(&mut decoded).map_err(|_| DecodeError::Damaged)?;
-    if decoded.len() as u64 <= limit { Ok(decoded) } else { Err(DecodeError::TooLarge) }
+    let mut piece = Vec::new();
+    while decoder.by_ref().take(PIECE).read_to_end(&mut piece).map_err(|_| DecodeError::Damaged)? > 0 {
+        if (decoded.len() + piece.len()) as u64 > limit {
+            return Err(DecodeError::TooLarge);
+        }
+        hold(piece.len() as u64)?;
+        decoded.append(&mut piece);
+    }
+    Ok(decoded)
 }
 
 #[cfg(test)]
@@ -87,6 +110,10 @@ mod tests {
     use flate2::write::GzEncoder;
 
     use super::*;
+
+    fn decode(headers: &mut HeaderMap, body: Bytes, limit: u64) -> Result<Bytes, DecodeError> {
+        super::decode(headers, body, limit, |_| Ok(()))
+    }
 
     #[test]
     fn large_bodies_are_compressed_for_clients_that_ask() {
@@ -129,5 +156,19 @@ mod tests {
             let mut headers = codings.iter().map(|name| (CONTENT_ENCODING, name.parse().unwrap())).collect();
             assert_eq!(decode(&mut headers, Bytes::from("x"), 100), Err(DecodeError::Unsupported), "{codings:?}");
         }
+    }
+
+    #[test]
+    fn unpacking_ends_with_the_first_piece_that_gets_no_memory() {
+        let mut headers = HeaderMap::new();
+        let packed = gzip(&mut headers, Bytes::from(vec![b'a'; 1 << 20]));
+        let mut asked = 0;
+        // A decoder that reads on would find that the end is missing.
+        let unpacked = super::decode(&mut headers, packed.slice(..packed.len() - 1), u64::MAX, |bytes| {
+            asked += bytes;
+            if asked > PIECE { Err(OverBudget::NoMemory) } else { Ok(()) }
+        });
+        assert_eq!(unpacked, Err(DecodeError::Budget(OverBudget::NoMemory)));
+        assert_eq!(asked, 2 * PIECE);
     }
 }

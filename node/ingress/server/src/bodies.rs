@@ -93,14 +93,19 @@ impl RequestOutside {
     async fn unpack(&self, packed: Bytes, headers: &mut HeaderMap, limit: u64) -> Result<Bytes, UnreadBody> {
         let mut plain_headers = headers.clone();
         let unpacking = self.compute().run(&self.user, REQUEST_STEPS, move |budget| {
-            let counted = packed.len();
-            let plain = compression::decode(&mut plain_headers, packed, limit)?;
-            let memory = budget.hold(plain.len().saturating_sub(counted) as u64)?;
+            let mut counted = packed.len() as u64;
+            let mut memory = Vec::new();
+            let plain = compression::decode(&mut plain_headers, packed, limit, |bytes| {
+                // The first pieces take over the memory of the packed body.
+                memory.push(budget.hold(bytes.saturating_sub(counted))?);
+                counted = counted.saturating_sub(bytes);
+                Ok(())
+            })?;
             Ok::<_, UnreadBody>((plain, plain_headers, memory))
         });
         let (plain, plain_headers, memory) = unpacking.await??;
         *headers = plain_headers;
-        self.unpacked.lock().push(memory);
+        self.unpacked.lock().extend(memory);
         Ok(plain)
     }
 }
@@ -109,7 +114,7 @@ impl RequestOutside {
 fn of_client(error: UnreadBody) -> FlowFault {
     let refused = |status, code: &str| FlowFault::new(status, format!("protocol.http.{code}"), error.to_string());
     let error = match error {
-        UnreadBody::Budget(error) => return error.into(),
+        UnreadBody::Budget(error) | UnreadBody::Coding(DecodeError::Budget(error)) => return error.into(),
         UnreadBody::Coding(DecodeError::Damaged) => return refused(StatusCode::BAD_REQUEST, "DecompressionFailure"),
         UnreadBody::Coding(DecodeError::Unsupported) => {
             return refused(StatusCode::UNSUPPORTED_MEDIA_TYPE, "UnsupportedEncoding");
@@ -134,7 +139,9 @@ fn of_client(error: UnreadBody) -> FlowFault {
 pub fn of_answer(error: UnreadBody) -> CallError {
     let error = match error {
         UnreadBody::Coding(DecodeError::TooLarge) => body::Error::TooLarge,
-        UnreadBody::Budget(error) => return CallError::Refused(error.to_string()),
+        UnreadBody::Budget(error) | UnreadBody::Coding(DecodeError::Budget(error)) => {
+            return CallError::Refused(error.to_string());
+        }
         UnreadBody::Coding(error) => return CallError::Broken(error.to_string()),
         UnreadBody::Transfer(error) => error,
     };

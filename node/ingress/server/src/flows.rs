@@ -53,7 +53,7 @@ impl RequestOutside {
                 && gzip::offer(&mut response)
                 && is_wanted
             {
-                response = gzip::compressed(response);
+                response = gzip::compressed(response, self.ingress.context.tasks.clone(), self.user.clone());
             }
             return match place {
                 Some(place) => response.map(|body| WatchedBody::holding(body, place)),

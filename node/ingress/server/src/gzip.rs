@@ -1,13 +1,17 @@
 //! Compresses the answers of routes with `compress`. Each part leaves when it arrives, so no body is held in memory.
+//! Large parts are compressed in the compute pool.
 
 use std::io::Write;
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use callboard_base::http::body::{self, Body};
+use callboard_base::tasks::Tasks;
+use callboard_engine::work::INLINE_BYTES;
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use futures_util::stream::{BoxStream, StreamExt, try_unfold};
 use http::header::{ACCEPT_RANGES, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_TYPE, ETAG, HeaderName, HeaderValue, VARY};
 use http::{Response, StatusCode};
 use http_body::{Body as HttpBody, Frame};
@@ -35,7 +39,8 @@ pub fn offer(response: &mut Response<Body>) -> bool {
     is_worth
 }
 
-pub fn compressed(mut response: Response<Body>) -> Response<Body> {
+/// `user` names whose share of the compute pool it takes.
+pub fn compressed(mut response: Response<Body>, tasks: Tasks, user: String) -> Response<Body> {
     let headers = response.headers_mut();
     headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     headers.remove(ACCEPT_RANGES);
@@ -45,32 +50,48 @@ pub fn compressed(mut response: Response<Body>) -> Response<Body> {
         headers.insert(ETAG, weak);
     }
     let encoder = Some(GzEncoder::new(Vec::new(), Compression::fast()));
-    response.map(|body| Body::stream(GzipBody { body, encoder }))
+    response.map(|body| {
+        let parts = try_unfold(GzipPacker { body, encoder, tasks, user }, GzipPacker::next_part);
+        Body::stream(GzipBody(Box::pin(parts)))
+    })
 }
 
-struct GzipBody {
+struct GzipPacker {
     body: Body,
     /// `None`: the body has ended. It writes into memory, which cannot fail.
     encoder: Option<GzEncoder<Vec<u8>>>,
+    tasks: Tasks,
+    user: String,
 }
+
+impl GzipPacker {
+    /// Trailers are dropped, because they may describe the plain bytes.
+    async fn next_part(mut self) -> Result<Option<(Bytes, Self)>, body::Error> {
+        let Some(mut encoder) = self.encoder.take() else { return Ok(None) };
+        let Some(plain) = self.body.next_chunk().await? else {
+            return Ok(Some((Bytes::from(encoder.finish().unwrap_or_default()), self)));
+        };
+        let is_small = plain.len() <= INLINE_BYTES;
+        let pack = move || {
+            let _ = encoder.write_all(&plain).and_then(|()| encoder.flush());
+            encoder
+        };
+        let encoder =
+            if is_small { Ok(pack()) } else { self.tasks.compute().run(&self.user, 0, move |_| pack()).await };
+        let encoder = encoder.map_err(|busy| body::Error::Aborted(busy.to_string()))?;
+        let packed = std::mem::take(self.encoder.insert(encoder).get_mut());
+        Ok(Some((Bytes::from(packed), self)))
+    }
+}
+
+struct GzipBody(BoxStream<'static, Result<Bytes, body::Error>>);
 
 impl HttpBody for GzipBody {
     type Data = Bytes;
     type Error = body::Error;
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, body::Error>>> {
-        let Self { body, encoder } = self.get_mut();
-        let Some(open) = encoder.as_mut() else { return Poll::Ready(None) };
-        let packed = match ready!(Pin::new(body).poll_frame(cx)).map(|frame| frame.map(Frame::into_data)) {
-            Some(Err(error)) => return Poll::Ready(Some(Err(error))),
-            Some(Ok(Ok(data))) => {
-                let _ = open.write_all(&data).and_then(|()| open.flush());
-                std::mem::take(open.get_mut())
-            }
-            // Trailers end a body, too. They are dropped, because they may describe the plain bytes.
-            Some(Ok(Err(_))) | None => encoder.take().and_then(|last| last.finish().ok()).unwrap_or_default(),
-        };
-        Poll::Ready(Some(Ok(Frame::data(Bytes::from(packed)))))
+        self.get_mut().0.poll_next_unpin(cx).map_ok(Frame::data)
     }
 }
 
@@ -84,6 +105,7 @@ mod tests {
     async fn long_texts_are_compressed_and_can_be_unpacked() {
         for (kind, length, is_worth) in [
             ("application/json", 5_000, true),
+            ("application/json", 20_000, true),
             ("application/json", 100, false),
             ("image/png", 5_000, false),
             ("text/event-stream", 5_000, false),
@@ -92,9 +114,23 @@ mod tests {
             let mut response = Response::new(Body::full(plain.clone()));
             response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
             assert_eq!(offer(&mut response), is_worth, "{kind} {length}");
-            let (mut head, body) = compressed(response).into_parts();
+            let (mut head, body) = compressed(response, Tasks::new(), String::new()).into_parts();
             let packed = body.collect(1_000).await.unwrap();
-            assert_eq!(compression::decode(&mut head.headers, packed, 5_000), Ok(plain));
+            assert_eq!(compression::decode(&mut head.headers, packed, 20_000, |_| Ok(())), Ok(plain));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_large_part_needs_a_thread_of_the_pool() {
+        let tasks = Tasks::new();
+        let mut running = Vec::new();
+        while let Ok(permit) = tasks.compute().admit("route").await {
+            running.push(permit);
+        }
+        for (length, is_sent) in [(INLINE_BYTES, true), (INLINE_BYTES + 1, false)] {
+            let plain = Response::new(Body::full(vec![b'a'; length]));
+            let packed = compressed(plain, tasks.clone(), "route".to_owned()).into_body();
+            assert_eq!(packed.collect(1_000).await.is_ok(), is_sent, "{length}");
         }
     }
 }
