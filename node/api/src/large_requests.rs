@@ -8,14 +8,12 @@
 use callboard_base::held::HeldMemory;
 use callboard_base::http::body::Body;
 use callboard_base::http::error::ApiError;
-use callboard_engine::work::{OverBudget, REQUEST_STEPS, WorkBudget, WorkMemory};
+use callboard_engine::work::{LARGE_BODY, OverBudget, REQUEST_STEPS, WorkBudget, WorkMemory};
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
 
 use crate::context::NodeContext;
 
-/// A body of more bytes is large. Reading a smaller one costs little more than the change of threads.
-pub const LARGE_BODY: usize = 32 << 10;
 /// Whose share of the compute pool the requests of this node's app take.
 pub const API_USER: &str = "api";
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::fmt::Debug;
 use std::future::Future;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -17,6 +17,7 @@ use callboard::fuzzing::{
 use callboard_actors::host::activation_journal::ActivationJournal;
 use callboard_actors::protocol::{convert, load, scan};
 use callboard_api::fuzzing::{MAX_PAGE, QueryParameters, bulk, cursor, items, operations, route, transaction};
+use callboard_base::compute::ComputePool;
 use callboard_base::fuzzing::{FRAME, FRAME_HEAD, frames, offers_h2c, opening_length};
 use callboard_base::http::body::Body;
 use callboard_base::http::client::http1::{Http1Pool, OPEN, PoolLimits};
@@ -382,16 +383,17 @@ pub fn app_events(data: &[u8]) {
 pub fn grpc_frames(data: &[u8]) {
     const LIMIT: u64 = 64;
     const HEAD: usize = 5;
+    static POOL: LazyLock<ComputePool> = LazyLock::new(ComputePool::default);
     let mut rest = Bytes::copy_from_slice(data);
     let mut stream = frame::GrpcMessages::new(Body::full(rest.clone()), LIMIT);
     while let Ok(message) = frame::whole(rest.clone(), LIMIT) {
         assert!(message.len() as u64 <= LIMIT && rest[HEAD..].starts_with(&message));
         rest.advance(HEAD + message.len());
         // The stream also decodes each message, so it may find that one is malformed.
-        let next = stream.next::<()>().now_or_never();
+        let next = stream.next::<()>(&POOL, "app").now_or_never();
         assert!(matches!(next, Some(Ok(Some(())) | Err(frame::Error::Malformed(_)))), "{next:?}");
     }
-    let end = stream.next::<()>().now_or_never();
+    let end = stream.next::<()>(&POOL, "app").now_or_never();
     assert!(if rest.is_empty() { matches!(end, Some(Ok(None))) } else { matches!(end, Some(Err(_))) }, "{end:?}");
 }
 

@@ -27,6 +27,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::{streams, unary};
 use crate::context::NodeContext;
+use crate::large_requests::API_USER;
 
 /// How long to wait for the first message.
 const FIRST_WITHIN: Duration = Duration::from_secs(30);
@@ -34,7 +35,8 @@ const FIRST_WITHIN: Duration = Duration::from_secs(30);
 pub async fn subscribe(node: &Arc<NodeContext>, body: Body) -> Response<Body> {
     // Messages have the same limit as the answers of HTTP apps.
     let mut messages = GrpcMessages::new(body, ChannelLimits::of(&node.config).body);
-    let first = match tokio::time::timeout(FIRST_WITHIN, messages.next::<FromApp>()).await {
+    let pool = node.tasks().compute();
+    let first = match tokio::time::timeout(FIRST_WITHIN, messages.next::<FromApp>(pool, API_USER)).await {
         Ok(Ok(first)) => first.and_then(|first| first.request_type),
         Ok(Err(error)) => return unary::ended(error.into()),
         Err(_) => return unary::ended(GrpcStatus::new(Code::DeadlineExceeded, "the initial request did not come")),
@@ -42,11 +44,12 @@ pub async fn subscribe(node: &Arc<NodeContext>, body: Body) -> Response<Body> {
     let Some(RequestType::InitialRequest(initial)) = first else {
         return unary::ended(GrpcStatus::new(Code::InvalidArgument, "the first message must be the initial request"));
     };
-    let types = match hosted(&initial) {
-        Ok(types) => types,
-        Err(error) => return unary::ended(GrpcStatus::new(Code::InvalidArgument, error.to_string())),
+    let (types, entities) = match pool.run(API_USER, 0, move |_| (hosted(&initial), initial.entities)).await {
+        Ok((Ok(types), entities)) => (types, entities),
+        Ok((Err(error), _)) => return unary::ended(GrpcStatus::new(Code::InvalidArgument, error.to_string())),
+        Err(busy) => return unary::refused(busy.into()),
     };
-    tracing::info!(types = ?initial.entities, "the app hosts actors over a stream");
+    tracing::info!(types = ?entities, "the app hosts actors over a stream");
     for warning in &types.warnings {
         tracing::warn!("the app's initial request: {warning}");
     }
@@ -54,11 +57,12 @@ pub async fn subscribe(node: &Arc<NodeContext>, body: Body) -> Response<Body> {
         Ok(open) => open,
         Err(error) => return unary::ended(GrpcStatus::new(Code::FailedPrecondition, error.to_string())),
     };
+    let mut messages = messages.uncounted();
     let tasks = node.tasks().clone();
     node.tasks().spawn(TaskKind::Work, "actor-events", async move {
         let taking = async {
             loop {
-                match messages.next().await {
+                match messages.next(tasks.compute(), API_USER).await {
                     Ok(Some(message)) => answers.take(message),
                     Ok(None) => break,
                     Err(error) => {

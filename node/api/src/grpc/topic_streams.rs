@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_base::compute::ComputePool;
 use callboard_base::http::body::Body;
 use callboard_base::http::grpc::frame::GrpcMessages;
 use callboard_base::http::grpc::{Code, GrpcStatus};
@@ -33,14 +34,15 @@ const FIRST_WITHIN: Duration = Duration::from_secs(30);
 
 pub async fn subscribe(node: &Arc<NodeContext>, limit: u64, body: Body) -> Response<Body> {
     let mut messages = GrpcMessages::new(body, limit);
-    let first = match tokio::time::timeout(FIRST_WITHIN, messages.next::<FromApp>()).await {
+    let pool = node.tasks().compute();
+    let first = match tokio::time::timeout(FIRST_WITHIN, messages.next::<FromApp>(pool, API_USER)).await {
         Ok(Ok(first)) => first.and_then(|first| first.subscribe_topic_events_request_type),
         Ok(Err(error)) => return unary::ended(error.into()),
         Err(_) => return unary::ended(GrpcStatus::new(Code::DeadlineExceeded, "the initial request did not come")),
     };
     let subscription = match first {
         Some(Said::InitialRequest(initial)) => {
-            match node.tasks().compute().run(API_USER, REQUEST_STEPS, |budget| read(initial, budget)).await {
+            match pool.run(API_USER, REQUEST_STEPS, |budget| read(initial, budget)).await {
                 Ok(subscription) => subscription,
                 Err(busy) => return unary::refused(busy.into()),
             }
@@ -68,11 +70,12 @@ pub async fn subscribe(node: &Arc<NodeContext>, limit: u64, body: Body) -> Respo
         }
     };
     let (end, ended) = oneshot::channel::<GrpcStatus>();
+    let tasks = node.tasks().clone();
     node.tasks().spawn(TaskKind::Work, "topic-events", async move {
         let status = tokio::select! {
             biased;
             () = opened.ended() => streams::node_ends(),
-            status = take_answers(&opened, &mut messages) => status,
+            status = take_answers(&opened, &mut messages, tasks.compute()) => status,
         };
         // The app may have left.
         let _ = end.send(status);
@@ -102,9 +105,9 @@ fn read(initial: Initial, budget: &WorkBudget) -> Result<TopicSubscription, Grpc
 }
 
 /// Returns the status with which the stream ends.
-async fn take_answers(opened: &StreamingSubscription, messages: &mut GrpcMessages) -> GrpcStatus {
+async fn take_answers(opened: &StreamingSubscription, messages: &mut GrpcMessages, pool: &ComputePool) -> GrpcStatus {
     loop {
-        match messages.next::<FromApp>().await {
+        match messages.next::<FromApp>(pool, API_USER).await {
             Ok(Some(message)) => match message.subscribe_topic_events_request_type {
                 Some(Said::EventProcessed(answer)) => opened.processed(&answer),
                 Some(Said::InitialRequest(_)) => {

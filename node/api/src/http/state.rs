@@ -7,6 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use callboard_base::http::body::Body;
 use callboard_base::http::error::{ApiCode, ApiError, json as json_answer, no_content};
 use callboard_engine::parse::json;
+use callboard_engine::work::LARGE_BODY;
 use callboard_proto::dapr::common::{Etag, StateItem};
 use http::header::{ETAG, HeaderValue, IF_MATCH};
 use http::{HeaderMap, Request, Response};
@@ -17,7 +18,7 @@ use super::TTL_EXPIRES;
 use super::query::QueryParameters;
 use super::route::{StateCall, StateRoute};
 use crate::context::NodeContext;
-use crate::large_requests::{LARGE_BODY, begin_in_pool, hold_copies};
+use crate::large_requests::{begin_in_pool, hold_copies};
 use crate::operations::state as api;
 use crate::operations::state::{BulkItem, FoundValue, RequestMetadata};
 

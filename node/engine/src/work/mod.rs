@@ -20,6 +20,8 @@ pub use json::{JsonShape, RESERVED_MEMBER, parse_json};
 
 /// Work that is linear in an input of so many bytes may run on the thread that has the input.
 pub const INLINE_BYTES: usize = 8 << 10;
+/// A body or a message of an app is large above so many bytes. A smaller one costs little more than the change of threads.
+pub const LARGE_BODY: usize = 32 << 10;
 /// Work of so many steps may run on the thread that has the input. They take about a millisecond at most.
 pub const INLINE_STEPS: u64 = 1 << 17;
 /// The steps for one node of a tree. One step is about the work of reading one byte: a few nanoseconds.

@@ -4,11 +4,12 @@
 //! Source: "gRPC over HTTP2", the rule `Length-Prefixed-Message`.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use callboard_engine::work::{INLINE_BYTES, OverBudget};
+use callboard_engine::work::{INLINE_BYTES, LARGE_BODY, OverBudget};
 use callboard_proto::count_fields;
 use prost::{Message, Name};
 
 use super::{Code, GrpcStatus};
+use crate::compute::ComputePool;
 use crate::held::HeldMemory;
 use crate::http::body::{self, Body, CollectPace};
 
@@ -111,23 +112,44 @@ pub struct GrpcMessages {
     read: BytesMut,
     /// The largest message in bytes.
     limit: u64,
+    /// Counts a large message while it arrives. `None`: see [`uncounted`](Self::uncounted).
+    memory: Option<HeldMemory>,
 }
 
 impl GrpcMessages {
     /// `limit` is the largest message in bytes. The stream as a whole has no limit.
     pub fn new(body: Body, limit: u64) -> Self {
-        Self { body, read: BytesMut::new(), limit }
+        Self { body, read: BytesMut::new(), limit, memory: Some(HeldMemory::default()) }
     }
 
-    /// The next message, without a time limit. `None` at the end of the stream.
+    /// For the stream with the answers of an app. It must not end because the requests have filled the body memory.
+    #[must_use]
+    pub fn uncounted(self) -> Self {
+        Self { memory: None, ..self }
+    }
+
+    /// The next message, without a time limit. `None` at the end of the stream. A large one is decoded in `pool`,
+    /// in the share of `user`.
     ///
     /// # Errors
     ///
-    /// The message is too large, compressed, incomplete or malformed, or the body fails.
-    pub async fn next<M: Name + Default>(&mut self) -> Result<Option<M>, Error> {
+    /// The message is too large, compressed, incomplete or malformed, it gets no memory or no thread, or the body fails.
+    pub async fn next<M: Name + Default + 'static>(
+        &mut self,
+        pool: &ComputePool,
+        user: &str,
+    ) -> Result<Option<M>, Error> {
         loop {
+            if let Some(memory) = &self.memory {
+                memory.resize(self.read.len().saturating_sub(LARGE_BODY) as u64).map_err(body::Error::from)?;
+            }
             if let Some(message) = take(&mut self.read, self.limit)? {
-                return Ok(Some(decode(message)?.0));
+                if message.len() <= LARGE_BODY {
+                    return Ok(Some(decode(message)?.0));
+                }
+                // The rest would keep the large buffer for as long as the stream lasts.
+                self.read = BytesMut::from(&self.read[..]);
+                return Ok(Some(pool.run(user, 0, move |_| decode::<M>(message)).await??.0));
             }
             match self.body.next_chunk().await? {
                 Some(chunk) => self.read.extend_from_slice(&chunk),
@@ -261,12 +283,13 @@ mod tests {
     #[tokio::test]
     async fn messages_come_one_after_the_other_and_then_the_end() {
         let bytes: Vec<u8> = ["a", "", "ccc"].iter().flat_map(|value| put(&pair(value))).collect();
+        let pool = ComputePool::default();
         for size in [1, 7, 100] {
             let mut messages = GrpcMessages::new(in_pieces(bytes.clone().into(), size).await, 100);
             for value in ["a", "", "ccc"] {
-                assert_eq!(messages.next::<Pair>().await.unwrap(), Some(pair(value)));
+                assert_eq!(messages.next::<Pair>(&pool, "app").await.unwrap(), Some(pair(value)));
             }
-            assert!(messages.next::<Pair>().await.unwrap().is_none());
+            assert!(messages.next::<Pair>(&pool, "app").await.unwrap().is_none());
         }
     }
 
@@ -289,6 +312,31 @@ mod tests {
             (Bytes::from_static(b"\0\0\0\0\x01\xff"), Code::Internal),
         ] {
             assert_eq!(one_pair(Body::full(bytes.clone()), 100).await.unwrap_err().code(), code, "{bytes:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_large_message_of_a_stream_counts_until_the_next_one_is_read() {
+        let pool = ComputePool::default();
+        let sent = [pair(&"x".repeat(2 * LARGE_BODY)), pair("small")];
+        let bytes: Vec<u8> = sent.iter().flat_map(put).collect();
+        let mut messages = GrpcMessages::new(in_pieces(bytes.into(), 1_000).await, u64::MAX);
+        for (message, counts) in sent.into_iter().zip([true, false]) {
+            assert_eq!(messages.next::<Pair>(&pool, "app").await.unwrap(), Some(message));
+            assert_eq!(messages.memory.as_ref().unwrap().bytes() > 0, counts);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_large_message_of_a_stream_needs_a_thread_of_the_pool() {
+        let pool = ComputePool::default();
+        let mut running = Vec::new();
+        while let Ok(permit) = pool.admit("app").await {
+            running.push(permit);
+        }
+        for (length, refusal) in [(100, None), (LARGE_BODY, Some(Code::Unavailable))] {
+            let mut messages = GrpcMessages::new(Body::full(put(&pair(&"x".repeat(length)))), u64::MAX);
+            assert_eq!(messages.next::<Pair>(&pool, "app").await.err().map(|error| error.code()), refusal);
         }
     }
 }
