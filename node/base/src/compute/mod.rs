@@ -3,6 +3,7 @@
 //! The workers carry Raft and all requests, so they must never compute for long. The threads of the pool have a lower
 //! priority. One user, which is a proxy or an app, gets as many of them as the machine has processors. The pool has
 //! four times as many, and hands them out in the order of arrival. So the backlog of one user delays no other.
+//! If several users hold all of them, each user can still get one of the spare threads.
 //!
 //! Work has a [`WorkBudget`]. Its memory counts as body memory, and its budget ends when its caller leaves. It keeps
 //! its thread and its memory until it has really ended.
@@ -28,6 +29,8 @@ use crate::simulated;
 
 /// So many users can have their whole share at the same time.
 const FULL_SHARES: usize = 4;
+/// Threads beyond the full shares. One user gets at most one of them.
+const SPARE_THREADS: usize = 16;
 /// The longest wait for a thread. The limits on requests and on body memory bound what waits.
 const LONGEST_WAIT: Duration = Duration::from_secs(10);
 /// Bytes. Parsers and evaluators recurse up to their limits of depth.
@@ -56,16 +59,25 @@ pub fn lower_priority() {
 #[derive(Debug)]
 pub struct ComputePool {
     all: Arc<Semaphore>,
-    users: Mutex<HashMap<String, Arc<Semaphore>>>,
+    spare: Arc<Semaphore>,
+    users: Mutex<HashMap<String, ComputeShare>>,
     /// The permits of one user.
     share: usize,
+}
+
+/// What one user may take.
+#[derive(Debug, Clone)]
+struct ComputeShare {
+    threads: Arc<Semaphore>,
+    spare: Arc<Semaphore>,
 }
 
 /// The right to compute on one thread, until this is dropped.
 #[derive(Debug)]
 pub struct ComputePermit {
     _of_user: OwnedSemaphorePermit,
-    _of_all: OwnedSemaphorePermit,
+    _of_pool: OwnedSemaphorePermit,
+    _spare_of_user: Option<OwnedSemaphorePermit>,
 }
 
 impl Default for ComputePool {
@@ -76,7 +88,12 @@ impl Default for ComputePool {
 
 impl ComputePool {
     fn with_share(share: usize) -> Self {
-        Self { all: Arc::new(Semaphore::new(share * FULL_SHARES)), users: Mutex::default(), share }
+        Self {
+            all: Arc::new(Semaphore::new(share * FULL_SHARES)),
+            spare: Arc::new(Semaphore::new(SPARE_THREADS)),
+            users: Mutex::default(),
+            share,
+        }
     }
 
     /// Runs `work` in the pool with a budget of `steps`. `user` names whose share it takes, such as `app/shop`.
@@ -136,22 +153,31 @@ impl ComputePool {
     ///
     /// [`OverBudget::Busy`] after ten seconds.
     pub async fn admit(&self, user: &str) -> Result<ComputePermit, OverBudget> {
-        let waiting = async {
-            // In this order, so that no user has more than its share in the common queue.
-            let of_user = self.share_of(user).acquire_owned().await.ok()?;
-            Some(ComputePermit { _of_user: of_user, _of_all: self.all.clone().acquire_owned().await.ok()? })
-        };
-        tokio::time::timeout(LONGEST_WAIT, waiting).await.ok().flatten().ok_or(OverBudget::Busy)
+        tokio::time::timeout(LONGEST_WAIT, self.turn_of(user)).await.ok().flatten().ok_or(OverBudget::Busy)
     }
 
-    fn share_of(&self, user: &str) -> Arc<Semaphore> {
+    /// The permits of the user come first, so that no user has more than its share in a common queue.
+    async fn turn_of(&self, user: &str) -> Option<ComputePermit> {
+        let ComputeShare { threads, spare } = self.share_of(user);
+        let of_user = threads.acquire_owned().await.ok()?;
+        let spare_thread = async { (spare.acquire_owned().await.ok(), self.spare.clone().acquire_owned().await) };
+        let (spare_of_user, of_pool) = tokio::select! {
+            biased;
+            of_pool = self.all.clone().acquire_owned() => (None, of_pool),
+            permits = spare_thread => permits,
+        };
+        Some(ComputePermit { _of_user: of_user, _of_pool: of_pool.ok()?, _spare_of_user: spare_of_user })
+    }
+
+    fn share_of(&self, user: &str) -> ComputeShare {
         let mut users = self.users.lock();
         if let Some(share) = users.get(user) {
             return share.clone();
         }
         // Work that runs or waits holds the semaphore of its user.
-        users.retain(|_, share| Arc::strong_count(share) > 1);
-        users.entry(user.to_owned()).or_insert_with(|| Arc::new(Semaphore::new(self.share))).clone()
+        users.retain(|_, share| Arc::strong_count(&share.threads) > 1);
+        let share = ComputeShare { threads: Arc::new(Semaphore::new(self.share)), spare: Arc::new(Semaphore::new(1)) };
+        users.entry(user.to_owned()).or_insert(share).clone()
     }
 }
 
@@ -291,5 +317,19 @@ mod tests {
         let pool = ComputePool::with_share(1);
         let _running = pool.admit("a").await.unwrap();
         assert_eq!(pool.run("a", 0, |_| ()).await, Err(OverBudget::Busy));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_user_gets_one_thread_while_others_hold_all_full_shares() {
+        let pool = ComputePool::with_share(2);
+        let mut running = Vec::new();
+        let threads = [2; FULL_SHARES].into_iter().chain([1; SPARE_THREADS]).chain([0]);
+        for (user, expected) in threads.enumerate() {
+            let before = running.len();
+            while let Ok(permit) = pool.admit(&user.to_string()).await {
+                running.push(permit);
+            }
+            assert_eq!(running.len() - before, expected, "user {user}");
+        }
     }
 }
