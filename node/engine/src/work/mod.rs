@@ -110,6 +110,7 @@ pub struct WorkBudget(Arc<WorkAccount>);
 
 #[derive(Debug)]
 struct WorkAccount {
+    steps: u64,
     steps_left: AtomicU64,
     error: OnceLock<OverBudget>,
     host: Option<Arc<dyn WorkHost>>,
@@ -133,7 +134,7 @@ impl Default for WorkBudget {
 impl WorkBudget {
     /// Without a host, the work stays on its thread, and its memory does not count.
     pub fn new(steps: u64, host: Option<Arc<dyn WorkHost>>) -> Self {
-        Self(Arc::new(WorkAccount { steps_left: AtomicU64::new(steps), error: OnceLock::new(), host }))
+        Self(Arc::new(WorkAccount { steps, steps_left: AtomicU64::new(steps), error: OnceLock::new(), host }))
     }
 
     /// Tries `work` on this thread with [`INLINE_STEPS`]. `None`: it must run again in the compute pool, so it must have
@@ -153,6 +154,11 @@ impl WorkBudget {
     /// How many steps [`spend`](Self::spend) still grants.
     pub fn steps_left(&self) -> u64 {
         self.0.steps_left.load(Ordering::Relaxed)
+    }
+
+    /// How many steps [`spend`](Self::spend) has granted.
+    pub fn steps_spent(&self) -> u64 {
+        self.0.steps - self.steps_left()
     }
 
     /// Whether the work may go on, and its results so far are complete.

@@ -26,6 +26,8 @@ const MAX_CACHED: usize = 16;
 const BYTE_STEPS: usize = 16;
 /// A longer text is searched in a child process. A message that stays on a worker is shorter, also after decoding.
 const SMALL_SEARCH: usize = 4 * INLINE_BYTES;
+/// An expression with a higher [`expanded_length`] is costly: a search may try each part of it for each byte.
+const SMALL_EXPRESSION: usize = 128;
 /// A replacement whose worst case reads and writes more bytes runs in a child process.
 const SMALL_REPLACEMENT: usize = 1 << 20;
 /// The steps of a budget to compile an expression that a request has chosen.
@@ -68,12 +70,16 @@ impl JavaRegex {
 
     /// Whether a search can take long even in a short text.
     pub fn is_costly(&self) -> bool {
+        self.backtracks() || expanded_length(&self.pattern()) > SMALL_EXPRESSION
+    }
+
+    fn backtracks(&self) -> bool {
         matches!(self, Self::Backtracking(_))
     }
 
     /// Whether a part of the text matches. The caller must not take an error for "no match".
     pub fn is_match(&self, text: &str, budget: &WorkBudget) -> Result<bool, OverBudget> {
-        if text.len() > SMALL_SEARCH && !self.is_costly() {
+        if text.len() > SMALL_SEARCH && !self.backtracks() {
             let found = IsolatedEvaluation::Search { pattern: self.pattern() }.run(text, budget);
             return found.map(|found| !found.is_empty()).map_err(|_| budget.fail(OverBudget::Steps));
         }
@@ -92,7 +98,7 @@ impl JavaRegex {
     pub fn replace(&self, text: &str, count: usize, with: &str, budget: &WorkBudget) -> Result<String, OverBudget> {
         // Each position can have a match, whose search reads the rest of the text.
         let worst = (text.len() + 1).saturating_mul(text.len() + with.len());
-        if worst > SMALL_REPLACEMENT || self.is_costly() {
+        if worst > SMALL_REPLACEMENT || self.backtracks() {
             let evaluation = IsolatedEvaluation::Replace { pattern: self.pattern(), count, with: with.to_owned() };
             return evaluation.run(text, budget).map(String::from_iter).map_err(|_| budget.fail(OverBudget::Steps));
         }
@@ -140,6 +146,14 @@ pub fn pay_for_pattern(pattern: &str, budget: &WorkBudget) -> Result<(), OverBud
     budget.spend(COMPILE_STEPS)
 }
 
+/// An upper bound for the bytes of a pattern in which repetitions such as `{2,50}` are written out.
+fn expanded_length(pattern: &str) -> usize {
+    let bounds = pattern.split('{').skip(1).filter_map(|rest| Some(rest.split_once('}')?.0));
+    let counts =
+        bounds.filter_map(|bounds| bounds.split(',').filter_map(|count| count.trim().parse::<usize>().ok()).max());
+    counts.fold(pattern.len(), |length, count| length.saturating_mul(count.max(1)))
+}
+
 fn short(text: &str) -> Result<&str, OverBudget> {
     OverBudget::at_most(text.len() as u64, LONGEST_TEXT as u64, "bytes for a pattern that backtracks").map(|()| text)
 }
@@ -165,6 +179,13 @@ mod tests {
             let text = |end: &str| "a".repeat(length) + end;
             assert_eq!(["b", "c"].map(|end| regex.is_match(&text(end), &budget())), [Ok(true), Ok(false)]);
             assert_eq!(regex.replace(&text("b"), 0, "c", &budget()), Ok(text("c")));
+        }
+    }
+
+    #[test]
+    fn long_repetitions_are_costly_without_backtracking() {
+        for (pattern, is_costly) in [(r"/v\d{1,2}/.*", false), ("a.{0,200}c", true), ("a{0}(.{9}){9,}", true)] {
+            assert_eq!(JavaRegex::new(pattern).unwrap().is_costly(), is_costly, "{pattern}");
         }
     }
 }

@@ -35,8 +35,10 @@ pub struct JsonQuery {
     /// As the bundle writes it.
     text: String,
     path: JsonPath,
-    /// It may visit a value many times, so its cost is not known in advance.
+    /// It can take long even in a small document.
     pub is_costly: bool,
+    /// It may visit a value many times, so its cost is not known in advance.
+    is_isolated: bool,
     /// It can find one value at most.
     is_definite: bool,
     /// The path ends with `length()`: the result is the number of items, members or characters.
@@ -98,12 +100,13 @@ impl JsonQuery {
             ));
         }
         let is_definite = is_single(&path);
-        let is_costly = path.contains(['?', ',']) || path.matches("..").count() > 1;
+        let is_isolated = path.contains(['?', ',']) || path.matches("..").count() > 1;
         let parsed = JsonPath::parse(&path).map_err(|error| format!("{text}: {}", error.message()))?;
         Ok(Self {
             text: written,
             path: parsed,
-            is_costly,
+            is_costly: is_isolated || path.contains(".."),
+            is_isolated,
             is_definite,
             counts,
             object_filter: ObjectFilter::of(&path).map(Box::new),
@@ -117,7 +120,7 @@ impl JsonQuery {
 
     pub fn find(&self, document: &JsonDocument<'_>, wanted: JsonResult) -> Result<Vec<String>, DocumentError> {
         let JsonDocument { root, text, budget, .. } = document;
-        if self.is_costly {
+        if self.is_isolated {
             return IsolatedEvaluation::JsonPath { path: self.text.clone(), wanted }.run(text, budget);
         }
         budget.spend(if self.is_definite { 0 } else { 4 * text.len() as u64 })?;

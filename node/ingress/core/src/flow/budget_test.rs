@@ -25,6 +25,7 @@ fn only_small_messages_with_cheap_steps_stay_on_a_worker() {
         ("{jsonPath('$.a',request.content)}", 100, 200),
         ("{xpath('/a/b',request.content)}", 100, 200),
         ("{jsonPath('$.a',request.content)}", 10_000, 503),
+        ("{jsonPath('$..a',request.content)}", 100, 503),
         ("{jsonPath('$..a..b',request.content)}", 100, 503),
         ("{jsonPath(request.queryparam.path,request.content)}", 100, 503),
         ("{xpath('//a[b=c]',request.content)}", 100, 503),
@@ -83,5 +84,16 @@ fn continue_on_error_does_not_skip_the_limit_of_a_map() {
             format!("<KeyValueMapOperations name='M' continueOnError='true'>{operation}</KeyValueMapOperations>");
         let answer = post(&TestIngress::default(), &TestBundle::of(&[&policy]), &"a".repeat(2 << 20));
         assert_eq!(answer.status, 413, "{operation}");
+    }
+}
+
+#[test]
+fn a_flow_leaves_the_worker_when_its_cheap_work_has_added_up() {
+    let mut ingress = TestIngress::default();
+    ingress.pool = TestPool::Busy;
+    let body = format!("[{}0]", "0,".repeat(500));
+    for (queries, status) in [(1, 200), (10, 503)] {
+        let bundle = TestBundle::of(&[&assign(&"{jsonPath('$.a',request.content)}".repeat(queries))]);
+        assert_eq!(post(&ingress, &bundle, &body).status, status, "{queries}");
     }
 }

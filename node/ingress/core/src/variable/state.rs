@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use callboard_engine::work::{INLINE_BYTES, OverBudget, WorkBudget, WorkMemory};
+use callboard_engine::work::{INLINE_BYTES, INLINE_STEPS, OverBudget, WorkBudget, WorkMemory};
 use parking_lot::Mutex;
 
 use super::accesses::{RecordedAccesses, VariableAccess};
@@ -62,10 +62,10 @@ impl FlowState {
     }
 
     /// Comes before each step and condition. Unless they are certainly cheap, they then run in the compute pool.
-    /// Returns the [`size`](Self::size).
+    /// So do cheap ones when they have added up. Returns the [`size`](Self::size).
     pub async fn checkpoint(&self) -> Result<usize, OverBudget> {
         let size = self.size();
-        if size > INLINE_BYTES || self.names.is_costly {
+        if size > INLINE_BYTES || self.names.is_costly || self.budget.steps_spent() > INLINE_STEPS {
             self.budget.offload().await?;
         }
         self.budget.check().map(|()| size)

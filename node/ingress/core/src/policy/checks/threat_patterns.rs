@@ -71,7 +71,8 @@ impl ThreatPatterns {
         if rules.is_empty() {
             compiler.problems.named("NothingToEnforce", format!("line {}: it names no part to search", element.line));
         }
-        compiler.names.is_costly |= rules.iter().any(ThreatRule::is_costly);
+        // Each pattern searches each value, all in one step.
+        compiler.names.is_costly = true;
         Self { source, rules, ignores_unresolved: element.flag_of("IgnoreUnresolvedVariables", false) }
     }
 
@@ -143,12 +144,6 @@ fn body_of(message: &HttpMessage, kind: &str) -> Option<String> {
 }
 
 impl ThreatRule {
-    fn is_costly(&self) -> bool {
-        matches!(&self.part, SearchedPart::Json(query) if query.is_costly)
-            || matches!(&self.part, SearchedPart::Xml(query) if query.is_costly)
-            || self.patterns.iter().any(|(_, pattern)| pattern.is_costly())
-    }
-
     fn search(
         &self,
         texts: impl IntoIterator<Item = String>,
