@@ -17,19 +17,17 @@ use futures_util::FutureExt;
 use futures_util::future::join_all;
 use serde_json::json;
 use tempfile::TempDir;
+use tokio::time::MissedTickBehavior;
 
 mod api;
 
 const BODY_MEMORY: u64 = 128 << 20;
 /// For copies that a step makes and drops, and for what the allocator has not given back yet.
 const OTHER_MEMORY: u64 = 384 << 20;
+/// For what child processes have for free, and for what they take between two checks of their node.
+const OTHER_CHILD_MEMORY: u64 = 192 << 20;
 /// A budget is processor time at a low priority, and other tests run meanwhile.
 const WORK_TIMEOUT: Duration = Duration::from_secs(180);
-
-/// These types of policies use variables as they are, or in templates and conditions, which have their rows.
-const PARSE_NO_BODY: &str = "AccessControl AccessEntity BasicAuthentication CORS DeleteOAuthV2Info GetOAuthV2Info \
-    InvalidateCache LookupCache MessageLogging Quota RevokeOAuthV2 SetOAuthV2Info SpikeArrest \
-    VerifyAPIKey";
 
 /// For each `b` it counts all of them, for each `b`.
 const CUBIC_SHEET: &str = "<xsl:stylesheet version='1.0' xmlns:xsl='http://www.w3.org/1999/XSL/Transform'>\
@@ -227,6 +225,33 @@ fn text_rows() -> Vec<PolicyRow> {
     ]
 }
 
+/// These policies parse no body, but a variable or a template can give them one.
+fn variable_rows() -> Vec<PolicyRow> {
+    let letters = text("letters", "a".repeat(1 << 20)).packed();
+    let long = |status| [(letters.clone(), status)];
+    let token = "<AccessToken ref='request.content'/>";
+    let key = "<CacheKey><KeyFragment ref='request.content'/></CacheKey>";
+    let entity = "<EntityType value='app'/><EntityIdentifier ref='request.content' type='consumerkey'/>";
+    let decode = "<Operation>Decode</Operation><User ref='u'/><Password ref='p'/><Source>request.content</Source>";
+    let quota = "<Allow count='9'/><Interval>1</Interval><TimeUnit>hour</TimeUnit><Identifier ref='request.content'/>";
+    vec![
+        row("AccessControl", "<ClientIPVariable>request.content</ClientIPVariable>", &long(500)),
+        row("AccessEntity", entity, &long(200)),
+        row("BasicAuthentication", decode, &long(500)),
+        row("CORS", "<AllowOrigins>{request.content}</AllowOrigins>", &long(200)),
+        row("DeleteOAuthV2Info", token, &long(404)),
+        row("GetOAuthV2Info", token, &long(404)),
+        row("SetOAuthV2Info", token, &long(404)),
+        row("RevokeOAuthV2", "<EndUserId ref='request.content'/>", &long(200)),
+        row("InvalidateCache", key, &long(200)),
+        row("LookupCache", key, &long(200)),
+        row("MessageLogging", "<File><Message>{request.content}</Message></File>", &long(200)),
+        row("Quota", quota, &long(200)),
+        row("SpikeArrest", "<Rate>1pm</Rate><Identifier ref='request.content'/>", &long(200)),
+        row("VerifyAPIKey", "<APIKey ref='request.content'/>", &long(401)),
+    ]
+}
+
 /// A node with the proxies `/p0`, `/p1` and so on. It has one worker, so any long work there stops all answers.
 async fn start(rows: &[PolicyRow], folder: &Path, app: &App) -> IngressNode {
     let schema = json!({"items": {"properties": {"a": {"pattern": "^\\w+$"}}}});
@@ -276,10 +301,17 @@ fn children(node: &Node) -> Vec<u32> {
     processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).filter(is_child).collect()
 }
 
+/// The bytes of a child, without the pages of files if the kernel tells them apart. `None`: it has ended.
+fn memory_of_child(id: u32) -> Option<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{id}/status")).ok()?;
+    let (_, rest) = status.split_once("RssAnon:").or_else(|| status.split_once("VmRSS:"))?;
+    Some(rest.split_whitespace().next()?.parse::<u64>().ok()? << 10)
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_worst_inputs_stall_nothing_and_stay_within_the_body_memory() {
-    let rows: Vec<_> = [xml_rows(), json_rows(), text_rows()].into_iter().flatten().collect();
-    let covered: BTreeSet<_> = rows.iter().map(|row| row.kind).chain(PARSE_NO_BODY.split_whitespace()).collect();
+    let rows: Vec<_> = [xml_rows(), json_rows(), text_rows(), variable_rows()].into_iter().flatten().collect();
+    let covered: BTreeSet<_> = rows.iter().map(|row| row.kind).collect();
     assert_eq!(covered, BTreeSet::from(POLICY_TYPES), "each type of policy needs a row");
     let folder = TempDir::new().expect("make a folder");
     let app = api::subscribing_app().await;
@@ -291,7 +323,9 @@ async fn the_worst_inputs_stall_nothing_and_stay_within_the_body_memory() {
         let mut wrong = Vec::new();
         for (at, row) in rows.iter().enumerate() {
             for (body, status) in &row.bodies {
-                let answer = body.to(ingress.post(&format!("/p{at}"))).send().await;
+                // CORS does nothing without an origin.
+                let answer =
+                    body.to(ingress.post(&format!("/p{at}")).header("origin", "http://shop.example")).send().await;
                 if answer.status != *status {
                     wrong.push(format!(
                         "{} {:.80}, {}: {} {:.200}",
@@ -318,13 +352,25 @@ async fn the_worst_inputs_stall_nothing_and_stay_within_the_body_memory() {
             write_state_and_ask_health(&ingress.node).await;
         }
     };
+    let mut of_children = 0_u64;
+    let measuring = async {
+        let mut beats = tokio::time::interval(Duration::from_millis(250));
+        beats.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        loop {
+            beats.tick().await;
+            let bytes: u64 = children(&ingress.node).into_iter().filter_map(memory_of_child).sum();
+            of_children = of_children.max(bytes);
+        }
+    };
     tokio::select! {
         () = attacks => {}
+        () = measuring => {}
         () = honest_calls => {}
     }
 
     let grown = process::peak(ingress.node.id()) - before;
     assert!(grown < BODY_MEMORY + OTHER_MEMORY, "the node has grown by {} MiB", grown >> 20);
+    assert!((1..BODY_MEMORY + OTHER_CHILD_MEMORY).contains(&of_children), "its children had {} MiB", of_children >> 20);
 }
 
 #[tokio::test(flavor = "multi_thread")]

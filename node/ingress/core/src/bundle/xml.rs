@@ -205,6 +205,17 @@ mod tests {
     }
 
     #[test]
+    fn no_line_is_counted_twice() {
+        let text = "\n\n<a>\n<b/></a>";
+        let document = Parser::new().parse(text).unwrap();
+        // A count from the start would find the first two breaks, and cost the square of a document's size.
+        let mut lines = LineCounter { position: 2, breaks: 0 };
+        let root = read(&document, document.document_element().unwrap(), None, &mut lines);
+        assert_eq!([root.line, root.children[0].line], [1, 2]);
+        assert_eq!(&text[lines.position..], "<b/></a>");
+    }
+
+    #[test]
     fn a_payload_may_be_xml() {
         let root =
             XmlElement::of_bundle("<Set><Payload contentType='text/xml'>\n<a b=\"1\">{x}</a></Payload></Set>").unwrap();
