@@ -8,7 +8,7 @@
 use callboard_base::held::HeldMemory;
 use callboard_base::http::body::Body;
 use callboard_base::http::error::ApiError;
-use callboard_engine::work::{LARGE_BODY, OverBudget, REQUEST_STEPS, WorkBudget, WorkMemory};
+use callboard_engine::work::{LARGE_BODY, OverBudget, REQUEST_STEPS, WorkBudget, WorkMemory, take_json_string};
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
 
@@ -123,11 +123,7 @@ fn outline_values(text: &[u8]) -> u64 {
     while let Some(byte) = bytes.next() {
         match byte {
             b'"' => {
-                let rest = bytes.as_slice();
-                while bytes.find(|byte| matches!(byte, b'"' | b'\\')) == Some(&b'\\') {
-                    bytes.next();
-                }
-                let string = &rest[..(rest.len() - bytes.len()).saturating_sub(1)];
+                let string = take_json_string(&mut bytes);
                 follows_payload_name = PAYLOADS.iter().any(|name| name.eq_ignore_ascii_case(string));
             }
             b'[' | b'{' if depth > 0 || follows_payload_name => depth += 1,

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context;
+use callboard_base::compute::child::this_binary;
 use callboard_base::compute::evaluator;
 use callboard_base::descriptors::{self, OptionalParts};
 use callboard_base::tasks::ShutdownSignal;
@@ -349,7 +350,7 @@ fn restart_process() -> anyhow::Error {
     let name = words.next().unwrap_or_else(|| "callboard".into());
     // An upgrade may have replaced the file.
     let program = std::env::current_exe().ok().filter(|path| path.exists());
-    let program = program.unwrap_or_else(app_process::this_binary);
+    let program = program.unwrap_or_else(this_binary);
     // The next process must know the limit for its app, too.
     if let Some(files) = descriptors::inherited_limit() {
         descriptors::set_soft_limit(files);

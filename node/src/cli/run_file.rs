@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use callboard_base::compute::child::this_binary;
 use callboard_base::tasks::ShutdownSignal;
 use callboard_network::discovery::NodeRegistry;
 use callboard_sidecar::os::app_process::{self, AppOutput};
@@ -232,7 +233,7 @@ impl RunFileApp {
 
     /// Starts a node with this app beside it.
     fn start(&self, args: &RunFileArgs) -> anyhow::Result<app_process::AppGroup> {
-        let mut words = vec![app_process::this_binary().into_os_string(), OsString::from("run")];
+        let mut words = vec![this_binary().into_os_string(), OsString::from("run")];
         words.push(format!("--log-folder={}", self.logs().display()).into());
         let file = file_in(&args.file);
         words.push(format!("--run-template-path={}", file.canonicalize().unwrap_or(file).display()).into());

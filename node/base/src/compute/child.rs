@@ -5,6 +5,7 @@ use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
 use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::Duration;
 
@@ -14,6 +15,11 @@ use rustix::process::{Pid, Signal, kill_process};
 pub const CHECK_EVERY: Duration = Duration::from_millis(10);
 /// A child gets only these variables. Others may hold tokens.
 const INHERITED: [&str; 3] = ["TZ", "TZDIR", "LD_LIBRARY_PATH"];
+
+/// The running program, even after an upgrade has replaced its file.
+pub fn this_binary() -> PathBuf {
+    PathBuf::from("/proc/self/exe")
+}
 
 /// The life of a child. `serve` gets the socket to the node.
 pub fn main(serve: impl FnOnce(UnixStream) -> io::Result<()>) -> ExitCode {
@@ -40,8 +46,7 @@ impl ComputeChild {
         let (socket, other_end) = UnixStream::pair()?;
         socket.set_read_timeout(Some(CHECK_EVERY))?;
         socket.set_write_timeout(Some(CHECK_EVERY))?;
-        // This path names the running program even after an upgrade has replaced its file.
-        let child = Command::new("/proc/self/exe")
+        let child = Command::new(this_binary())
             .arg0("callboard")
             .arg(subcommand)
             .env_clear()

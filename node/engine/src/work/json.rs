@@ -62,9 +62,7 @@ impl JsonShape {
                 }
                 b'"' => {
                     let start = text.len() - bytes.len() - 1;
-                    while bytes.find(|byte| matches!(byte, b'"' | b'\\')) == Some(&b'\\') {
-                        bytes.next();
-                    }
+                    take_json_string(&mut bytes);
                     last_string = &text[start..text.len() - bytes.len()];
                 }
                 _ => {}
@@ -85,6 +83,19 @@ impl JsonShape {
 pub fn parse_json<T: DeserializeOwned>(text: &[u8]) -> serde_json::Result<T> {
     JsonShape::of(text).map_err(serde_json::Error::custom)?;
     serde_json::from_slice(text)
+}
+
+/// Moves `bytes` from behind the opening quote of a string to behind its end. Returns the content with its escapes, which
+/// is empty if the string does not end.
+pub fn take_json_string<'a>(bytes: &mut std::slice::Iter<'a, u8>) -> &'a [u8] {
+    let rest = bytes.as_slice();
+    while let Some(byte) = bytes.find(|byte| matches!(byte, b'"' | b'\\')) {
+        if *byte == b'"' {
+            return &rest[..rest.len() - bytes.len() - 1];
+        }
+        bytes.next();
+    }
+    &[]
 }
 
 /// `name` has its quotes, and may have escapes.

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 
-pub use json::{JsonShape, RESERVED_MEMBER, parse_json};
+pub use json::{JsonShape, RESERVED_MEMBER, parse_json, take_json_string};
 
 /// Work that is linear in an input of so many bytes may run on the thread that has the input.
 pub const INLINE_BYTES: usize = 8 << 10;

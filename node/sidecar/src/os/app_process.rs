@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use callboard_base::compute::child::this_binary;
 use callboard_base::descriptors;
 use callboard_base::tasks::ShutdownSignal;
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -258,11 +259,6 @@ impl AppGroup {
         // An error means that the group has already ended.
         let _ = self.group.map(|group| kill_process_group(group, signal));
     }
-}
-
-/// The running binary, even if its file was replaced.
-pub fn this_binary() -> PathBuf {
-    PathBuf::from("/proc/self/exe")
 }
 
 /// The environment variables for the app. Dapr's SDKs read them.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use proptest::prelude::*;
 
 use super::*;
+use crate::testing::work::budget;
 use crate::variable::VariableNames;
 use crate::variable::context::{FlowClock, FlowFacts};
 
@@ -24,7 +25,7 @@ fn holds_with(text: &str, precedence: ConditionPrecedence, values: &[(&str, Flow
     let mut names = VariableNames::default();
     let parsed = parse(text, precedence, &mut names).unwrap_or_else(|error| panic!("{text}: {error}"));
     let values: Vec<_> = values.iter().map(|(name, value)| (names.id(name), value.clone())).collect();
-    let mut state = FlowState::new(Arc::new(names), FlowFacts::default(), Arc::new(NoClock), false);
+    let mut state = FlowState::new(Arc::new(names), FlowFacts::default(), Arc::new(NoClock), budget(), false);
     values.into_iter().for_each(|(variable, value)| state.set(variable, value));
     parsed.condition.holds(&state).unwrap()
 }
@@ -147,7 +148,7 @@ proptest! {
     fn any_text_is_read_without_a_panic(text in "[a-c.()!=<>~/|&\"' 0-9*{}ü-]{0,40}") {
         let mut names = VariableNames::default();
         if let Ok(parsed) = parse(&text, ConditionPrecedence::OrFirst, &mut names) {
-            let state = FlowState::new(Arc::new(names), FlowFacts::default(), Arc::new(NoClock), false);
+            let state = FlowState::new(Arc::new(names), FlowFacts::default(), Arc::new(NoClock), budget(), false);
             parsed.condition.holds(&state).unwrap();
         }
     }

@@ -77,8 +77,7 @@ pub async fn run(
         deadline: entry.timeout.map(|time| now.saturating_add(time.as_millis() as i64)),
         ..FlowFacts::default()
     };
-    let mut state = FlowState::new(proxy.names.clone(), facts, clock, request.is_traced);
-    state.budget = budget;
+    let mut state = FlowState::new(proxy.names.clone(), facts, clock, budget, request.is_traced);
     state.set_message(VariableId::REQUEST, request.message);
     let mut trace = FlowTrace::default();
     let mut response = match to_answer(entry, &mut state, outside, &mut trace).await {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use proptest::prelude::*;
 
 use super::*;
+use crate::testing::work::budget;
 use crate::variable::FlowValue;
 use crate::variable::context::{FlowClock, FlowFacts};
 
@@ -35,8 +36,7 @@ fn render_as(text: &str, syntax: &TemplateSyntax, ignores: bool) -> (Result<Stri
     let mut names = VariableNames::default();
     let (template, problems) = MessageTemplate::parse(text, syntax, &mut names);
     let known: Vec<_> = KNOWN.iter().map(|(name, value)| (names.id(name), *value)).collect();
-    let mut state = FlowState::new(Arc::new(names), FlowFacts::default(), Arc::new(FixedClock), false);
-    state.budget = crate::testing::work::budget();
+    let mut state = FlowState::new(Arc::new(names), FlowFacts::default(), Arc::new(FixedClock), budget(), false);
     known.into_iter().for_each(|(variable, value)| state.set(variable, FlowValue::from(value)));
     (template.render(&state, ignores), problems.len())
 }

@@ -43,7 +43,13 @@ pub struct FlowState {
 }
 
 impl FlowState {
-    pub fn new(names: Arc<VariableNames>, facts: FlowFacts, clock: Arc<dyn FlowClock>, is_traced: bool) -> Self {
+    pub fn new(
+        names: Arc<VariableNames>,
+        facts: FlowFacts,
+        clock: Arc<dyn FlowClock>,
+        budget: WorkBudget,
+        is_traced: bool,
+    ) -> Self {
         let values = vec![None; names.len()];
         let accesses = is_traced.then(|| Mutex::new(RecordedAccesses::hiding(names.secrets.clone())));
         let (unlisted, callout_urls) = (BTreeMap::new(), Vec::new());
@@ -54,7 +60,7 @@ impl FlowState {
             ambient: VariableId::REQUEST,
             facts,
             clock,
-            budget: WorkBudget::default(),
+            budget,
             memory: Vec::new(),
             callout_urls,
             accesses,

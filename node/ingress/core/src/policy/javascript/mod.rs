@@ -72,7 +72,13 @@ impl JavascriptPolicy {
     pub async fn run(&self, step: &str, state: &mut FlowState, outside: &impl Outside) -> Result<(), FlowFault> {
         let left = state.facts.deadline.map(|deadline| deadline.saturating_sub(state.clock.now()).max(0) as u64);
         let time_limit = left.map_or(self.time_limit, |left| self.time_limit.min(Duration::from_millis(left)));
-        let empty = FlowState::new(state.shared_names(), FlowFacts::default(), state.clock.clone(), false);
+        let empty = FlowState::new(
+            state.shared_names(),
+            FlowFacts::default(),
+            state.clock.clone(),
+            state.budget.clone(),
+            false,
+        );
         let lent = Arc::new(Mutex::new(std::mem::replace(state, empty)));
         let (program, variables) = (self.program.clone(), lent.clone());
         let work = Box::new(move |realm: &mut dyn ScriptEngine, runner: Rc<dyn ScriptRunner>| {
