@@ -7,6 +7,9 @@ use std::fmt;
 use std::path::{Component, Path, PathBuf};
 use std::str::FromStr;
 
+use object_store::aws::AmazonS3ConfigKey;
+use object_store::azure::AzureConfigKey;
+use object_store::gcp::GoogleConfigKey;
 use percent_encoding::percent_decode_str;
 
 use crate::error::Error;
@@ -116,6 +119,18 @@ impl BackupUrl {
         }
     }
 
+    /// Whether the client of the bucket reads this environment variable. A folder needs none.
+    pub fn reads_variable(&self, name: &str) -> bool {
+        let BackupPlace::Bucket { cloud, .. } = &self.place else { return false };
+        let key = name.to_ascii_lowercase();
+        let (is_setting, without_prefix) = match cloud {
+            CloudStorage::S3 => (key.parse::<AmazonS3ConfigKey>().is_ok(), None),
+            CloudStorage::Google => (key.parse::<GoogleConfigKey>().is_ok(), Some("SERVICE_ACCOUNT")),
+            CloudStorage::Azure => (key.parse::<AzureConfigKey>().is_ok(), Some("IDENTITY_HEADER")),
+        };
+        (is_setting && name.starts_with(cloud.variables())) || without_prefix == Some(name)
+    }
+
     pub(crate) fn of_memory() -> Self {
         Self { text: "memory".to_owned(), place: BackupPlace::Memory, only: None }
     }
@@ -205,6 +220,16 @@ impl fmt::Display for BackupUrl {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_bucket_reads_only_the_settings_of_its_cloud() {
+        let own = ["AWS_SESSION_TOKEN", "GOOGLE_APPLICATION_CREDENTIALS", "AZURE_STORAGE_ACCOUNT_KEY"];
+        for (url, expected) in ["s3://shop", "gs://shop", "az://shop"].into_iter().zip(own) {
+            let url = BackupUrl::parse(url).unwrap();
+            let all = own.into_iter().chain(["TOKEN", "GOOGLE_MAPS_KEY"]);
+            assert_eq!(all.filter(|name| url.reads_variable(name)).collect::<Vec<_>>(), [expected]);
+        }
+    }
 
     const ID: &str = "20260301T120000Z-ba7816bf8f01-000000ff";
 

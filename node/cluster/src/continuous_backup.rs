@@ -367,7 +367,15 @@ mod tests {
     fn the_driver_lists_that_only_some_nodes_with_its_url_have_a_key() {
         let folder = tempfile::tempdir().unwrap();
         let url = folder.path().display().to_string();
-        let config = BackupConfig { url, folder: None, every: OLD_AFTER, keep: OLD_AFTER, key_file: None, key: None };
+        let config = BackupConfig {
+            url,
+            folder: None,
+            variables: Vec::new(),
+            every: OLD_AFTER,
+            keep: OLD_AFTER,
+            key_file: None,
+            key: None,
+        };
         let backup = ContinuousBackup::open(&config).unwrap();
         backup.0.known.send_modify(|known| known.is_driving = true);
         let same = BackupReport { is_driving: false, ..backup.report() };

@@ -271,6 +271,8 @@ pub struct BackupConfig {
     pub url: String,
     /// The folder that `url` names. `None`: it names a bucket.
     pub folder: Option<PathBuf>,
+    /// The names of the variables that are set, and that the client of the bucket reads.
+    pub variables: Vec<String>,
     /// `--backup-every`: the time from one full backup to the next.
     pub every: Duration,
     /// `--backup-keep`: how long old backups stay.

@@ -33,8 +33,11 @@ pub fn read(reader: &mut FlagReader<'_>) -> Option<BackupConfig> {
             reader.mistakes.add(name, "empty: give a value, or remove the variable");
         }
     }
+    let place = BackupUrl::parse(&url).ok();
+    let variables = reader.env.names().filter(|name| place.as_ref().is_some_and(|place| place.reads_variable(name)));
     let config = BackupConfig {
-        folder: BackupUrl::parse(&url).ok().and_then(|url| url.folder().map(PathBuf::from)),
+        folder: place.as_ref().and_then(|place| place.folder().map(PathBuf::from)),
+        variables: variables.map(str::to_owned).collect(),
         url,
         every: time(reader, "backup-every", DAY),
         keep: time(reader, "backup-keep", WEEK),

@@ -301,6 +301,9 @@ fn settle(
         let words = ignored.iter().map(|word| format!("{word:?}")).collect::<Vec<_>>().join(" ");
         launch.notices.push(format!("words without effect, since they are no flags (write --flag=value): {words}"));
     }
+    if let Some(backup) = &launch.config.backup {
+        env::close_bucket_variables(&backup.variables);
+    }
     home::add(&mut launch, env, program);
     if !launch.names_mtls {
         launch.notices.extend(cluster_flags::mtls_of_configuration(&mut launch.config));

@@ -7,6 +7,7 @@ use std::process::Command;
 use callboard_tests::binary::callboard;
 use callboard_tests::http::request;
 use callboard_tests::node::{Node, Setup, binding, document, live_in};
+use callboard_tests::ports;
 use callboard_tests::wait::TIMEOUT;
 use serde_json::json;
 use tempfile::TempDir;
@@ -84,6 +85,30 @@ async fn no_binding_or_secret_store_reaches_what_belongs_to_a_node() {
     // The `preStop` hook of a pod needs no token.
     printed(&home, &["stop", "shop"]);
     assert!(sidecar.wait_end(TIMEOUT).await.success());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_app_gets_no_credentials_of_the_bucket_of_its_node() {
+    let setup = Setup::new("shop");
+    let token_file = setup.home().join("identity");
+    fs::write(&token_file, "hidden").expect("write a file");
+    let node = setup
+        .arg(format!("--backup-to=s3://shop/b?endpoint=http://127.0.0.1:{}&region=us-east-1", ports::free()))
+        .env("AWS_ACCESS_KEY_ID", "tester")
+        .env("AWS_SECRET_ACCESS_KEY", "hidden")
+        .env("AWS_WEB_IDENTITY_TOKEN_FILE", token_file.display().to_string())
+        .env("AWS_QUEUE", "orders")
+        .resource("all.yaml", &binding("all", "localstorage", &[("rootPath", "/")]))
+        .resource("env.yaml", &secret_store("env", "env", "prefix", "AWS_"))
+        .configuration("rules", json!({ "features": [{ "name": "is-${AWS_SECRET_ACCESS_KEY}", "enabled": true }] }))
+        .ready()
+        .await;
+    for path in ["secrets/env/SECRET_ACCESS_KEY", "secrets/env/bulk", "metadata"] {
+        let answer = node.get(&format!("/v1.0/{path}")).send().await.expect(200);
+        assert!(!answer.text().contains("hidden"), "{path}: {}", answer.text());
+    }
+    assert_eq!(node.get("/v1.0/secrets/env/QUEUE").send().await.expect(200).json(), json!({ "QUEUE": "orders" }));
+    assert!(use_file(&node, "all", "get", &token_file).await.contains("it belongs to the node itself"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,6 +1,7 @@
 //! The process environment as a value. So tests can use another environment without changing the process.
 
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 
 /// The variables with secrets that the app of a node must not get.
 pub(crate) const NODE_SECRETS: [&str; 5] = [
@@ -10,6 +11,20 @@ pub(crate) const NODE_SECRETS: [&str; 5] = [
     "CALLBOARD_BACKUP_KEY",
     "CALLBOARD_BACKUP_TO",
 ];
+
+/// It is global, as the environment is.
+static BUCKET_VARIABLES: OnceLock<Vec<String>> = OnceLock::new();
+
+/// Closes the variables by which this process reaches the bucket of its backups. Call it before resources are read.
+/// Only the first call counts.
+pub fn close_bucket_variables(names: &[String]) {
+    BUCKET_VARIABLES.get_or_init(|| names.to_vec());
+}
+
+/// Whether no resource and no Configuration may read this variable.
+pub(crate) fn is_node_secret(name: &str) -> bool {
+    NODE_SECRETS.contains(&name) || BUCKET_VARIABLES.get().is_some_and(|names| names.iter().any(|own| own == name))
+}
 
 /// Variables by name. Without values that are not UTF-8: no setting can have one.
 #[derive(Debug, Clone, Default)]
@@ -35,6 +50,11 @@ impl ProcessEnv {
     /// The value of `name`. An empty value counts as absent.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.0.get(name).map(String::as_str).filter(|value| !value.is_empty())
+    }
+
+    /// The names of all variables.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.keys().map(String::as_str)
     }
 
     /// Whether `name` is set, but empty.

@@ -2,7 +2,7 @@
 //!
 //! | kind | what | closed to |
 //! |---|---|---|
-//! | secret | the data directory of any node, keys, backups, `/proc` | all of them |
+//! | secret | the data directory of any node, keys, backups and their credentials, `/proc` | all of them |
 //! | setting | resource files, Configurations, bundles, certificates, the program | file bindings, which could replace them |
 //!
 //! A path is judged after its symbolic links are resolved. Files are also compared by device and inode, so a second
@@ -42,7 +42,8 @@ pub struct OwnFiles {
 impl OwnFiles {
     /// The files that `config` names, and the folders in which the other nodes of this user keep theirs.
     pub fn of(config: &Config) -> Self {
-        let mut secrets = vec![data_dir::of_user(&ProcessEnv::of_process()), discovery::of_user()];
+        let env = ProcessEnv::of_process();
+        let mut secrets = vec![data_dir::of_user(&env), discovery::of_user()];
         let mut settings = config.configurations.clone();
         if let DataDir::Path(path) = &config.data {
             secrets.push(path.clone());
@@ -58,6 +59,9 @@ impl OwnFiles {
         if let Some(backup) = &config.backup {
             secrets.extend(backup.key_file.clone());
             secrets.extend(backup.folder.clone());
+            // Some variables name a file with credentials, such as `AWS_WEB_IDENTITY_TOKEN_FILE`.
+            let values = backup.variables.iter().filter_map(|name| env.get(name));
+            secrets.extend(values.map(PathBuf::from).filter(|path| path.is_absolute() || path.is_file()));
         }
         secrets.extend(config.kubernetes_credentials.clone());
         secrets.extend(config.ingress.environment.clone());

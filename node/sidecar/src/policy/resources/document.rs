@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::{ResourceReader, misspelling};
-use crate::os::env::NODE_SECRETS;
+use crate::os::env::is_node_secret;
 
 /// Looks up an environment variable.
 pub type EnvVars = fn(&str) -> Option<String>;
@@ -388,7 +388,9 @@ impl ResourceValue {
 
 /// Whether a resource may read this environment variable. It must not read the node's tokens and passwords.
 pub fn may_be_read(variable: &str) -> bool {
-    variable != "APP_API_TOKEN" && !["DAPR_", "CALLBOARD_"].iter().any(|own| variable.starts_with(own))
+    variable != "APP_API_TOKEN"
+        && !is_node_secret(variable)
+        && !["DAPR_", "CALLBOARD_"].iter().any(|own| variable.starts_with(own))
 }
 
 impl ComponentSpec {
@@ -426,7 +428,7 @@ pub(super) fn expand(text: &str, env: EnvVars) -> String {
         };
         if name.is_empty() {
             expanded.push('$');
-        } else if !NODE_SECRETS.contains(&name) {
+        } else if !is_node_secret(name) {
             expanded.push_str(&env(name).unwrap_or_default());
         }
         rest = tail;
