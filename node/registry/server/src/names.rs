@@ -104,7 +104,7 @@ impl NameKeeper {
         }
         if let Some(limit) = header(LIMIT_REACHED) {
             let what = format!("the registry refuses the app {}: it has {limit}", self.context.app.app_id);
-            let advice = "find its services with `callboard services`, and let the app delete some";
+            let advice = "let the app delete what it does not need; `callboard help owners` has the limits";
             self.context
                 .tasks
                 .problems()

@@ -28,6 +28,7 @@ pub struct DomainEditor<'e, 'd> {
     tenant: &'e Tenant,
     now: i64,
     quota: usize,
+    writer: Option<String>,
     summary: DomainSummary,
 }
 
@@ -43,7 +44,8 @@ pub fn edit<T>(
     }
     let before = raised_summary(call, &tenant.domain_summary(), draft)?;
     let quota = call.settings.quotas.key_values;
-    let mut editor = DomainEditor { draft, tenant, now: call.request.now, quota, summary: before };
+    let writer = call.request.app.as_ref().map(|app| app.app_id.clone());
+    let mut editor = DomainEditor { draft, tenant, now: call.request.now, quota, writer, summary: before };
     let result = work(&mut editor)?;
     let after = editor.summary;
     if after != before {
@@ -124,7 +126,7 @@ impl DomainEditor<'_, '_> {
 
     /// Gives a value the content of `new`, even if its text is empty.
     pub fn replace(&mut self, stored: ConfigRow, new: NewConfigValue) -> ConfigValue {
-        let ConfigRow { mut shown, texts } = stored;
+        let ConfigRow { mut shown, texts, .. } = stored;
         shown.value = new.value;
         shown.value_type = or(new.value_type, &shown.value_type);
         shown.status = or(new.status, &shown.status);
@@ -169,7 +171,7 @@ impl DomainEditor<'_, '_> {
         for (revision, _) in texts.drain(..surplus(&texts)) {
             self.draft.delete(&self.tenant.past_value(&value.id, revision));
         }
-        let mut stored = ConfigRow { shown: value, texts };
+        let mut stored = ConfigRow { shown: value, texts, writer: self.writer.clone() };
         let key = self.tenant.key_value(&stored.shown.id);
         if stored.shown.value.len() <= SHORT_TEXT {
             self.draft.put(&key, &stored);

@@ -26,7 +26,7 @@ pub(crate) mod edit;
 pub(crate) mod error;
 mod files;
 mod input;
-mod model;
+pub(crate) mod model;
 pub mod overview;
 mod policies;
 mod policy_kind;

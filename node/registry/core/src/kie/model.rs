@@ -76,9 +76,18 @@ pub struct ConfigRow {
     pub shown: ConfigValue,
     /// Revision and length in bytes of each text in the history. The last one is the present text.
     pub texts: Vec<(u64, usize)>,
+    /// The app that has written the value last, if names had owners then. The value counts for its limits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub writer: Option<String>,
 }
 
 impl ConfigRow {
+    /// The size of the history in bytes. Each entry has the key, the labels and a text.
+    pub fn history_bytes(&self) -> usize {
+        let labels: usize = self.shown.labels.iter().map(|(name, value)| name.len() + value.len()).sum();
+        self.texts.iter().map(|(_, length)| self.shown.key.len() + labels + length).sum()
+    }
+
     /// How long the present text is, in bytes.
     pub fn text_length(&self) -> usize {
         self.texts.last().map_or(0, |(_, length)| *length)

@@ -12,7 +12,8 @@ use http::{HeaderName, HeaderValue};
 
 use super::claims::{NameClaimant, names_of, owners_of};
 use super::model::{ClaimVerdict, OwnedKind, OwnedName};
-use super::services::{PARTS, ServiceUsage, is_in, names_in};
+use super::services::{PARTS, ServiceUsage, contract_growth, is_in, names_in};
+use super::values;
 use crate::answer::{Failure, Handled};
 use crate::call::{Call, RouteHandler};
 use crate::caller::CallerAccess;
@@ -20,6 +21,7 @@ use crate::draft::{Draft, read};
 use crate::engines;
 use crate::error::{ErrorCode, RegistryError};
 use crate::keys::{RegistryTable, RowKey, texts};
+use crate::kie::error::{KieError, KieErrorCode};
 use crate::model::MicroService;
 use crate::request::{RegistryRequest, SidecarCaller, Verb};
 use crate::v4::center;
@@ -71,6 +73,7 @@ pub fn run_guarded(call: &Call<'_>, handler: RouteHandler, draft: &mut Draft<'_>
     names.extend(created_names(call)?);
     claim(call, app, &names, draft)?;
     check_usage(call, app, draft)?;
+    check_values(call, app, draft)?;
 
     renewed.into_iter().for_each(|key| draft.renew_lease(&RowKey::<()>::of_bytes(key)));
     if let Some(consumer) = found.first().map(|dependency| &dependency.consumer_id)
@@ -135,7 +138,7 @@ fn check_usage(call: &Call<'_>, app: &SidecarCaller, draft: &mut Draft<'_>) -> R
     for write in draft.writes() {
         if let RowWrite::Put { key, value } = write
             && is_part(key)
-            && rows.is_enlarged_by(write)
+            && (rows.is_enlarged_by(write) || contract_growth(key, value, rows.get(key).map(|row| row.value())) > 0)
         {
             grown.push((key, value));
         }
@@ -152,6 +155,13 @@ fn check_usage(call: &Call<'_>, app: &SidecarCaller, draft: &mut Draft<'_>) -> R
         return Err(Failure::Answer(Box::new(error.into_answer().header(LIMIT_REACHED, &limit))));
     }
     NameClaimant::new(app, call.request.now).write_app(draft)
+}
+
+/// Refuses a request that adds to the values of an app beyond its limits.
+fn check_values(call: &Call<'_>, app: &SidecarCaller, draft: &Draft<'_>) -> Result<(), Failure> {
+    let Some(limit) = values::exceeded(app, call.settings.quotas.key_values, draft)? else { return Ok(()) };
+    let error = KieError::new(KieErrorCode::NotEnoughQuota, format!("one app has at most {limit}"));
+    Err(Failure::Answer(Box::new(error.into_answer().header(LIMIT_REACHED, &limit))))
 }
 
 fn owns(call: &Call<'_>, app: &SidecarCaller, service_id: &str, draft: &mut Draft<'_>) -> Result<bool, Failure> {

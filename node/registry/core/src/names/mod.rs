@@ -16,6 +16,7 @@
 //!   guard      what an app may see and change in the registry, through its sidecar
 //!   operators  lists, shares and moves names
 //!   claims     the rule, and the limit of names for one app
+//!   values     the limits of one app in kie
 //!   services   finds, counts and deletes the services of a name
 //!   model      the rows, and what nodes ask
 //! ```
@@ -25,6 +26,7 @@ mod guard;
 mod model;
 mod operators;
 mod services;
+mod values;
 
 pub use claims::{ClaimPreview, claim_request, is_app_with_namespace, names_of, preview};
 pub use guard::{LIMIT_REACHED, REFUSED_NAME, through_sidecar};

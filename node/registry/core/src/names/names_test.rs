@@ -4,10 +4,14 @@ use serde_json::{Value, json};
 
 use super::model::MAX_NAMES;
 use super::*;
+use crate::keys::{RegistryTable, RowKey};
+use crate::kie::model::ConfigRow;
+use crate::model::SchemaRecord;
 use crate::request::SidecarCaller;
 use crate::v4::test_client::TestClient;
 
 const FORBIDDEN: &str = "403205";
+const CREATE_VALUE: &str = "POST /v1/default/kie/kv";
 
 /// `shop` of the namespace `prod`, or `shop.test` of another one.
 fn app(name: &str) -> SidecarCaller {
@@ -47,6 +51,12 @@ fn act_as(client: &mut TestClient, name: &str) {
 fn service(name: &str) -> Value {
     let instance = json!({ "instanceId": "a", "hostName": "a", "properties": { "zone": "z" } });
     json!({ "service": { "serviceId": name, "serviceName": name, "version": "1.0.0" }, "instances": [instance] })
+}
+
+/// The limit for which a request is refused.
+fn reached_limit(client: &mut TestClient, line: &str, body: &Value) -> String {
+    client.refused(line, body);
+    client.last.as_ref().unwrap().headers[LIMIT_REACHED].to_str().unwrap().to_owned()
 }
 
 #[test]
@@ -195,6 +205,50 @@ fn an_app_at_its_limit_of_services_stops_no_other() {
     assert_eq!(client.last.as_ref().unwrap().headers[LIMIT_REACHED], "256 services");
     act_as(client, "shop");
     client.done("POST microservices", &service("stock"));
+}
+
+#[test]
+fn an_app_at_its_limit_of_values_stops_no_other_and_still_changes_its_own() {
+    let client = &mut TestClient::default();
+    client.registry.settings.quotas.key_values = 8;
+    let value = |key: &str| json!({ "key": key, "value": "v" });
+    act_as(client, "greedy");
+    client.done(CREATE_VALUE, &value("a"));
+    let file = json!({ "data": [value("b"), value("c")] });
+    assert_eq!(reached_limit(client, "POST /v1/default/kie/file?override=force", &file), "2 values of kie");
+    let created = client.done(CREATE_VALUE, &value("b"));
+    assert_eq!(reached_limit(client, "POST /v1/other/kie/kv", &value("c")), "2 values of kie");
+    let path = format!("/v1/default/kie/kv/{}", created["id"].as_str().unwrap());
+    client.done(&format!("PUT {path}"), &json!({ "value": "longer" }));
+    client.send(&format!("DELETE {path}"), &Value::Null);
+    client.done(CREATE_VALUE, &value("c"));
+    act_as(client, "shop");
+    client.done(CREATE_VALUE, &value("d"));
+}
+
+#[test]
+fn the_texts_of_contracts_and_of_values_count_for_their_app() {
+    let client = &mut TestClient::default();
+    act_as(client, "greedy");
+    client.done("POST microservices", &service("own"));
+    let size = (64 << 20) - 10;
+    client.registry.write(|draft| {
+        let schema = SchemaRecord { size, ..SchemaRecord::default() };
+        draft.put(&RowKey::new(RegistryTable::Schema, &["prod", "default", "own", "large"]), &schema);
+        let value = ConfigRow { texts: vec![(1, size)], writer: Some("greedy".to_owned()), ..ConfigRow::default() };
+        draft.put(&RowKey::new(RegistryTable::Configuration, &["prod", "default", "large"]), &value);
+    });
+    let schema = json!({ "schema": "more than ten bytes", "summary": "s" });
+    let value = json!({ "key": "k", "value": "more than ten bytes" });
+    client.done("PUT microservices/own/schemas/s", &json!({ "schema": "short", "summary": "s" }));
+    for line in ["PUT microservices/own/schemas/s", "PUT microservices/own/schemas/next"] {
+        assert_eq!(reached_limit(client, line, &schema), "64 MiB of contracts");
+    }
+    assert_eq!(reached_limit(client, CREATE_VALUE, &value), "64 MiB in kie");
+    act_as(client, "shop");
+    client.done("POST microservices", &service("stock"));
+    client.done("PUT microservices/stock/schemas/s", &schema);
+    client.done(CREATE_VALUE, &value);
 }
 
 #[test]

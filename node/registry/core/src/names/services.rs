@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::answer::Failure;
 use crate::draft::{Draft, read};
 use crate::keys::{RegistryTable, RowKey, texts};
-use crate::model::MicroService;
+use crate::model::{MicroService, SchemaRecord};
 use crate::store::RowStore;
 use crate::tenant::Tenant;
 use crate::v4::removal::delete_service;
@@ -25,6 +25,8 @@ const MAX_SERVICES: usize = 256;
 const MAX_INSTANCES: usize = 5_000;
 /// All rows in [`PARTS`], which every node has in memory.
 const MAX_MEBIBYTES: usize = 16;
+/// The texts of contracts, which replicas have on disk. A text counts for each schema that has it.
+const MAX_CONTRACT_MEBIBYTES: usize = 64;
 
 /// What the services of one app use of the registry.
 #[derive(Default)]
@@ -32,6 +34,7 @@ pub struct ServiceUsage {
     services: usize,
     instances: usize,
     bytes: usize,
+    contract_bytes: usize,
 }
 
 impl ServiceUsage {
@@ -49,6 +52,7 @@ impl ServiceUsage {
 
     /// Counts a row. `replaced`: its former value, which is counted already.
     pub fn add(&mut self, key: &[u8], value: &[u8], replaced: Option<&[u8]>) {
+        self.contract_bytes += contract_growth(key, value, replaced);
         if let Some(replaced) = replaced {
             self.bytes += value.len().saturating_sub(replaced.len());
             return;
@@ -64,9 +68,19 @@ impl ServiceUsage {
             (self.services, MAX_SERVICES, "services"),
             (self.instances, MAX_INSTANCES, "instances"),
             (self.bytes.div_ceil(1 << 20), MAX_MEBIBYTES, "MiB"),
+            (self.contract_bytes.div_ceil(1 << 20), MAX_CONTRACT_MEBIBYTES, "MiB of contracts"),
         ];
         limits.into_iter().find(|(used, limit, _)| used > limit).map(|(_, limit, unit)| format!("{limit} {unit}"))
     }
+}
+
+/// By how many bytes a row makes the text of a contract longer. `replaced`: the former value of the row.
+pub fn contract_growth(key: &[u8], value: &[u8], replaced: Option<&[u8]>) -> usize {
+    if !is_in(key, RegistryTable::Schema) {
+        return 0;
+    }
+    let size = |value: &[u8]| read::<SchemaRecord>(value).map_or(0, |record| record.size);
+    size(value).saturating_sub(replaced.map_or(0, size))
 }
 
 pub fn is_in(key: &[u8], table: RegistryTable) -> bool {

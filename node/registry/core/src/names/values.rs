@@ -1,0 +1,69 @@
+//! How much of kie one app may use. Values have no owners, so each counts for the app that has written it last.
+//!
+//! All changes of a domain are in conflict with each other. So two requests cannot pass a limit together.
+
+use std::collections::BTreeMap;
+
+use callboard_machine::registry::RowWrite;
+
+use super::services::is_in;
+use crate::answer::Failure;
+use crate::draft::{Draft, read};
+use crate::keys::{RegistryTable, RowKey};
+use crate::kie::model::ConfigRow;
+use crate::request::SidecarCaller;
+
+/// One app gets one of so many parts of its domain's quota.
+const SHARES: usize = 4;
+/// The values of one app with their histories.
+const MAX_MEBIBYTES: usize = 64;
+
+/// The limit beyond which this draft adds to the values of the app, such as `2500 values of kie`. `quota`: of a domain.
+pub fn exceeded(app: &SidecarCaller, quota: usize, draft: &Draft<'_>) -> Result<Option<String>, Failure> {
+    let mut written = BTreeMap::new();
+    for write in draft.writes() {
+        if let RowWrite::Put { key, value } = write
+            && is_in(key, RegistryTable::Configuration)
+        {
+            written.insert(&key[..], read::<ConfigRow>(value)?);
+        }
+    }
+    if written.is_empty() {
+        return Ok(None);
+    }
+    let mut added = ValueUsage::default();
+    let mut replaced = ValueUsage::default();
+    for (key, row) in written {
+        added.count(app, &row);
+        if let Some(stored) = draft.stored().get(key) {
+            replaced.count(app, &read::<ConfigRow>(stored.value())?);
+        }
+    }
+    let mut before = ValueUsage::default();
+    for row in draft.below(&RowKey::<ConfigRow>::new(RegistryTable::Configuration, &[&app.namespace]))? {
+        before.count(app, &row);
+    }
+    let max_values = quota.div_ceil(SHARES);
+    if added.values > replaced.values && before.values + added.values - replaced.values > max_values {
+        return Ok(Some(format!("{max_values} values of kie")));
+    }
+    let is_too_large =
+        added.bytes > replaced.bytes && before.bytes + added.bytes - replaced.bytes > (MAX_MEBIBYTES << 20);
+    Ok(is_too_large.then(|| format!("{MAX_MEBIBYTES} MiB in kie")))
+}
+
+#[derive(Default)]
+struct ValueUsage {
+    values: usize,
+    bytes: usize,
+}
+
+impl ValueUsage {
+    /// Adds the value if this app has written it.
+    fn count(&mut self, app: &SidecarCaller, row: &ConfigRow) {
+        if row.writer.as_ref() == Some(&app.app_id) {
+            self.values += 1;
+            self.bytes += row.history_bytes();
+        }
+    }
+}
