@@ -9,7 +9,7 @@ use std::time::Duration;
 use callboard_base::clock;
 use callboard_base::problems::{Problem, ProblemKind};
 use callboard_registry_core::names::{
-    self, ClaimPreview, ClaimVerdict, LIMIT_REACHED, NameClaim, OwnedKind, OwnedName, REFUSED_NAME,
+    self, ClaimPreview, ClaimVerdict, LIMIT_REACHED, NameClaim, OwnedKind, OwnedName,
 };
 use callboard_registry_core::{RegistryAnswer, RegistryRequest, RowChange};
 use futures_util::FutureExt;
@@ -36,7 +36,7 @@ pub struct NameKeeper {
     /// Set after the first attempt to catch up. Names may have moved while this node was down.
     caught_up: OnceCell<bool>,
     /// The services that the app has tried to change, and until when each is listed.
-    refused_services: Mutex<BTreeMap<String, Instant>>,
+    refused_services: Mutex<BTreeMap<OwnedName, Instant>>,
     service_refused: Notify,
     listed: Mutex<BTreeMap<OwnedKind, Vec<Problem>>>,
 }
@@ -94,15 +94,14 @@ impl NameKeeper {
 
     /// Lists the name or the limit for which this answer refuses the app, if it does.
     pub(crate) fn on_answer(&self, answer: &RegistryAnswer) {
-        let header = |name| answer.headers.get(name).and_then(|value| value.to_str().ok());
-        if let Some(name) = header(REFUSED_NAME) {
+        if let Some(name) = names::refused_service(answer) {
             let mut refused = self.refused_services.lock();
-            if refused.len() < MAX_LISTED || refused.contains_key(name) {
-                refused.insert(name.to_owned(), clock::runtime() + LISTED_FOR);
+            if refused.len() < MAX_LISTED || refused.contains_key(&name) {
+                refused.insert(name, clock::runtime() + LISTED_FOR);
                 self.service_refused.notify_one();
             }
         }
-        if let Some(limit) = header(LIMIT_REACHED) {
+        if let Some(limit) = answer.headers.get(LIMIT_REACHED).and_then(|value| value.to_str().ok()) {
             let what = format!("the registry refuses the app {}: it has {limit}", self.context.app.app_id);
             let advice = "let the app delete what it does not need; `callboard help owners` has the limits";
             self.context
@@ -143,10 +142,9 @@ impl NameKeeper {
     pub(crate) async fn follow_refused_services(&self) {
         let mut changes = self.changes();
         loop {
-            let claim = |name: &String| NameClaim::from(OwnedName::new(OwnedKind::Service, name));
             self.refused_services.lock().retain(|_, until| *until > clock::runtime());
             let refused = self.refused_services.lock().clone();
-            let decided = self.is_on().then(|| self.preview(&refused.keys().map(claim).collect()));
+            let decided = self.is_on().then(|| self.preview(&refused.keys().cloned().map(NameClaim::from).collect()));
             self.list(OwnedKind::Service, decided.as_ref());
             let first_end = refused.into_values().min();
             tokio::select! {

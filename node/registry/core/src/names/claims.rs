@@ -173,13 +173,16 @@ impl<'a> NameClaimant<'a> {
         Ok(ClaimVerdict::Granted)
     }
 
-    /// Gives the name to the app, beside `apps`, unless the app has too many.
+    /// Gives the name to the app, beside `apps`, unless it is reserved or the app has too many.
     fn take(
         &mut self,
         claim: &NameClaim,
         mut apps: BTreeSet<String>,
         draft: &mut Draft<'_>,
     ) -> Result<ClaimVerdict, Failure> {
+        if claim.name.is_reserved {
+            return Ok(ClaimVerdict::Refused(NameRefusal::Reserved));
+        }
         let kind = claim.name.kind;
         let room = match self.room.get(&kind) {
             Some(room) => *room,

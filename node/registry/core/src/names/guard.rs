@@ -12,9 +12,9 @@ use http::{HeaderName, HeaderValue};
 
 use super::claims::{NameClaimant, names_of, owners_of};
 use super::model::{ClaimVerdict, OwnedKind, OwnedName};
-use super::services::{PARTS, ServiceUsage, contract_growth, is_in, names_in};
+use super::services::{PARTS, ServiceUsage, contract_growth, is_in, names_in, without_application};
 use super::values;
-use crate::answer::{Failure, Handled};
+use crate::answer::{Failure, Handled, RegistryAnswer};
 use crate::call::{Call, RouteHandler};
 use crate::caller::CallerAccess;
 use crate::draft::{Draft, read};
@@ -28,7 +28,9 @@ use crate::v4::center;
 use crate::v4::services::{has_id_of_another, read_creation};
 
 /// In an answer: the name of the service that the app may not use. Its node lists that as a problem.
-pub const REFUSED_NAME: HeaderName = HeaderName::from_static("callboard-refused-name");
+const REFUSED_NAME: HeaderName = HeaderName::from_static("callboard-refused-name");
+/// Beside it: `true` if that name is reserved. The settings of the leader decide this.
+const IS_RESERVED: HeaderName = HeaderName::from_static("callboard-name-is-reserved");
 /// In an answer: the limit that the app has reached, such as `256 services`.
 pub const LIMIT_REACHED: HeaderName = HeaderName::from_static("callboard-limit-reached");
 
@@ -84,6 +86,13 @@ pub fn run_guarded(call: &Call<'_>, handler: RouteHandler, draft: &mut Draft<'_>
     Ok(answer)
 }
 
+/// The service for whose name this answer refuses an app, if it does.
+pub fn refused_service(answer: &RegistryAnswer) -> Option<OwnedName> {
+    let text = answer.headers.get(REFUSED_NAME)?.to_str().ok()?;
+    let is_reserved = answer.headers.get(IS_RESERVED).is_some_and(|value| value == "true");
+    Some(OwnedName { is_reserved, ..OwnedName::new(OwnedKind::Service, text) })
+}
+
 /// The names of the services whose rows or leases the handler has changed.
 fn changed_names(call: &Call<'_>, renewed: &[Bytes], draft: &Draft<'_>) -> Result<BTreeSet<String>, Failure> {
     let written = draft.writes().iter().map(|write| match write {
@@ -121,11 +130,15 @@ fn claim(call: &Call<'_>, app: &SidecarCaller, names: &BTreeSet<String>, draft: 
         return Err(forbidden("this name belongs to the registry itself"));
     }
     let mut claimant = NameClaimant::new(app, call.request.now);
-    for name in names.iter().map(|name| OwnedName::new(OwnedKind::Service, name)) {
+    for text in names {
+        let is_shared = call.settings.shared_services.iter().any(|shared| without_application(shared) == text.as_str());
+        let is_reserved = is_shared && app.namespace == center::registry_tenant().domain;
+        let name = OwnedName { is_reserved, ..OwnedName::new(OwnedKind::Service, text) };
         if let ClaimVerdict::Refused(refusal) = claimant.claim(&name.clone().into(), draft)? {
             let (what, advice) = refusal.explain(app, &name);
             let answer = RegistryError::new(ErrorCode::NoPermission, format!("{what}: {advice}")).into_answer();
-            return Err(Failure::Answer(Box::new(answer.header(REFUSED_NAME, &name.text))));
+            let answer = answer.header(REFUSED_NAME, text).header(IS_RESERVED, &is_reserved.to_string());
+            return Err(Failure::Answer(Box::new(answer)));
         }
     }
     Ok(())

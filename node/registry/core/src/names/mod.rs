@@ -29,7 +29,7 @@ mod services;
 mod values;
 
 pub use claims::{ClaimPreview, claim_request, is_app_with_namespace, names_of, preview};
-pub use guard::{LIMIT_REACHED, REFUSED_NAME, through_sidecar};
+pub use guard::{LIMIT_REACHED, refused_service, through_sidecar};
 pub(crate) use guard::{run_guarded, within_namespace};
 pub use model::{ClaimVerdict, NameClaim, NameRefusal, OwnedKind, OwnedName, OwnerReason, decides_owners};
 pub use operators::{OwnedNameLine, OwnerChange, OwnerEdit, list};

@@ -53,12 +53,14 @@ pub struct OwnedName {
     pub text: String,
     /// The app that has hosted an actor type first, by the meta group. That may have been before names had owners.
     pub first_host: Option<String>,
+    /// It is a service that all namespaces find. No app gets such a name by using it first.
+    pub is_reserved: bool,
 }
 
 impl OwnedName {
-    /// A name without a first host.
+    /// A name that has no first host, and is not reserved.
     pub fn new(kind: OwnedKind, text: &str) -> Self {
-        Self { kind, text: text.to_owned(), first_host: None }
+        Self { kind, text: text.to_owned(), first_host: None, is_reserved: false }
     }
 
     pub(super) fn key(&self, namespace: &str) -> RowKey<NameOwners> {
@@ -135,6 +137,8 @@ pub enum NameRefusal {
     OwnedBy(BTreeSet<String>),
     /// It is a group of a Component file, and the subscription is not one of that Component.
     OfComponent,
+    /// It is a service of `--registry-shared-services` that has no owner yet.
+    Reserved,
     /// The app has taken as many names of this kind as one app may.
     TooMany,
 }
@@ -146,6 +150,7 @@ impl NameRefusal {
             Self::OwnedBy(apps) if apps.is_empty() => "another client has registered it".to_owned(),
             Self::OwnedBy(apps) => format!("it belongs to {}", Vec::from_iter(apps.iter().cloned()).join(", ")),
             Self::OfComponent => "it belongs to the apps whose Component names it".to_owned(),
+            Self::Reserved => "all namespaces find this service".to_owned(),
             Self::TooMany => format!("the app has {MAX_NAMES} such names"),
         };
         let kind = name.kind.word();

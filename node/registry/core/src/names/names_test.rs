@@ -169,6 +169,23 @@ fn the_services_of_a_name_are_deleted_when_their_app_loses_it() {
 }
 
 #[test]
+fn no_app_gets_a_shared_service_by_using_its_name_first() {
+    let client = &mut TestClient::default();
+    client.registry.settings.shared_services.insert("rates".to_owned());
+    act_as(client, "thief.default");
+    for body in [service("rates"), json!({ "service": { "serviceName": "x", "alias": "rates" } })] {
+        assert_eq!(client.refused("POST microservices", &body), FORBIDDEN, "{body}");
+    }
+    let listed = NameClaim::from(refused_service(client.last.as_ref().unwrap()).unwrap());
+    let seen = preview(&client.registry.store, &app("thief.default"), &[listed.clone()].into(), 0).unwrap();
+    assert_eq!(seen.verdicts[&listed], ClaimVerdict::Refused(NameRefusal::Reserved));
+    for allowed in ["other.test", "rates.default"] {
+        act_as(client, allowed);
+        client.done("POST microservices", &service("rates"));
+    }
+}
+
+#[test]
 fn an_app_sees_only_its_namespace() {
     let client = &mut TestClient::default();
     act_as(client, "shop");

@@ -130,6 +130,6 @@ fn find(
 }
 
 /// Clients give the service `stock` of the application `shop` the alias `shop:stock`.
-fn without_application(alias: &str) -> &str {
+pub fn without_application(alias: &str) -> &str {
     alias.split_once(':').map_or(alias, |(_, name)| name)
 }
