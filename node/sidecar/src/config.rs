@@ -142,6 +142,11 @@ impl Config {
         !self.listen_addresses(purpose).iter().all(IpAddr::is_loopback)
     }
 
+    /// Whether the node runs beside an app. A gateway may serve an app that has no port.
+    pub fn is_sidecar(&self) -> bool {
+        self.app.is_some() || self.role == Some(NodeRole::Gateway)
+    }
+
     /// Whether operators must show a token because of this node: other machines can reach it, or its user has set a
     /// token or mTLS.
     pub fn wants_operator_token(&self) -> bool {

@@ -16,7 +16,7 @@ use callboard_registry_core::v4::center::{RegistryNode, registry_tenant, self_re
 use callboard_registry_core::v4::sidecar::{RegisteredStatus, SidecarApp, SidecarContract};
 use callboard_registry_core::{RegistrySettings, Tenant};
 use callboard_registry_server::DescribedApp;
-use callboard_registry_server::presence::OwnInstance;
+use callboard_registry_server::presence::{OwnInstance, OwnInstanceKind};
 use callboard_sidecar::app::AppView;
 use callboard_sidecar::config::PortPurpose;
 use callboard_sidecar::os::listeners::BoundPorts;
@@ -87,7 +87,7 @@ fn register_app(node: &Arc<NodeContext>, endpoint: Option<String>, contract: Opt
     let registered = app.clone();
     let registration = move |status, now| registered.registration(status, now);
     let status = move |view: &AppView| app.status(view.healthy);
-    let own = OwnInstance { tenant, instance_id, registration, contract, is_of_app: true };
+    let own = OwnInstance { tenant, instance_id, registration, contract, kind: OwnInstanceKind::App };
     let kept = node.cluster.registry.clone().keep_registered(own, node.app().watch(), status);
     node.tasks().spawn(TaskKind::Service, "registry-app", kept);
 }
@@ -101,7 +101,8 @@ fn register_port(node: &Arc<NodeContext>, endpoint: String) {
     };
     let instance_id = this.instance_id.clone();
     let registration = move |_status, now| self_registration(&this, now);
-    let own = OwnInstance { tenant: registry_tenant(), instance_id, registration, contract: None, is_of_app: false };
+    let kind = if node.config.is_sidecar() { OwnInstanceKind::SidecarPort } else { OwnInstanceKind::RegistryPort };
+    let own = OwnInstance { tenant: registry_tenant(), instance_id, registration, contract: None, kind };
     let kept = node.cluster.registry.clone().keep_registered(own, node.phase.subscribe(), |_| RegisteredStatus::Up);
     node.tasks().spawn(TaskKind::Service, "registry-port", kept);
 }

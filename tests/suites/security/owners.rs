@@ -137,6 +137,8 @@ async fn an_app_gets_neither_the_calls_nor_the_values_of_another_namespace() {
         status(&thief, "POST", "/v1.0/invoke/edge.prod/method/login"),
     );
     assert_eq!(app.count("/login"), 0);
+    let announced = app_request(&edge, "GET", "/v4/default/registry/health").send().await.text();
+    assert!(announced.contains("no node of the registry is registered"), "{announced}");
 
     app_request(&edge, "POST", VALUES).json(&json!({ "key": "stock", "value": "v" })).send().await.expect(200);
     let token = release.storage.token("operator").expect("the chart has tokens");

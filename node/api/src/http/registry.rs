@@ -19,7 +19,7 @@ use callboard_base::shares::FairShares;
 use callboard_cluster::operators::OperatorRole;
 use callboard_registry_core::{ErrorCode, RegistryRequest, refusal};
 use callboard_registry_server::ServiceRegistry;
-use callboard_sidecar::config::{Config, NodeRole};
+use callboard_sidecar::config::Config;
 use http::header::UPGRADE;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
@@ -44,9 +44,9 @@ pub enum RegistryAudience {
 }
 
 impl RegistryAudience {
-    /// Of the ports of `--registry-port`. A gateway may serve an app that has no port.
+    /// Of the ports of `--registry-port`.
     fn of_own_ports(config: &Config) -> Self {
-        if config.app.is_some() || config.role == Some(NodeRole::Gateway) { Self::OwnApp } else { Self::Clients }
+        if config.is_sidecar() { Self::OwnApp } else { Self::Clients }
     }
 }
 

@@ -36,15 +36,26 @@ pub struct OwnInstance<F> {
     pub registration: F,
     /// What clients can read about the service.
     pub contract: Option<SidecarContract>,
-    /// It is the node's app, and not the registry itself. If names have owners, its domain is its namespace.
-    pub is_of_app: bool,
+    /// What clients reach there.
+    pub kind: OwnInstanceKind,
+}
+
+/// What an instance of this node stands for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OwnInstanceKind {
+    /// The node's app. If names have owners, its domain is its namespace.
+    App,
+    /// The registry's port of a node without an app.
+    RegistryPort,
+    /// The registry's port of a sidecar. If names have owners, it is not registered: its clients act as its app.
+    SidecarPort,
 }
 
 /// Registers an instance, sends its heartbeats, and removes it when the node stops.
 pub(crate) struct InstanceKeeper<'a> {
     pub router: &'a RequestRouter,
     pub names: &'a NameKeeper,
-    pub is_of_app: bool,
+    pub kind: OwnInstanceKind,
     pub stops: &'a CancellationToken,
 }
 
@@ -80,8 +91,13 @@ impl InstanceKeeper<'_> {
                 () = tokio::time::sleep(pause) => {}
             }
         }
+        self.remove(&own, registered.as_ref()).await;
+    }
+
+    /// Removes the instance, if it is registered.
+    async fn remove<F>(&self, own: &OwnInstance<F>, registered: Option<&OwnRegistration>) {
         if let Some(OwnRegistration { service_id, .. }) = registered {
-            let request = unregister(&own.tenant, [&service_id, &own.instance_id], clock::wall().as_secs());
+            let request = unregister(&own.tenant, [service_id, &own.instance_id], clock::wall().as_secs());
             // Without an answer, the instance expires.
             let _ = tokio::time::timeout(UNREGISTER_TIMEOUT, self.answer(request)).await;
         }
@@ -95,8 +111,12 @@ impl InstanceKeeper<'_> {
         before: Option<&OwnRegistration>,
         status: RegisteredStatus,
     ) -> Result<OwnRegistration, Duration> {
+        if self.kind == OwnInstanceKind::SidecarPort && self.names.is_on() {
+            self.remove(own, before).await;
+            return Err(BEAT_EVERY);
+        }
         // This deletes the services that another app has registered under this name, so it must come first.
-        if self.is_of_app && !self.names.claim_id().await {
+        if self.kind == OwnInstanceKind::App && !self.names.claim_id().await {
             return Err(RETRY_PAUSE);
         }
         let now = clock::wall().as_secs();
@@ -133,7 +153,7 @@ impl InstanceKeeper<'_> {
     }
 
     async fn answer(&self, request: RegistryRequest) -> RegistryAnswer {
-        let request = if self.is_of_app { self.names.of_app(request) } else { request };
+        let request = if self.kind == OwnInstanceKind::App { self.names.of_app(request) } else { request };
         // Boxed, because the compiler cannot handle a future that is nested so deeply.
         let answer = Box::pin(self.router.answer(request)).await;
         self.names.on_answer(&answer);

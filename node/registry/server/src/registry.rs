@@ -176,14 +176,9 @@ impl ServiceRegistry {
     ) where
         F: Fn(RegisteredStatus, i64) -> RegistryRequest,
     {
-        InstanceKeeper {
-            router: &self.router,
-            names: &self.names,
-            is_of_app: own.is_of_app,
-            stops: &self.context.stops,
-        }
-        .run(own, state, status_of)
-        .await;
+        InstanceKeeper { router: &self.router, names: &self.names, kind: own.kind, stops: &self.context.stops }
+            .run(own, state, status_of)
+            .await;
         self.context.tasks.stopping().await;
     }
 
