@@ -3,18 +3,23 @@
 //!
 //! A Component stores one record for each topic and group, for seven days after their last use. So the share counts the
 //! stored records, and not the subscriptions that run. Instances that register at the same moment can pass it a little.
+//!
+//! A record counts for the apps that had its group at its last registration. So an app that loses a group does not fill
+//! the share of the next owner.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use callboard_actors::Error;
+use callboard_base::clock;
 use callboard_base::problems::{Problem, ProblemKind};
 use callboard_machine::limits::MAX_GROUPS;
 use callboard_machine::partition::topic::GroupRecord;
+use callboard_pubsub_core::shard::retention::GROUP_LIFE;
 use callboard_pubsub_server::broker::Broker;
-use callboard_registry_core::names::{ClaimVerdict, NameClaim, OwnedKind, OwnedName};
+use callboard_registry_core::names::{ClaimVerdict, NameClaim, OwnedKind, OwnedName, OwnedPeriod};
 use callboard_registry_server::NameKeeper;
-use callboard_types::TopicKey;
+use callboard_types::{Timestamp, TopicKey};
 use futures_util::FutureExt;
 
 use crate::joined_node::JoinedNode;
@@ -83,6 +88,18 @@ impl GroupClaims {
         Ok(next)
     }
 
+    /// Makes room for a refused subscription: removes the app's expired records in the Component of `topic`. The broker
+    /// does this only for topics that have events.
+    pub async fn remove_expired(&self, topic: &TopicKey) -> Result<(), Error> {
+        let records = self.broker.registered(topic).boxed().await?;
+        let owned = self.names.owned(OwnedKind::ConsumerGroup);
+        for record in expired(records, &owned, clock::wall()) {
+            let topic = TopicKey::new(&*topic.namespace, &*topic.pubsub, record.topic.as_str());
+            self.broker.unregister(&topic, &record.group).boxed().await?;
+        }
+        Ok(())
+    }
+
     /// Lists the subscriptions that do not fit as one problem. Without any, it clears that problem.
     pub fn list_refused(&self, refused: &[RegisteredGroup]) {
         let problems = self.joined.tasks().problems();
@@ -97,6 +114,15 @@ impl GroupClaims {
     }
 }
 
+fn is_own(record: &GroupRecord, owned: &BTreeMap<String, OwnedPeriod>) -> bool {
+    owned.get(&record.group).is_some_and(|period| period.contains(&record.seen_at.as_secs()))
+}
+
+fn expired(mut records: Vec<GroupRecord>, owned: &BTreeMap<String, OwnedPeriod>, now: Timestamp) -> Vec<GroupRecord> {
+    records.retain(|record| is_own(record, owned) && now.saturating_since(record.seen_at) >= GROUP_LIFE);
+    records
+}
+
 /// The records of a Component, and how many of them one app has.
 struct ComponentShare {
     /// The topics of each group.
@@ -107,8 +133,10 @@ struct ComponentShare {
 }
 
 impl ComponentShare {
-    fn new(records: Vec<GroupRecord>, own_groups: BTreeSet<String>) -> Self {
-        let own = records.iter().filter(|record| own_groups.contains(&record.group)).count();
+    fn new(records: Vec<GroupRecord>, owned: BTreeMap<String, OwnedPeriod>) -> Self {
+        let own = records.iter().filter(|record| is_own(record, &owned)).count();
+        let own_groups =
+            owned.into_iter().filter(|(_, period)| period.end == i64::MAX).map(|(group, _)| group).collect();
         let mut share = Self { topics: BTreeMap::new(), own_groups, own, all: records.len() };
         for GroupRecord { topic, group, .. } in records {
             share.topics.entry(group).or_default().insert(topic);
@@ -134,15 +162,16 @@ impl ComponentShare {
 
 #[cfg(test)]
 mod tests {
-    use callboard_types::Timestamp;
-
     use super::*;
 
     #[test]
     fn apps_that_subscribe_without_end_leave_room_for_others() {
         let mut records = Vec::new();
         let mut subscribe = |group: &str, owned: &[&str]| {
-            let mut share = ComponentShare::new(records.clone(), owned.iter().map(ToString::to_string).collect());
+            let mut share = ComponentShare::new(
+                records.clone(),
+                owned.iter().map(|group| (group.to_string(), 0..i64::MAX)).collect(),
+            );
             let topics: Vec<_> = (0..4_100).map(|n| n.to_string()).filter(|topic| share.take(topic, group)).collect();
             let record = |topic| GroupRecord { topic, group: group.to_owned(), since: None, seen_at: Timestamp(0) };
             records.extend(topics.iter().cloned().map(record));
@@ -152,5 +181,24 @@ mod tests {
         assert_eq!(subscribe("second-of-a", &["a"]), 0, "the records of its earlier groups count");
         assert_eq!(["b", "c", "d", "e"].map(|app| subscribe(app, &[])), [APP_RECORDS, APP_RECORDS, 72, FEW_RECORDS]);
         assert_eq!(subscribe("a", &["a"]), APP_RECORDS, "an app keeps what it has");
+    }
+
+    #[test]
+    fn records_count_and_expire_for_the_app_that_had_their_group() {
+        let record = |n: usize| GroupRecord {
+            topic: n.to_string(),
+            group: "shop".to_owned(),
+            since: None,
+            seen_at: Timestamp(0),
+        };
+        let records: Vec<_> = (0..APP_RECORDS).map(record).collect();
+        let of_thief = BTreeMap::from([("shop".to_owned(), i64::MIN..1)]);
+        let of_shop = BTreeMap::from([("shop".to_owned(), 1..i64::MAX)]);
+        let end = Timestamp(0).saturating_add(GROUP_LIFE);
+        for (owned, now, count) in [(&of_thief, Timestamp(1), 0), (&of_thief, end, APP_RECORDS), (&of_shop, end, 0)] {
+            assert_eq!(expired(records.clone(), owned, now).len(), count);
+        }
+        assert!(ComponentShare::new(records.clone(), of_shop).take("orders", "shop"));
+        assert!(!ComponentShare::new(records, of_thief).take("orders", "thief"));
     }
 }

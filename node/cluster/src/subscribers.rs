@@ -142,6 +142,12 @@ impl SubscriberSync {
             }
         }
         self.claims.list_refused(&refused);
+        // After a failure, an expired record may be one that the app still wants.
+        if failure.is_none()
+            && let Some((topic, _)) = refused.first()
+        {
+            failure = self.claims.remove_expired(topic).await.err().map(|error| error.to_string());
+        }
         failure.or_else(|| (!refused.is_empty()).then(|| "the app has too many subscriptions".to_owned()))
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use callboard_base::clock;
 use callboard_base::problems::{Problem, ProblemKind};
 use callboard_registry_core::names::{
-    self, ClaimPreview, ClaimVerdict, LIMIT_REACHED, NameClaim, OwnedKind, OwnedName,
+    self, ClaimPreview, ClaimVerdict, LIMIT_REACHED, NameClaim, OwnedKind, OwnedName, OwnedPeriod,
 };
 use callboard_registry_core::{RegistryAnswer, RegistryRequest, RowChange};
 use futures_util::FutureExt;
@@ -82,9 +82,9 @@ impl NameKeeper {
         decided
     }
 
-    /// The stored names of one kind that the app has.
-    pub fn owned(&self, kind: OwnedKind) -> BTreeSet<String> {
-        names::names_of(&self.rows.read(), &self.context.app, kind)
+    /// The stored names of one kind that the app has, or has lost to their present owners.
+    pub fn owned(&self, kind: OwnedKind) -> BTreeMap<String, OwnedPeriod> {
+        names::periods_of(&self.rows.read(), &self.context.app, kind)
     }
 
     /// Marks a request as one of this node's app, if names have owners.

@@ -137,6 +137,16 @@ impl Broker {
         self.0.change_registry(topic, op).await
     }
 
+    /// Undoes [`Self::register`]. Each shard removes the group's cursor later, unless the group runs by then.
+    ///
+    /// # Errors
+    ///
+    /// The owner of the first partition has not committed the change. A repeat is harmless.
+    pub async fn unregister(&self, topic: &TopicKey, group: &str) -> Result<(), Error> {
+        let op = TopicOp::Unregister { topic: topic.name.to_string(), group: group.to_owned() };
+        self.0.change_registry(topic, op).await
+    }
+
     /// The groups of all topics of this topic's component.
     ///
     /// # Errors

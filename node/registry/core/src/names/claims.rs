@@ -6,7 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::model::{
-    ClaimVerdict, MAX_NAMES, NameClaim, NameOwners, NameRefusal, OwnedKind, OwnedName, OwnerReason, PATH, app_key,
+    ClaimVerdict, FormerOwners, MAX_NAMES, NameClaim, NameOwners, NameRefusal, OwnedKind, OwnedName, OwnedPeriod,
+    OwnerReason, PATH, app_key,
 };
 use super::services;
 use crate::answer::{Failure, Handled, RegistryAnswer};
@@ -62,6 +63,11 @@ pub fn names_of(rows: &RowStore, app: &SidecarCaller, kind: OwnedKind) -> BTreeS
     rows_of(rows, app, kind).into_keys().collect()
 }
 
+/// The stored names of one kind that an app has, or has lost to their present owners.
+pub fn periods_of(rows: &RowStore, app: &SidecarCaller, kind: OwnedKind) -> BTreeMap<String, OwnedPeriod> {
+    select(rows, &app.namespace, kind, |owners| owners.period_of(&app.app_id))
+}
+
 /// Whether a name such as `shop.prod` is the id and the namespace of a known app. A service may have such a name, but
 /// must not get the calls of that app while it is stopped.
 pub fn is_app_with_namespace(rows: &RowStore, name: &str) -> bool {
@@ -69,11 +75,21 @@ pub fn is_app_with_namespace(rows: &RowStore, name: &str) -> bool {
 }
 
 fn rows_of(rows: &RowStore, app: &SidecarCaller, kind: OwnedKind) -> BTreeMap<String, NameOwners> {
-    let prefix = RowKey::<()>::new(RegistryTable::NameOwner, &[&app.namespace, kind.word()]);
+    select(rows, &app.namespace, kind, |owners| owners.apps.contains(&app.app_id).then_some(owners))
+}
+
+/// The stored names of one kind for whose owners `pick` has a result.
+fn select<T>(
+    rows: &RowStore,
+    namespace: &str,
+    kind: OwnedKind,
+    pick: impl Fn(NameOwners) -> Option<T>,
+) -> BTreeMap<String, T> {
+    let prefix = RowKey::<()>::new(RegistryTable::NameOwner, &[namespace, kind.word()]);
     let all = rows
         .below(prefix.bytes())
         .filter_map(|row| Some((texts(row.key()).pop()?, read::<NameOwners>(row.value()).ok()?)));
-    all.filter(|(_, owners)| owners.apps.contains(&app.app_id)).collect()
+    all.filter_map(|(text, owners)| Some((text, pick(owners)?))).collect()
 }
 
 /// The owners of a name, also if it has no row yet. `None`: it is free.
@@ -91,7 +107,7 @@ pub fn owners_of(
         return Ok(stored);
     }
     if name.kind == OwnedKind::Service && services::exists(draft.stored(), namespace, &name.text)? {
-        return Ok(Some(NameOwners { apps: BTreeSet::new(), reason: OwnerReason::FirstUse, written_at: now }));
+        return Ok(Some(NameOwners::new(BTreeSet::new(), OwnerReason::FirstUse, now)));
     }
     Ok(name.first_host.as_ref().map(|app_id| NameOwners::only(app_id, OwnerReason::FirstUse, now)))
 }
@@ -104,11 +120,17 @@ pub fn replace_owners(
     draft: &mut Draft<'_>,
 ) -> Result<(), Failure> {
     let key = name.key(namespace);
-    let has_loser = draft.get(&key)?.is_some_and(|before| !before.apps.is_subset(&owners.apps));
-    if has_loser && name.kind == OwnedKind::Service {
+    let before = draft.get(&key)?;
+    let losers: BTreeSet<String> = before.as_ref().map(|before| &before.apps - &owners.apps).unwrap_or_default();
+    if !losers.is_empty() && name.kind == OwnedKind::Service {
         services::delete_all(namespace, &name.text, draft)?;
     }
-    draft.put(&key, owners);
+    let former = if losers.is_empty() {
+        before.and_then(|before| before.former)
+    } else {
+        Some(FormerOwners { apps: losers, until: owners.written_at.saturating_add(1) })
+    };
+    draft.put(&key, &NameOwners { former, ..owners.clone() });
     Ok(())
 }
 
@@ -194,7 +216,7 @@ impl<'a> NameClaimant<'a> {
         }
         apps.insert(self.app.app_id.clone());
         let reason = if claim.is_of_component { OwnerReason::Component } else { OwnerReason::FirstUse };
-        draft.put(&claim.name.key(&self.app.namespace), &NameOwners { apps, reason, written_at: self.now });
+        replace_owners(&self.app.namespace, &claim.name, &NameOwners::new(apps, reason, self.now), draft)?;
         self.write_app(draft)?;
         Ok(ClaimVerdict::Pending)
     }

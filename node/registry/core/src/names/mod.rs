@@ -28,10 +28,10 @@ mod operators;
 mod services;
 mod values;
 
-pub use claims::{ClaimPreview, claim_request, is_app_with_namespace, names_of, preview};
+pub use claims::{ClaimPreview, claim_request, is_app_with_namespace, periods_of, preview};
 pub use guard::{LIMIT_REACHED, refused_service, through_sidecar};
 pub(crate) use guard::{run_guarded, within_namespace};
-pub use model::{ClaimVerdict, NameClaim, NameRefusal, OwnedKind, OwnedName, OwnerReason, decides_owners};
+pub use model::{ClaimVerdict, NameClaim, NameRefusal, OwnedKind, OwnedName, OwnedPeriod, OwnerReason, decides_owners};
 pub use operators::{OwnedNameLine, OwnerChange, OwnerEdit, list};
 
 use crate::call::{Route, RunsAt};

@@ -1,6 +1,7 @@
 //! Names, their owners, and the answers to a claim. The JSON of [`NameOwners`] is a part of the disk format.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
@@ -106,11 +107,38 @@ pub struct NameOwners {
     pub reason: OwnerReason,
     /// When the row was written, in seconds since the Unix epoch. That happens daily for a consumer group in use.
     pub written_at: i64,
+    /// The apps that have lost the name last.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub former: Option<FormerOwners>,
 }
 
+/// Apps that have lost a name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FormerOwners {
+    pub apps: BTreeSet<String>,
+    /// The first whole second without the name, since the Unix epoch.
+    pub until: i64,
+}
+
+/// When an app has had a name, in seconds since the Unix epoch. It ends at `i64::MAX` if the app still has the name.
+pub type OwnedPeriod = Range<i64>;
+
 impl NameOwners {
+    pub fn new(apps: BTreeSet<String>, reason: OwnerReason, now: i64) -> Self {
+        Self { apps, reason, written_at: now, former: None }
+    }
+
     pub fn only(app_id: &str, reason: OwnerReason, now: i64) -> Self {
-        Self { apps: [app_id.to_owned()].into(), reason, written_at: now }
+        Self::new([app_id.to_owned()].into(), reason, now)
+    }
+
+    /// `None`: the app is neither an owner nor a former one.
+    pub fn period_of(&self, app_id: &str) -> Option<OwnedPeriod> {
+        let changed_at = self.former.as_ref().map_or(i64::MIN, |former| former.until);
+        let was_owner = self.former.as_ref().is_some_and(|former| former.apps.contains(app_id));
+        let start = if was_owner { i64::MIN } else { changed_at };
+        let end = if self.apps.contains(app_id) { i64::MAX } else { changed_at };
+        (start < end).then_some(start..end)
     }
 
     /// Whether the apps have got the name by using it. Only such names count for the limit.

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use super::claims::names_of;
 use super::model::MAX_NAMES;
 use super::*;
 use crate::keys::{RegistryTable, RowKey};
@@ -72,6 +73,22 @@ fn a_name_belongs_to_its_first_user_then_to_the_app_of_that_id_then_as_an_operat
         assert_eq!(users(client, &claim, &all), ["second", "shop"]);
         give(client, OwnerEdit::Move, &claim.name, "first");
         assert_eq!(users(client, &claim, &all), ["first"]);
+    }
+}
+
+#[test]
+fn a_group_remembers_when_its_first_user_has_lost_it() {
+    for claim in [group("shop"), NameClaim { is_of_component: true, ..group("workers") }] {
+        let client = &mut TestClient::default();
+        granted(client, "thief", [group(&claim.name.text)]);
+        for now in [100, 1_000_000] {
+            client.now = now;
+            granted(client, "shop", [claim.clone()]);
+        }
+        give(client, OwnerEdit::Share, &claim.name, "till");
+        let period =
+            |name: &str| periods_of(&client.registry.store, &app(name), claim.name.kind).remove(&claim.name.text);
+        assert_eq!(["thief", "shop", "other"].map(period), [Some(i64::MIN..101), Some(101..i64::MAX), None]);
     }
 }
 
