@@ -96,6 +96,7 @@ const RIGHTS: &[(&str, &str, [bool; 4])] = &[
     ("GET", "/cluster/v1/names", READERS),
     ("POST", "/cluster/v1/names/share", OPERATORS),
     ("POST", "/cluster/v1/names/move", OPERATORS),
+    ("POST", "/cluster/v1/names/free", OPERATORS),
     ("GET", "/cluster/v1/services", READERS),
     ("GET", "/cluster/v1/instances", READERS),
     ("GET", "/cluster/v1/schemas", READERS),

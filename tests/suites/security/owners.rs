@@ -95,6 +95,11 @@ async fn an_app_gets_no_name_of_another_until_an_operator_shares_or_moves_it() {
     })
     .await;
 
+    release.storage.post("/cluster/v1/names/free?kind=consumer-group&name=shop").send().await.expect(409);
+    operate(&release.storage, "names move consumer-group unused --to shop");
+    operate(&release.storage, "names free consumer-group unused");
+    release.storage.post("/cluster/v1/names/free?kind=consumer-group&name=unused").send().await.expect(404);
+
     // The owners outlive a crash and a restore, also if the wrong app starts first in the next cluster.
     let owners = operate(&release.storage, "names");
     assert!(owners.contains("first-use") && owners.contains("operator"), "{owners}");

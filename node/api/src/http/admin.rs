@@ -152,6 +152,7 @@ pub async fn handle(node: &Arc<NodeContext>, path: AdminPath, request: Request<B
         (&Method::GET, ["names"]) => names::list(node, &query).await,
         (&Method::POST, ["names", "share"]) => Box::pin(names::change(node, &query, OwnerEdit::Share)).await,
         (&Method::POST, ["names", "move"]) => Box::pin(names::change(node, &query, OwnerEdit::Move)).await,
+        (&Method::POST, ["names", "free"]) => Box::pin(names::free(node, &query)).await,
         (&Method::GET, ["services"]) => registry::services(node, &query).await,
         (&Method::GET, ["instances"]) => registry::instances(node, &query).await,
         (&Method::GET, ["schemas"]) => registry::schemas(node, &query).await,

@@ -91,7 +91,7 @@ pub enum ClientCommand {
     Jobs(Box<schedules::JobsCommand>),
     /// List topics, with the lag of their groups; look at events, deliver them again, or delete them
     Topics(Box<topics::TopicsCommand>),
-    /// List which apps own actor types, consumer groups and services; share or move them
+    /// List which apps own actor types, consumer groups and services; share, move or free them
     Names(Box<names::NamesCommand>),
     /// Read and change the items of configuration stores
     #[command(subcommand)]

@@ -1,4 +1,4 @@
-//! `names`: lists which apps own actor types, consumer groups and services. It also shares and moves them.
+//! `names`: lists which apps own actor types, consumer groups and services. It also shares, moves and frees them.
 
 use std::io::Write;
 
@@ -47,6 +47,8 @@ enum NameAction {
         #[command(flatten)]
         name: OwnedNameArgs,
     },
+    /// Forget the owners of a name that is not used any more, and print them
+    Free(OwnedNameArgs),
 }
 
 #[derive(Debug, Args)]
@@ -66,8 +68,9 @@ struct OwnedNameArgs {
 pub async fn run(context: ClientContext<'_>, command: NamesCommand, out: &mut impl Write) -> anyhow::Result<u8> {
     let NamesCommand { action, namespace, range, report } = command;
     match action {
-        Some(NameAction::Share { with, name }) => change(context, "share", name, &with, out).await,
-        Some(NameAction::Move { to, name }) => change(context, "move", name, &to, out).await,
+        Some(NameAction::Share { with, name }) => change(context, "share", name, Some(with.as_str()), out).await,
+        Some(NameAction::Move { to, name }) => change(context, "move", name, Some(to.as_str()), out).await,
+        Some(NameAction::Free(name)) => change(context, "free", name, None, out).await,
         None => {
             let context = context.at(report.node);
             let found = pages(&context, PATH, "names", &RowQuery { namespace, range, ..RowQuery::default() }).await?;
@@ -80,13 +83,12 @@ async fn change(
     context: ClientContext<'_>,
     action: &str,
     args: OwnedNameArgs,
-    app_id: &str,
+    app_id: Option<&str>,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
     let OwnedNameArgs { kind, name, namespace, report } = args;
     let context = context.at(report.node);
-    let query =
-        [("namespace", namespace.as_deref()), ("kind", Some(&kind)), ("name", Some(&name)), ("app", Some(app_id))];
+    let query = [("namespace", namespace.as_deref()), ("kind", Some(&kind)), ("name", Some(&name)), ("app", app_id)];
     let answer = context.send("POST", &with_query(&format!("{PATH}/{action}"), &query), Bytes::new()).await?;
     let row = serde_json::from_slice(&answer).context("the node's answer cannot be read")?;
     print(&context, &[row], report.form, out).await

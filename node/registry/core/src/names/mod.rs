@@ -14,7 +14,7 @@
 //!
 //! ```text
 //!   guard      what an app may see and change in the registry, through its sidecar
-//!   operators  lists, shares and moves names
+//!   operators  lists, shares, moves and frees names
 //!   claims     the rule, and the limit of names for one app
 //!   values     the limits of one app in kie
 //!   services   finds, counts and deletes the services of a name
@@ -32,14 +32,17 @@ pub use claims::{ClaimPreview, claim_request, is_app_with_namespace, periods_of,
 pub use guard::{LIMIT_REACHED, refused_service, through_sidecar};
 pub(crate) use guard::{run_guarded, within_namespace};
 pub use model::{ClaimVerdict, NameClaim, NameRefusal, OwnedKind, OwnedName, OwnedPeriod, OwnerReason, decides_owners};
-pub use operators::{OwnedNameLine, OwnerChange, OwnerEdit, list};
+pub use operators::{OwnedNameLine, OwnerChange, OwnerEdit, free_request, list};
 
 use crate::call::{Route, RunsAt};
 use crate::request::Verb;
 
 /// The methods of `/internal/names`, which only nodes call.
-pub(crate) const ROUTES: &[Route] =
-    &[(Verb::Post, RunsAt::Leader, claims::post), (Verb::Put, RunsAt::Leader, operators::put)];
+pub(crate) const ROUTES: &[Route] = &[
+    (Verb::Post, RunsAt::Leader, claims::post),
+    (Verb::Put, RunsAt::Leader, operators::put),
+    (Verb::Delete, RunsAt::Leader, operators::delete),
+];
 
 #[cfg(test)]
 #[path = "names_test.rs"]

@@ -130,6 +130,24 @@ fn an_app_at_its_limit_of_names_stops_no_other_and_loses_only_groups_that_it_doe
 }
 
 #[test]
+fn a_freed_name_makes_room_and_goes_to_its_next_user() {
+    let client = &mut TestClient::default();
+    let free = |client: &mut TestClient, name: &OwnedName| client.registry.run(&free_request("prod", name, 0)).0.status;
+    granted(client, "greedy", (0..MAX_NAMES).map(|n| group(&n.to_string())));
+    assert_eq!(free(client, &group("0").name), 200);
+    assert_eq!(free(client, &group("0").name), 404);
+    assert_eq!(users(client, &group("0"), &["shop", "greedy"]), ["shop"]);
+    assert_eq!(granted(client, "greedy", ["a", "b"].map(group)), 1);
+
+    let stock = OwnedName::new(OwnedKind::Service, "stock");
+    act_as(client, "shop");
+    client.done("POST microservices", &service("stock"));
+    assert_eq!(free(client, &stock), 409);
+    client.done("DELETE microservices/stock?force=true", &Value::Null);
+    assert_eq!(free(client, &stock), 200);
+}
+
+#[test]
 fn an_app_changes_no_service_of_another_by_any_endpoint() {
     let client = &mut TestClient::default();
     act_as(client, "shop");

@@ -1,4 +1,4 @@
-//! What operators do with names: list them, share one with another app, or move it.
+//! What operators do with names: list them, share one with another app, move it, or free it.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,8 @@ use http::StatusCode;
 use serde::{Deserialize, Serialize};
 
 use super::claims::{owners_of, replace_owners};
-use super::model::{NameOwners, OwnedName, OwnerReason, PATH};
+use super::model::{NameOwners, OwnedKind, OwnedName, OwnerReason, PATH};
+use super::services;
 use crate::answer::{Failure, Handled, RegistryAnswer};
 use crate::bundles::refuse;
 use crate::call::Call;
@@ -82,6 +83,25 @@ pub fn put(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
         return Err(refuse(StatusCode::BAD_REQUEST, &format!("at most {MAX_APPS} apps share a name")));
     }
     replace_owners(&namespace, &name, &owners, draft)?;
+    Ok(RegistryAnswer::json(&line([namespace, name.kind.word().to_owned(), name.text], owners)))
+}
+
+/// The request that forgets the owners of a name. The answer is its last [`OwnedNameLine`], or a text with status 404
+/// (it is not stored) or 409 (a service has it). `now`: in seconds since the Unix epoch.
+pub fn free_request(namespace: &str, name: &OwnedName, now: i64) -> RegistryRequest {
+    RegistryRequest::internal(Verb::Delete, &PATH, "", encode(&(namespace, name)), now)
+}
+
+pub fn delete(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
+    let (namespace, name): (String, OwnedName) = read(&call.request.body)?;
+    let key = name.key(&namespace);
+    let Some(owners) = draft.get(&key)? else {
+        return Err(refuse(StatusCode::NOT_FOUND, &format!("the namespace {namespace} has no such name")));
+    };
+    if name.kind == OwnedKind::Service && services::exists(draft.stored(), &namespace, &name.text)? {
+        return Err(refuse(StatusCode::CONFLICT, "a service has this name: delete the service first"));
+    }
+    draft.delete(&key);
     Ok(RegistryAnswer::json(&line([namespace, name.kind.word().to_owned(), name.text], owners)))
 }
 
