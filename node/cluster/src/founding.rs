@@ -35,6 +35,8 @@ use crate::shared_folder::SharedStoreFolder;
 
 /// A running cluster dials and gossips to each missing member at least once within this time.
 const LISTEN_FOR: Duration = Duration::from_secs(3);
+/// A claim without proof has ended when the node has listened so many times in a row, and has not heard it.
+const QUIET_ROUNDS: u32 = 4;
 /// How often a node that starts looks for contacts.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 /// A running node answers within this time.
@@ -79,10 +81,28 @@ pub async fn before_shared_store(
         return Ok(());
     }
     let secured = Keyring::new(config, dir)?.secure(None, KeySource::Founds)?;
-    match claim_before_founding(config, listeners, secured, MemberScope::Machine).await? {
-        Some(claimed) => Err(claimed.into()),
-        None => Ok(()),
+    wait_until_unclaimed(|| claim_before_founding(config, listeners, secured.clone(), MemberScope::Machine)).await
+}
+
+/// Calls `listen` until the node may make a cluster. Only a proven claim is an error. Any other may be that of a
+/// stranger, so the node waits as long as its sender repeats it.
+pub(crate) async fn wait_until_unclaimed<F>(mut listen: impl FnMut() -> F) -> anyhow::Result<()>
+where
+    F: Future<Output = anyhow::Result<Option<AddressClaimed>>>,
+{
+    let mut rounds_left = 1;
+    while rounds_left > 0 {
+        match listen().await? {
+            None => rounds_left -= 1,
+            Some(claimed) if claimed.is_proven => return Err(claimed.into()),
+            Some(claimed) => {
+                tracing::warn!("this node waits, because it cannot check this claim: {claimed}");
+                rounds_left = QUIET_ROUNDS;
+                tokio::time::sleep(LISTEN_FOR).await;
+            }
+        }
     }
+    Ok(())
 }
 
 /// Listens for a moment, unless only this machine can reach the node. `None`: the node may make a cluster.
@@ -181,7 +201,9 @@ impl ClaimInquiry {
     pub async fn claim(&mut self, contact: ForeignContact, stage: impl Fn() -> FounderStage) -> Option<AddressClaimed> {
         let at = match contact {
             // A hello does not name the sender's port. Most clusters use the same one on all machines.
-            ForeignContact::Hello(ip) => SocketAddr::new(ip, self.own.port()).to_string(),
+            ForeignContact::Hello(ip) | ForeignContact::RefusedHello(ip) => {
+                SocketAddr::new(ip, self.own.port()).to_string()
+            }
             ForeignContact::Gossip(from) => from.to_string(),
         };
         let evidence = self.ask(&at).await.with_contact(contact);
@@ -205,5 +227,25 @@ impl ClaimInquiry {
             return if has_other_keys { ClaimEvidence::OtherKeys } else { ClaimEvidence::Nothing };
         };
         ClaimEvidence::of_members(&update.into_state().1, self.cluster, &self.own)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_proven_claim_ends_a_node_and_any_other_delays_it() {
+        // One letter for each round: a proven claim, an unproven one, or none.
+        for (rounds, may_found) in [("-", true), ("p", false), ("u---u----", true), ("u-p", false)] {
+            let mut heard = rounds.chars();
+            let listen = || {
+                let letter = heard.next().expect("the node listens too often");
+                let claimed = AddressClaimed { at: String::new(), is_proven: letter == 'p' };
+                std::future::ready(Ok((letter != '-').then_some(claimed)))
+            };
+            assert_eq!(wait_until_unclaimed(listen).await.is_ok(), may_found, "{rounds}");
+            assert_eq!(heard.next(), None, "{rounds}");
+        }
     }
 }

@@ -155,9 +155,8 @@ impl ClusterJoin<'_> {
         self.secure(KeySource::Founds)?;
         let LocalNode { config, listeners, peers, .. } = self.local;
         let scope = if data_dir::is_shared_store(&self.local.dir) { MemberScope::Machine } else { MemberScope::Node };
-        if let Some(claimed) = founding::claim_before_founding(config, listeners, peers.secured(), scope).await? {
-            return Err(claimed.into());
-        }
+        founding::wait_until_unclaimed(|| founding::claim_before_founding(config, listeners, peers.secured(), scope))
+            .await?;
         self.bootstrap(ClusterId(rand::random())).await
     }
 

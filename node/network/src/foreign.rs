@@ -17,6 +17,8 @@ const MAX_CONTACTS: usize = 8;
 pub enum ForeignContact {
     /// It has dialled from this address, and has expected another node here.
     Hello(IpAddr),
+    /// The same on a connection that this node has refused: with mTLS, the sender has shown no valid certificate.
+    RefusedHello(IpAddr),
     /// It has sent gossip from this address. A node accepts links on the port of its gossip.
     Gossip(SocketAddr),
 }

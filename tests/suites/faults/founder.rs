@@ -6,7 +6,7 @@ use std::time::Duration;
 use callboard_tests::cluster::Cluster;
 use callboard_tests::lan::{BRIDGE, Lan};
 use callboard_tests::node::{Node, Setup};
-use callboard_tests::wait::{TIMEOUT, stays};
+use callboard_tests::wait::{TIMEOUT, eventually, stays};
 use serde_json::json;
 
 use crate::dose::{ROUNDS, dose};
@@ -77,7 +77,12 @@ async fn a_founder_without_its_keys_makes_no_cluster_and_cannot_be_stopped_witho
     let token = std::fs::read_to_string(founder.data().join("join-token")).expect("read the token");
     let other = Setup::new("second").listening(BRIDGE).arg(format!("--join={}", founder.peer()));
     let other = other.env("CALLBOARD_JOIN_TOKEN", token.trim()).ready().await;
-    is_refused_with_an_empty_disk(&mut founder).await;
+    wipe(&mut founder);
+    founder.start_again();
+    let has_waited = async || (founder.log().matches(FOUNDS_NOTHING).count() >= 2).then_some(());
+    eventually(TIMEOUT, "the node hears the claim a second time", has_waited).await;
+    assert!(founder.is_running());
+    founder.kill();
 
     // It makes a cluster on loopback, with new keys. For that cluster, the old one is a stranger.
     let exposed = founder.setup().clone();

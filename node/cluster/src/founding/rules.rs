@@ -1,9 +1,9 @@
 //! When a node gives way to another cluster of its name.
 //!
-//! The more a node has to lose, the more it asks for. A node without a cluster gives way to every sign that needs a TCP
-//! connection. The only member of a cluster gives way only to a list of members that it has read itself, over a link
-//! that is encrypted if its own links are. A cluster of several members never gives way. A datagram alone has no
-//! effect.
+//! The more a node has to lose, the more it asks for. A node without a cluster gives way to a hello that passes its
+//! mTLS, and to a node with other keys: it may have lost the keys of its cluster. The only member of a cluster gives way
+//! only to a list of members that it has read itself, over a link that is encrypted if its own links are. A cluster of
+//! several members never gives way. A datagram or a refused hello alone has no effect.
 
 use std::net::SocketAddr;
 
@@ -48,7 +48,7 @@ pub enum ClaimEvidence {
     NotListed,
     /// It has dialled this address for another node, and has shown no list of members.
     Dialled,
-    /// It gossips to this address, and this node lacks the keys to read its members.
+    /// It sends to this address, and this node lacks the keys to read its members.
     OtherKeys,
     /// No node of another cluster answers there.
     Nothing,
@@ -66,6 +66,7 @@ impl ClaimEvidence {
     /// Adds what the contact itself shows. A hello counts only if its sender has shown no list.
     pub fn with_contact(self, contact: ForeignContact) -> Self {
         match (self, contact) {
+            (_, ForeignContact::RefusedHello(_)) => self,
             (Self::Listed | Self::NotListed, _) | (_, ForeignContact::Gossip(_)) => self,
             (Self::Dialled | Self::OtherKeys | Self::Nothing, ForeignContact::Hello(_)) => Self::Dialled,
         }
@@ -155,6 +156,7 @@ pub mod tests {
         for (answer, after_hello) in cases {
             assert_eq!(answer.with_contact(ForeignContact::Hello(from.ip())), after_hello);
             assert_eq!(answer.with_contact(ForeignContact::Gossip(from)), answer);
+            assert_eq!(answer.with_contact(ForeignContact::RefusedHello(from.ip())), answer);
         }
     }
 

@@ -12,6 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::rig_test::*;
 use super::session::{PeerSession, SessionOutbound};
 use super::*;
+use crate::foreign::ForeignContact;
 use crate::mtls::{SpiffeId, TlsMaterial};
 
 /// No secrets: links are not encrypted.
@@ -305,5 +306,20 @@ async fn a_header_that_is_repeated_by_its_index_ends_its_connection_also_without
         let unfinished_block = [&[0, 0x40, 0, 1, 0, 0, 0, 0, 1][..], &[0x90; 0x4000]].concat();
         stream.write_all(&unfinished_block).await.unwrap();
         assert!(tokio::time::timeout(LONG, stream.read_to_end(&mut Vec::new())).await.is_ok());
+    }
+}
+
+#[tokio::test]
+async fn a_foreign_hello_without_a_certificate_is_noted_as_refused() {
+    let from = std::net::IpAddr::from([127, 0, 0, 1]);
+    for (ring, expected) in [(OPEN, ForeignContact::RefusedHello(from)), (&[1][..], ForeignContact::Hello(from))] {
+        let secured = Some(SecuredLinks::new(material(&[1])));
+        let empty =
+            PeerNode::secured("127.0.0.1:0", NodeIdentity { cluster: None, ..identity(2) }, config(), echo(), secured);
+        let former = node(3, ring, echo());
+        let dialler = node(1, ring, echo());
+        dialler.knows_at(&former, empty.address);
+        assert!(dialler.ask(&former, "x").await.is_err());
+        until("the hello is noted", || empty.peers.foreign_contacts().take() == Some(expected)).await;
     }
 }

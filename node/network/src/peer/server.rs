@@ -406,7 +406,10 @@ impl Peer for PeerListener {
         let said = tokio::time::timeout(acceptor.config.hello_timeout, first_message(&mut inbound)).await;
         let said = said.map_err(|_| Status::deadline_exceeded("no hello in time"))??;
         if let Some(from) = self.from.filter(|_| hello::is_foreign(&own, &said)) {
-            acceptor.foreign.note(ForeignContact::Hello(from));
+            acceptor.foreign.note(match self.standing {
+                DiallerStanding::Open | DiallerStanding::Verified { .. } => ForeignContact::Hello(from),
+                DiallerStanding::Refused(_) => ForeignContact::RefusedHello(from),
+            });
         }
         if let DiallerStanding::Refused(why) = &self.standing {
             let refusal = HelloRefusal { reason: Reason::Unverified, text: why.to_string(), recovery_generation: 0 };
