@@ -81,13 +81,16 @@ pub fn is_reserved(path: &str, hosts: impl Fn(&str) -> bool) -> bool {
 }
 
 /// Whether an app could read the request as the run of a job, or as the change of a configuration item. A handler may
-/// take any verb, so each request with a body counts. `length`: that of the body, if it is known.
+/// take any verb, and a job needs no data. So each request for a job counts, and each change with a body. `length`:
+/// that of the body, if it is known.
 pub fn is_notice(verb: &Method, uri: &Uri, headers: &HeaderMap, length: Option<u64>) -> bool {
-    let has_path =
-        some_reading(uri.path(), |first, rest| matches!((first, rest), ("job", [_]) | ("configuration", [_, ..])));
     let query = uri.query().unwrap_or_default();
-    has_path
-        && (length != Some(0) || verb == Method::POST || other_verbs(verb.as_str(), headers, query).contains("POST"))
+    let is_post = || verb == Method::POST || other_verbs(verb.as_str(), headers, query).contains("POST");
+    some_reading(uri.path(), |first, rest| match (first, rest) {
+        ("job", [_, ..]) => true,
+        ("configuration", [_, ..]) => length != Some(0) || is_post(),
+        _ => false,
+    })
 }
 
 /// Whether this method of an actor is the one by which its node fires a reminder or a timer. The body of a timer names
@@ -137,20 +140,15 @@ mod tests {
         ] {
             assert!(is_callback(Method::POST, path), "{path}");
         }
-        for path in [
-            "/",
-            "/shop/actors/Cart",
-            "/shop%252Factors/Cart",
-            "/actorsx",
-            "/a%",
-            "/actors/42",
-            "/actors",
-            "/job",
-            "/job/a/b",
-        ] {
+        for path in
+            ["/", "/shop/actors/Cart", "/shop%252Factors/Cart", "/actorsx", "/a%", "/actors/42", "/actors", "/job"]
+        {
             assert!(!is_callback(Method::POST, path), "{path}");
         }
-        for path in ["/job/backup", "/configuration/store/key"] {
+        for verb in [Method::GET, Method::HEAD, Method::DELETE, Method::POST] {
+            assert!(is_callback(verb.clone(), "/job/backup") && is_callback(verb, "/job/a/b"));
+        }
+        for path in ["/configuration/store", "/configuration/store/key"] {
             assert!(!is_callback(Method::GET, path), "{path}");
             for length in [Some(2), None] {
                 assert!(is_notice(&Method::PUT, &path.parse().unwrap(), &HeaderMap::new(), length), "{path}");

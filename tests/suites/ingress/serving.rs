@@ -108,15 +108,14 @@ async fn a_route_checks_a_key_limits_and_compresses_and_a_proxy_logs_to_syslog()
     assert_eq!(&line[..length], b"got GET");
 }
 
-/// Other apps may call these paths of an app without actors.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_cannot_run_the_jobs_of_an_app_without_actors() {
     let app = App::plain().await;
     app.answers("/job/backup", 200, "");
     let node = IngressNode::start(&json!({}), |setup| setup.app(&app).arg("--ingress-route=/shop=app:edge")).await;
     node.post("/shop/job/backup").send().await.expect(403);
+    node.get("/shop/job/backup").send().await.expect(403);
     assert_eq!(app.count("/job/backup"), 0);
-    node.get("/shop/job/backup").send().await.expect(200);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,6 +5,9 @@ use std::sync::Arc;
 
 use callboard_tests::app::{App, Reply};
 use callboard_tests::chart::{ChartRelease, app_request};
+use callboard_tests::events::subscribed;
+use callboard_tests::grpc::answer;
+use callboard_tests::grpc::common::InvokeResponse;
 use callboard_tests::http::request;
 use callboard_tests::ingress::{IngressNode, write_proxy};
 use callboard_tests::node::{Setup, binding, document};
@@ -162,4 +165,48 @@ async fn an_app_is_served_after_its_list_or_with_the_routes_last_known() {
     assert_eq!(app.count("/next") + app.count("/paid"), 0);
     eventually(TIMEOUT, "the problem ends", async || edge.node.listed_problem(PROBLEM).await.is_none().then_some(()))
         .await;
+
+    // A 404 does not say that the handlers are gone.
+    let has_next = async || std::fs::read_to_string(&file).ok().filter(|routes| routes.contains("next"));
+    eventually(TIMEOUT, "the next routes are saved", has_next).await;
+    app.answers("/dapr/subscribe", 404, "");
+    edge.node.kill();
+    edge.node.start_again();
+    edge.node.wait_ready().await;
+    wait_for_status(edge.address(), "/hello", 200).await;
+    edge.post("/next").send().await.expect(403);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_method_that_takes_events_is_closed_unless_the_route_names_it() {
+    let app = App::hosting(&["Cart"]).await;
+    app.answers("/actors/Cart/", 200, "");
+    let to_carts = |method: &str| json!({ "actorType": "Cart", "actorMethod": method, "actorId": "event.subject" });
+    let list = json!([{ "pubsubname": "pubsub", "topic": "paid", "route": "/paid", "metadata": to_carts("paid") }]);
+    app.answers("/dapr/subscribe", 200, &list.to_string());
+    let routes = json!({ "routes": { "/all": "actor:Cart", "/named": { "to": "actor:Cart", "methods": ["paid"] } } });
+    let edge = IngressNode::start(&routes, |setup| subscribed(setup.app(&app), "sent", to_carts("sent"))).await;
+    wait_for_status(edge.address(), "/all/a/add", 200).await;
+    for path in ["/all/b/paid", "/all/b/PAID/", "/all/b/sent"] {
+        assert_eq!(edge.post(path).header("connection", "callboard-closed").send().await.status, 403, "{path}");
+    }
+    assert_eq!(app.count("/actors/Cart/b/method/"), 0);
+    edge.post("/named/b/paid").send().await.expect(200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_grpc_app_gets_requests_from_outside_only_as_invocations() {
+    const SERVICE: &str = "/dapr.proto.runtime.v1.AppCallback";
+    let app = App::plain().await;
+    app.on(&format!("{SERVICE}/On"), async |_| answer(&InvokeResponse::default()));
+    let edge = IngressNode::start(&json!({ "routes": { "/": "app:edge" } }), |setup| {
+        setup.app(&app).arg("--app-protocol=grpc").resource("paid.yaml", &subscription("paid"))
+    })
+    .await;
+    wait_for_status(edge.address(), "/in/paid", 200).await;
+    for method in ["/OnTopicEvent", "/OnBindingEvent", "Alpha/OnJobEventAlpha1", "Alpha/OnBulkTopicEventAlpha1"] {
+        let path = format!("{SERVICE}{method}");
+        edge.post(&path).header("callboard-proxied", "1").send().await.expect(403);
+        assert_eq!(app.count(&path), 0, "{method}");
+    }
 }

@@ -23,6 +23,10 @@ pub const AT_ONCE: HeaderName = HeaderName::from_static("callboard-at-once");
 /// The route of the ingress has opened this path of the app, although it may be a callback.
 pub const OPENED: HeaderName = HeaderName::from_static("callboard-opened");
 
+/// In an actor call of the ingress: the methods that take events are closed to it. In an answer: the host has refused
+/// the call for this reason.
+pub const CLOSED: HeaderName = HeaderName::from_static("callboard-closed");
+
 /// The idempotency key of an actor call or a publish. A caller sends it to its node, and no app gets it.
 pub const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("callboard-idempotency-key");
 
@@ -55,7 +59,7 @@ pub fn method(headers: &HeaderMap, uri: &Uri) -> Result<Vec<u8>, UnescapeError> 
 
 /// Removes all of these headers.
 pub fn strip(headers: &mut HeaderMap) {
-    for name in [METHOD, TYPE_URL, STATUS, PROXIED, AT_ONCE, OPENED, IDEMPOTENCY_KEY] {
+    for name in [METHOD, TYPE_URL, STATUS, PROXIED, AT_ONCE, OPENED, CLOSED, IDEMPOTENCY_KEY] {
         headers.remove(name);
     }
 }

@@ -18,7 +18,7 @@ use crate::template::escape_xml;
 /// The set and the name of the property that has the key for tokens.
 pub const KEY_PROPERTY: (&str, &str) = ("route", "key");
 /// In `methods`, any other word is a method of an actor.
-const VERBS: [&str; 7] = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"];
+pub const VERBS: [&str; 7] = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"];
 
 /// A bundle while it is written. Each policy has the name of its setting.
 struct RouteBundle<'a> {

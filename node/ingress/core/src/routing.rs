@@ -13,7 +13,7 @@ use crate::environment::IngressEnvironment;
 use crate::flow::endpoint::{BasePath, EndpointFlows, ProxyEndpoint, RouteDestination, RouteRule, TargetEndpoint};
 use crate::flow::{CompiledProxy, ProxySource, compile};
 use crate::message::host::{host_name, normalized_host};
-use crate::route_policies::{KEY_PROPERTY, bundle_of};
+use crate::route_policies::{KEY_PROPERTY, VERBS, bundle_of};
 use crate::route_settings::{RouteSettings, ShortOrFull};
 use crate::target::open_callbacks::OpenCallbacks;
 use crate::target::{HttpConnection, TargetConnection, TargetUrl};
@@ -246,6 +246,9 @@ fn route_target(route: &RouteSettings, environment: &IngressEnvironment) -> Resu
     }
     let open = OpenCallbacks::parse(route.open_callbacks.iter().map(String::as_str));
     connection.properties.open_callbacks = open.ok_or("openCallbacks: name each path, as in /paid or GET /orders")?;
+    for method in route.methods.iter().flatten().filter(|name| !VERBS.contains(&name.as_str())) {
+        connection.properties.open_callbacks.add_actor_method(method);
+    }
     if let Some(seconds) = environment.route_seconds {
         connection.properties.idle_timeout = Duration::from_secs(seconds.get().into());
     }

@@ -272,6 +272,9 @@ impl RequestOutside {
                 let mut request = self.request(&mut call.message)?;
                 // With this id, a client could enter a turn of the actor that still runs.
                 request.headers_mut().remove(REENTRANCY_ID);
+                if !call.opens_callback {
+                    request.headers_mut().insert(internal_headers::CLOSED, HeaderValue::from_static("1"));
+                }
                 Ok(actors(kind, id, request).await)
             }
             CallDestination::Proxy(choice) => {

@@ -56,7 +56,7 @@ use events::streams::ServedTypes;
 use futures_util::{FutureExt, TryFutureExt};
 pub use grants::TypeGrants;
 use http::header::{HOST, HeaderName, HeaderValue};
-use http::{HeaderMap, Request, Response};
+use http::{HeaderMap, Request, Response, StatusCode};
 pub use limits::ChannelLimits;
 use parking_lot::Mutex;
 use shares::{AppShares, user_of_callback, user_of_invocation};
@@ -313,6 +313,15 @@ impl AppChannel {
     /// status is no error.
     pub async fn call_if(&self, mut request: Request<Bytes>, gate: WriteGate<'_>) -> Result<Response<Bytes>, Error> {
         let inner = &self.inner;
+        if let Some(mark) = request.headers_mut().remove(internal_headers::CLOSED)
+            && Box::pin(self.is_event_method(request.uri().path())).await?
+        {
+            // An answer, because an error would say that the app or the activation has failed.
+            let mut refusal = Response::new(Bytes::new());
+            *refusal.status_mut() = StatusCode::FORBIDDEN;
+            refusal.headers_mut().insert(internal_headers::CLOSED, mark);
+            return Ok(refusal);
+        }
         match &inner.transport {
             Some(AppTransport::Http1(_) | AppTransport::Http2(_)) => {
                 let transport = inner.transport_if_healthy()?;
@@ -327,6 +336,19 @@ impl AppChannel {
                 Box::pin(self.call_over_stream(&request, gate)).await
             }
             None => Box::pin(self.call_over_stream(&request, gate)).await,
+        }
+    }
+
+    /// Whether a subscription of the app delivers events to the actor's method at this path.
+    async fn is_event_method(&self, path: &str) -> Result<bool, Error> {
+        let Some(route) = callback_routes::route_of_actor_call(path) else { return Ok(false) };
+        if self.inner.lists_routes {
+            // The node does not ask an unhealthy app for its list.
+            self.inner.transport_if_healthy()?;
+        }
+        match self.refuse_callback_route(&route).await {
+            Err(Error::Forbidden) => Ok(true),
+            checked => checked.map(|()| false),
         }
     }
 
@@ -397,6 +419,7 @@ impl AppChannel {
         let (slot, transport) = begun?;
         // After `begin`, which may have waited for another process of the app. A gRPC app takes no events at routes.
         if access == RouteAccess::WithoutCallbacks && inner.speaks_http() {
+            inner.callback_routes.refresh().await;
             self.refuse_callback_route(request.uri().path()).await?;
         }
         let late = |_elapsed| Error::Lost(format!("no answer within {} s", inner.limits.answer.as_secs()));

@@ -8,12 +8,13 @@ use callboard_actors::owner::Error as OwnerError;
 use callboard_actors::{ActorTurn, Error};
 use callboard_base::clock;
 use callboard_base::http::error::{ApiCode, ApiError};
-use callboard_base::http::grpc;
+use callboard_base::http::{grpc, internal_headers};
 use callboard_base::stats::status_of;
 use callboard_engine::actor::mailbox::ReentrancyId;
 use callboard_engine::policy::resiliency::breaker::BreakerRefusal;
 use callboard_engine::policy::resiliency::retry::FailureKind;
 use callboard_engine::policy::resiliency::spec::BreakerScope;
+use callboard_invoke::identity::INGRESS_APP;
 use callboard_invoke::{callbacks, headers};
 use callboard_sidecar::app::Error as AppError;
 use callboard_sidecar::app::call::{API_CALL, AppCall, REENTRANCY_ID};
@@ -60,7 +61,11 @@ pub async fn invoke(node: &NodeContext, actor: &ActorKey, call: ActorCall<'_>) -
         Box::new(given.for_call(caller, request, node.config.limits.idempotency_window))
     });
     let chain = headers.remove(REENTRANCY_ID);
+    let closed = headers.remove(internal_headers::CLOSED);
     headers::towards_app(&mut headers);
+    if let Some(mark) = closed.filter(|_| caller == INGRESS_APP) {
+        headers.insert(internal_headers::CLOSED, mark);
+    }
     headers.remove(CONTENT_LENGTH);
     headers.insert(API_CALL, HeaderValue::from_static("true"));
     for (name, text) in [(CALLER_APP_ID, caller), (CALLER_NAMESPACE, &*node.config.namespace)] {
@@ -191,6 +196,10 @@ fn answer(actor: &ActorKey, method: &str, mut response: Response<Bytes>) -> Resu
             return Ok(response);
         }
         status if status.is_success() => "reminder has been canceled".to_owned(),
+        StatusCode::FORBIDDEN if response.headers().contains_key(internal_headers::CLOSED) => {
+            let message = format!("the method {method} takes events, and the route does not name it");
+            return Err(CallFailure::new(ApiError::new(ApiCode::PermissionDenied, message), AttemptOutcome::Refused));
+        }
         StatusCode::NOT_FOUND => {
             format!("actor method not found: actors/{}/{}/method/{method}", actor.actor_type, actor.actor_id)
         }

@@ -324,6 +324,7 @@ impl PreparedCall<'_> {
         {
             (*id, call.message.path) = id_and_method(call.message.path.trim_start_matches('/'))
                 .unwrap_or_else(|| (String::new(), "/".to_owned()));
+            call.opens_callback = self.open_callbacks.is_some_and(|open| open.contains(&call.message));
         }
         if let Some((tokens, header)) = &self.authentication {
             tokens.add(header, &mut call)?;

@@ -20,6 +20,11 @@ impl OpenCallbacks {
         entries.into_iter().map(NamedCallback::parse).collect::<Option<_>>().map(Self)
     }
 
+    /// Opens a method of actors for all verbs.
+    pub fn add_actor_method(&mut self, name: &str) {
+        self.0.push(NamedCallback { verb: None, path: format!("/{name}") });
+    }
+
     /// Whether the path of the request is open for each verb that a server may read in it.
     pub fn contains(&self, request: &HttpMessage) -> bool {
         let is_open = |verb: &String| self.0.iter().any(|named| named.path == request.path && named.has_verb(verb));

@@ -1,6 +1,7 @@
 //! Asks the app for its subscriptions: once for each of its processes, as soon as that is healthy.
 //!
 //! The answer also says which routes are closed to the ingress. If the app keeps failing, the routes last known count.
+//! Later answers of the same process only close further routes: its subscriptions stay, as in Dapr.
 
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use callboard_proto::dapr::runtime as wire;
 use callboard_pubsub_core::subscription::{
     BulkWindow, RefusedSubscription, SubscriptionKind, SubscriptionSpec, TopicSubscription, read_list,
 };
+use callboard_sidecar::app::callback_routes::routes_of;
 use callboard_sidecar::app::topics::ListedSubscriptions;
 use callboard_sidecar::app::{AppChannel, AppView};
 
@@ -25,6 +27,15 @@ const FAILING_AFTER: Duration = Duration::from_millis(2_500);
 /// The entries of an app's list.
 pub type ListedEntries = Vec<Result<TopicSubscription, RefusedSubscription>>;
 
+/// What an app answers when the node asks for its subscriptions.
+enum SubscribeAnswer {
+    List(ListedEntries),
+    /// It does not know the question, so it has no subscriptions. It may still have the handlers of earlier ones.
+    Absent,
+    /// Something else, as many apps without subscriptions answer for each unknown path. The text is for the log.
+    Unreadable(String),
+}
+
 /// Calls `take` after each request: with the list, or with `None` if the app has given none. It never ends, because
 /// `app` keeps its own view open.
 pub async fn follow(app: &AppChannel, tasks: &Tasks, take: impl Fn(Option<ListedEntries>)) {
@@ -33,7 +44,7 @@ pub async fn follow(app: &AppChannel, tasks: &Tasks, take: impl Fn(Option<Listed
         let Ok(process) = views.wait_for(is_up).await.map(|view| view.app_process) else { return };
         let asking = async {
             ask_process(app, process, tasks, &take).await;
-            std::future::pending().await
+            follow_routes(app, tasks).await;
         };
         tokio::select! {
             biased;
@@ -52,9 +63,9 @@ async fn ask_process(app: &AppChannel, process: u64, tasks: &Tasks, take: &impl 
     let routes = app.callback_routes();
     let begun = clock::monotonic();
     let mut pause = FIRST_PAUSE;
-    let list = loop {
+    let answer = loop {
         let why = match ask(app, tasks).await {
-            Ok(list) => break list,
+            Ok(answer) => break answer,
             Err(why) => why,
         };
         if pause == FIRST_PAUSE {
@@ -69,30 +80,55 @@ async fn ask_process(app: &AppChannel, process: u64, tasks: &Tasks, take: &impl 
         pause = (pause * 2).min(LONGEST_PAUSE);
         let _ = app.watch().wait_for(is_up).await;
     };
-    if let Some(list) = &list {
-        let rules = list.iter().flatten().flat_map(|subscription| &subscription.rules);
-        let of_refused = list.iter().filter_map(|entry| entry.as_ref().err()).flat_map(|refused| &refused.paths);
-        routes.set_listed(rules.map(|rule| &rule.path).chain(of_refused).map(String::as_str));
-    }
+    let list = match answer {
+        SubscribeAnswer::List(list) => {
+            routes.set_listed(routes_in(&list).iter().map(String::as_str));
+            Some(list)
+        }
+        SubscribeAnswer::Absent => Some(Vec::new()),
+        SubscribeAnswer::Unreadable(why) => {
+            tracing::warn!("cannot read the app's list of subscriptions: {why}");
+            None
+        }
+    };
     routes.settle(process);
     tasks.problems().clear(ProblemKind::SubscriptionsUnknown, "");
     take(list);
 }
 
-/// `None`: the app answers with something else than a list, as many apps without subscriptions do for each unknown path.
-/// That is a failure only if the app has had routes before. The error is a text for the log.
-async fn ask(app: &AppChannel, tasks: &Tasks) -> Result<Option<ListedEntries>, String> {
+/// Asks again each time a request from outside finds the list old. It never ends.
+async fn follow_routes(app: &AppChannel, tasks: &Tasks) {
+    let routes = app.callback_routes();
+    let first = routes.listed().borrow().clone();
+    loop {
+        routes.wait_until_stale().await;
+        if let Ok(SubscribeAnswer::List(list)) = ask(app, tasks).await {
+            routes.set_listed(first.iter().chain(&routes_in(&list)).map(String::as_str));
+        }
+    }
+}
+
+/// The app also has handlers for the entries that the node refuses.
+fn routes_in(list: &ListedEntries) -> Vec<String> {
+    list.iter().flat_map(|entry| entry.as_ref().map_or_else(|refused| refused.paths.clone(), routes_of)).collect()
+}
+
+/// An unreadable answer is a failure only if the app has had routes before. The error is a text for the log.
+async fn ask(app: &AppChannel, tasks: &Tasks) -> Result<SubscribeAnswer, String> {
     let answer = tokio::time::timeout(ANSWERS_WITHIN, app.list_subscriptions()).await;
     let why = match answer.map_err(|_elapsed| "no answer in time")?.map_err(|error| error.to_string())? {
-        ListedSubscriptions::Absent => return Ok(Some(Vec::new())),
+        ListedSubscriptions::Absent => return Ok(SubscribeAnswer::Absent),
         ListedSubscriptions::Grpc(list) => {
             let entries = list.subscriptions.into_iter();
-            return compile(tasks, |budget| Ok(Some(entries.map(|entry| of_grpc(entry, budget)).collect()))).await;
+            return compile(tasks, |budget| {
+                Ok(SubscribeAnswer::List(entries.map(|entry| of_grpc(entry, budget)).collect()))
+            })
+            .await;
         }
         ListedSubscriptions::Json(body) => {
             let is_array = body.trim_ascii().starts_with(b"[");
             match compile(tasks, move |budget| budget.hold_json(&body).map(|_memory| read_list(&body, budget))).await? {
-                Ok(list) => return Ok(Some(list)),
+                Ok(list) => return Ok(SubscribeAnswer::List(list)),
                 Err(error) if is_array => return Err(error.to_string()),
                 Err(error) => error.to_string(),
             }
@@ -103,8 +139,7 @@ async fn ask(app: &AppChannel, tasks: &Tasks) -> Result<Option<ListedEntries>, S
     if !app.callback_routes().listed().borrow().is_empty() {
         return Err(why);
     }
-    tracing::warn!("cannot read the app's list of subscriptions: {why}");
-    Ok(None)
+    Ok(SubscribeAnswer::Unreadable(why))
 }
 
 /// Reads a list in the compute pool. All its expressions share one budget.
