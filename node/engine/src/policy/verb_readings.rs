@@ -4,12 +4,12 @@
 //! |---|---|
 //! | take `post` for `POST` | Flask, Django, ASP.NET |
 //! | take the verb from a header such as `X-HTTP-Method-Override` | Rails, Symfony, grpc-gateway |
-//! | take it from the parameter `_method` | Laravel, Express with `method-override` |
+//! | take it from `_method` in the query or in a form | Rails, Laravel, Express with `method-override` |
 //!
 //! Nearly all servers also run the handler of `GET` for `HEAD` (RFC 9110, section 9.3.2). Honest clients rely on that, so
 //! rules treat it apart, and do not refuse it.
 //!
-//! *Deliberately absent:* `_method` in a body. Most bodies stream, and no rule sees them.
+//! *Deliberately absent:* `_method` in multipart and JSON bodies. Uploads stream, and no rule sees them.
 
 use std::collections::BTreeSet;
 
@@ -17,6 +17,10 @@ use super::path_readings::decode_fully;
 
 /// A rule refuses a request that has more other verbs, so that a client cannot multiply its work.
 pub const MAX_OTHER_VERBS: usize = 2;
+
+/// A parameter counts with so many verbs, and each with so many letters. A form may have megabytes.
+const MAX_LISTED: usize = 16;
+const MAX_LETTERS: usize = 64;
 
 const OVERRIDES: [&str; 3] = ["x-http-method-override", "x-http-method", "x-method-override"];
 
@@ -35,12 +39,39 @@ pub fn other_verbs<N: AsRef<str>, V: AsRef<[u8]>>(
     for (_, value) in headers.into_iter().filter(|(name, _)| is_override(name.as_ref())) {
         add(&String::from_utf8_lossy(value.as_ref()));
     }
-    for (name, value) in query.split(['&', ';']).filter_map(|pair| pair.split_once('=')) {
-        // PHP drops blanks in front of a name, and takes a dot in it for `_`.
-        if matches!(decode_fully(name).trim_start_matches([' ', '+']), "_method" | ".method") {
-            add(&decode_fully(value));
+    verbs.extend(named_verbs(query.as_bytes()));
+    besides(verb, verbs)
+}
+
+/// As [`other_verbs`], for a URL-encoded body. It stops when it has more than [`MAX_OTHER_VERBS`].
+pub fn verbs_in_form(verb: &str, form: &[u8]) -> BTreeSet<String> {
+    let mut verbs = BTreeSet::new();
+    for named in named_verbs(form).filter(|named| !named.is_empty() && named != verb) {
+        verbs.insert(named);
+        if verbs.len() > MAX_OTHER_VERBS {
+            break;
         }
     }
+    besides(verb, verbs)
+}
+
+/// The values of `_method` in URL-encoded pairs, in capital letters.
+fn named_verbs(pairs: &[u8]) -> impl Iterator<Item = String> {
+    let lists = pairs.split(|byte| b"&;".contains(byte)).filter_map(|pair| {
+        let pair = String::from_utf8_lossy(pair);
+        let (name, value) = pair.split_once('=')?;
+        // PHP drops blanks in front of a name, and takes a dot in it for `_`.
+        let is_method = matches!(decode_fully(name).trim_start_matches([' ', '+']), "_method" | ".method");
+        is_method.then(|| decode_fully(value).to_uppercase())
+    });
+    lists.flat_map(|list| {
+        list.splitn(MAX_LISTED, ',')
+            .map(|named| named.trim().chars().take(MAX_LETTERS).collect())
+            .collect::<Vec<String>>()
+    })
+}
+
+fn besides(verb: &str, mut verbs: BTreeSet<String>) -> BTreeSet<String> {
     verbs.retain(|other| !other.is_empty() && other != verb);
     if verbs.contains("HEAD") && verb != "GET" {
         verbs.insert("GET".to_owned());

@@ -16,6 +16,7 @@ use callboard_base::http::error::ApiError;
 use callboard_base::http::internal_headers;
 use callboard_base::http::tunnel::{self, ClientTunnel};
 use callboard_base::tasks::TaskKind;
+use callboard_engine::policy::path_readings::AmbiguousPath;
 use callboard_engine::work::WorkMemory;
 use callboard_ingress_core::directory::ClientDirectory;
 use callboard_ingress_core::fault::FlowFault;
@@ -31,7 +32,7 @@ use callboard_ingress_core::outside::{
 use callboard_ingress_core::variable::FlowValue;
 use callboard_ingress_core::variable::context::ClientFacts;
 use callboard_invoke::callbacks;
-use callboard_invoke::method::WantedMethod;
+use callboard_invoke::method::{InvokedMethod, WantedMethod};
 use callboard_sidecar::app::answer::{self, AppAnswer};
 use callboard_sidecar::app::call::REENTRANCY_ID;
 use futures_util::future::BoxFuture;
@@ -335,6 +336,8 @@ impl RequestOutside {
 
     /// Calls an app or a service of the registry.
     async fn to_cluster(&self, call: &mut OutboundCall) -> Result<Response<Body>, CallError> {
+        // The invoker would refuse this path, too. But that would look like a failure of the app.
+        InvokedMethod::read(WantedMethod::Path(&call.message.path)).map_err(|_| CallError::Path(AmbiguousPath))?;
         let mut request = self.request(&mut call.message)?;
         // An app that no node serves may have these paths, too. The node of an app knows its other callbacks.
         let is_notice =

@@ -6,7 +6,6 @@ use callboard_engine::work::{INLINE_BYTES, OverBudget, WorkBudget};
 use super::readings::{RequestName, RequestReadings};
 use super::{CompareOperator, ConditionOperand, UndecidedCondition, ValueMatcher};
 use crate::extract::java_regex::pay_for_pattern;
-use crate::message::HttpMessage;
 use crate::message::host::host_name;
 use crate::variable::{FlowState, FlowValue, VariableId};
 
@@ -107,9 +106,9 @@ impl TextRule<'_> {
                 Ok(RequestReadings::ALL.when(as_host.has_sent()) | (as_host & RequestReadings::ANY_PORT))
             }
             RequestName::Path => {
-                let readings = self.of_path(text)?;
+                let readings = self.of_path(text, state)?;
                 if let Some(path) = &state.facts.unclear_path {
-                    path.check(text, |text| self.of_path(text) != Ok(RequestReadings::NONE))?;
+                    path.check(text, |text| self.of_path(text, state) != Ok(RequestReadings::NONE))?;
                 }
                 Ok(readings)
             }
@@ -122,7 +121,7 @@ impl TextRule<'_> {
         let is_like_get = verb == "HEAD" && state.resolve(VariableId::MESSAGE) == VariableId::REQUEST;
         let as_get = as_sent || (is_like_get && self.holds("GET")?);
         let mut readings = RequestReadings::SENT_VERB.when(as_sent) | RequestReadings::HEAD_AS_GET.when(as_get);
-        let mut others = state.message(VariableId::REQUEST).into_iter().flat_map(HttpMessage::other_verbs);
+        let mut others = state.other_verbs().into_iter();
         for of_other in RequestReadings::OTHER_VERBS {
             readings = readings | of_other.when(others.next().map_or(Ok(as_sent), |other| self.holds(&other))?);
         }
@@ -139,7 +138,7 @@ impl TextRule<'_> {
             | RequestReadings::ANY_PORT.when(self.holds_in_any_case(&with_port_of_rule)?))
     }
 
-    fn of_path(&self, text: &str) -> Result<RequestReadings, OverBudget> {
+    fn of_path(&self, text: &str, state: &FlowState) -> Result<RequestReadings, OverBudget> {
         let by_case = |text: &str| -> Result<_, OverBudget> {
             let exact = (!RequestReadings::ANY_CASE).when(self.holds(text)?);
             Ok(exact | RequestReadings::ANY_CASE.when(self.holds_in_any_case(text)?))
@@ -148,13 +147,32 @@ impl TextRule<'_> {
         let (path, query) = text.split_at(text.find('?').unwrap_or(text.len()));
         let bare = path.trim_end_matches('/');
         let mut any_slash = if bare == path { as_sent } else { by_case(&format!("{bare}{query}"))? };
-        if bare.is_empty() || self.names_final_slash() {
+        if bare.is_empty() || self.names_final_slash() || (bare == path && self.guards_parent(state)) {
             any_slash = any_slash | by_case(&format!("{bare}/{query}"))?;
         }
         Ok((as_sent & !RequestReadings::ANY_FINAL_SLASH) | (any_slash & RequestReadings::ANY_FINAL_SLASH))
     }
 
-    /// A rule for `/admin/` is one for `/admin`, too. One for all below `/admin/`, or for each final slash, is not.
+    /// A rule for all below `/admin/` holds for `/admin/`, and so it guards `/admin`. It does not if the proxy has a rule
+    /// for `/admin` itself: then its author tells the two apart.
+    fn guards_parent(&self, state: &FlowState) -> bool {
+        use CompareOperator as Is;
+        let FlowValue::Text(rule) = self.other else { return false };
+        let endings = [
+            (Is::MatchesPath, "/**"),
+            (Is::Matches, "/*"),
+            (Is::Matches, "/**"),
+            (Is::JavaRegex, "/.*"),
+            (Is::StartsWith, "/"),
+        ];
+        let mut endings = endings.into_iter().filter(|(operator, _)| *operator == self.operator);
+        let parent = endings.find_map(|(_, ending)| rule.trim_matches(['^', '$']).strip_suffix(ending));
+        parent.is_some_and(|parent| {
+            parent.ends_with(char::is_alphanumeric) && !state.names().compared_texts.contains(parent)
+        })
+    }
+
+    /// A rule for `/admin/` is one for `/admin`, too. One for each final slash is not.
     fn names_final_slash(&self) -> bool {
         let FlowValue::Text(rule) = self.other else { return false };
         let Some(before) = rule.trim_end_matches('$').strip_suffix('/') else { return false };

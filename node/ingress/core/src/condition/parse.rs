@@ -149,7 +149,10 @@ impl ConditionParser<'_> {
 
     fn operand(&mut self, token: ConditionToken) -> Result<ConditionOperand, String> {
         Ok(match token {
-            ConditionToken::Text(text) => ConditionOperand::Literal(Some(text.into())),
+            ConditionToken::Text(text) => {
+                self.names.compared_texts.insert(text.clone());
+                ConditionOperand::Literal(Some(text.into()))
+            }
             ConditionToken::Number(number) => ConditionOperand::Literal(Some(FlowValue::Float(number))),
             ConditionToken::Word(word) => match word.to_ascii_lowercase().as_str() {
                 "null" => ConditionOperand::Literal(None),
@@ -157,7 +160,7 @@ impl ConditionParser<'_> {
                 "false" => ConditionOperand::Literal(Some(false.into())),
                 _ => {
                     self.variables.push(word.clone());
-                    ConditionOperand::Variable(self.names.id(&word))
+                    ConditionOperand::Variable(self.names.id_in_condition(&word))
                 }
             },
             ConditionToken::Open

@@ -17,7 +17,6 @@ use crate::entity::{
     ProductOperations,
 };
 use crate::extract::pattern::TextPattern;
-use crate::message::HttpMessage;
 use crate::secret::EnvironmentValue;
 use crate::variable::{FlowState, VariableId};
 
@@ -202,7 +201,7 @@ impl<'a> KnownClient<'a> {
     ) -> Result<Option<ProductGrant<'a>>, AmbiguousPath> {
         let (proxy, path) = (&state.facts.proxy, state.facts.path_suffix.as_str());
         let verb = state.message(VariableId::REQUEST).map_or("", |request| request.verb.as_str());
-        let other_verbs = state.message(VariableId::REQUEST).map(HttpMessage::other_verbs).unwrap_or_default();
+        let other_verbs = state.other_verbs();
         let has_other_verbs = |product| {
             let has_verb = |verb: &String| matches!(grant_of(product, &proxy.proxy, verb, path), Ok(Some(_)));
             other_verbs.len() <= MAX_OTHER_VERBS && other_verbs.iter().all(has_verb)

@@ -1,5 +1,9 @@
 //! No reading of a verb, a host or a path leads around a key, wherever the bundle has its condition.
 
+use http::HeaderMap;
+use http::header::{CONTENT_TYPE, HeaderValue};
+
+use crate::message::FORM;
 use crate::testing::{TestBundle, TestIngress};
 
 const VERIFY: &str = "<VerifyAPIKey name='V'><APIKey ref='request.queryparam.key'/></VerifyAPIKey>";
@@ -58,6 +62,48 @@ fn a_key_on_a_path_holds_in_any_case_and_with_a_final_slash() {
 }
 
 #[test]
+fn a_key_on_all_below_a_path_guards_that_path_unless_it_has_its_own_rule() {
+    for rule in ["~/ '/admin/**'", "~ '/admin/*'", "~~ '^/admin/.*$'", "=| '/admin/'"] {
+        let requests = [("GET /p/admin/", 401), ("GET /p/admin", 400), ("GET /p/ADMIN", 400), ("GET /p/admins", 200)];
+        check(&format!("proxy.pathsuffix {rule}"), &requests);
+    }
+    let when = |path: &str| format!("<Condition>proxy.pathsuffix ~/ \"{path}\"</Condition>");
+    let flows = format!("<Flows><Flow>{}{KEY}</Flow><Flow>{}</Flow></Flows>", when("/pets/**"), when("/pets"));
+    assert_eq!(status(&with_endpoint(&flows), "GET /p/pets"), 200);
+}
+
+#[test]
+fn a_spelling_may_miss_a_variable_on_which_no_check_depends() {
+    check("request.header.x = 'a'", &[("GET /p/users/7/", 200), ("GET /p/USERS/7", 200)]);
+    let copy = "<AssignMessage name='A'><AssignVariable><Name>copy</Name><Template>{user}</Template></AssignVariable>\
+                <IgnoreUnresolvedVariables>true</IgnoreUnresolvedVariables></AssignMessage>";
+    for (variable, expected) in [("request.verb", 200), ("copy", 400)] {
+        let flows = format!("<Flows><Flow><Condition>{variable} = \"root\"</Condition>{KEY}</Flow></Flows>");
+        let bundle = TestBundle::of(&[EXTRACT, copy])
+            .with_policies(&[VERIFY])
+            .with_endpoint(&flows)
+            .in_environment("apiKeys: [{key: k}]");
+        assert_eq!(status(&bundle, "GET /p/users/root/"), expected, "{variable}");
+    }
+}
+
+#[test]
+fn a_key_on_a_verb_holds_for_the_verb_in_a_form() {
+    let flows = format!("<Flows><Flow><Condition>request.verb = \"DELETE\"</Condition>{KEY}</Flow></Flows>");
+    let proxy = with_endpoint(&flows).compile();
+    assert!(proxy.names.reads_request(&HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(FORM))])));
+    for (kind, body, expected) in [
+        (FORM, "a=1&%5Fmethod=delete", 400),
+        (FORM, "_method=A&_method=B&_method=C&_method=DELETE", 400),
+        (FORM, "_method=PUT", 200),
+        ("text/plain", "_method=DELETE", 200),
+    ] {
+        let answer = TestIngress::default().send(&proxy, "POST", "/p", &[("content-type", kind)], Some(body));
+        assert_eq!(answer.status.as_u16(), expected, "{body}");
+    }
+}
+
+#[test]
 fn continue_on_error_lets_no_reading_around_a_key() {
     let extract = EXTRACT.replace("name='E'", "name='E' continueOnError='true'");
     let key = "<PostFlow><Request><Step><Name>V</Name><Condition>user != null</Condition></Step></Request></PostFlow>";
@@ -74,7 +120,8 @@ fn continue_on_error_lets_no_reading_around_a_key() {
 
 #[test]
 fn a_request_that_skips_no_step_in_any_reading_is_served() {
-    check("proxy.pathsuffix ~/ '/pets/**'", &[("GET /p/pets", 200), ("GET /p/pets/Tom/?key=k", 200)]);
+    check("proxy.pathsuffix ~/ '/pets/*'", &[("GET /p/pets", 200)]);
+    check("proxy.pathsuffix ~/ '/pets/**'", &[("GET /p/petshop", 200), ("GET /p/pets/Tom/?key=k", 200)]);
     check("proxy.pathsuffix ~~ '(?i)/admin/?'", &[("GET /p/ADMIN/", 401), ("GET /p/ADMIN/?key=k", 200)]);
     check("proxy.pathsuffix ~~ '.*[A-Z].*' or proxy.pathsuffix ~ '*/'", &[("GET /p/a", 200), ("GET /p/A", 401)]);
     check("request.header.x = 'a'", &[("GET /p/A x A", 200)]);

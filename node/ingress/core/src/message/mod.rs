@@ -191,6 +191,12 @@ impl HttpMessage {
         verb_readings::other_verbs(&self.verb, &self.headers, &self.query)
     }
 
+    /// The verbs besides its own that its body names, if that is a form in memory.
+    pub(crate) fn verbs_in_form(&self) -> BTreeSet<String> {
+        let form = self.bytes().filter(|_| is_form(&self.headers));
+        form.map(|form| verb_readings::verbs_in_form(&self.verb, form)).unwrap_or_default()
+    }
+
     /// The values of a header. A list with commas has several.
     pub(crate) fn header_values<'a>(&'a self, name: &'a HeaderName) -> impl Iterator<Item = String> + 'a {
         let texts = self.headers.get_all(name).into_iter().map(|value| String::from_utf8_lossy(value.as_bytes()));

@@ -15,7 +15,7 @@ use crate::fault::FlowFault;
 use crate::message::{HttpMessage, pairs};
 use crate::template::MessageTemplate;
 use crate::variable::state::HeldKind;
-use crate::variable::{FlowState, FlowValue, VariableId};
+use crate::variable::{FlowState, FlowValue, VariableId, VariableUse};
 
 const KIND: &str = "extractvariables";
 
@@ -208,21 +208,22 @@ impl TextPatterns {
             path.check(&text, |reading| self.captures(reading).iter().all(is_known))?;
         }
         if self.source.is_path(&text, state) && !state.facts.is_error {
-            if self.misses_variable(&text, &found) {
+            if self.misses_variable(&text, &found, state) {
                 return Err(AmbiguousPath);
             }
             if let Some(path) = &state.facts.unclear_path {
-                path.check(&text, |reading| self.misses_variable(reading, &found))?;
+                path.check(&text, |reading| self.misses_variable(reading, &found, state))?;
             }
         }
         Ok(found)
     }
 
-    /// Whether only the case of the path or its final slash keeps a variable from being set. A check may depend on it.
-    fn misses_variable(&self, path: &str, found: &[(VariableId, String)]) -> bool {
+    /// Whether only the case of the path or its final slash keeps a variable from being set, and a check may depend on it.
+    fn misses_variable(&self, path: &str, found: &[(VariableId, String)], state: &FlowState) -> bool {
         let missed = self.patterns.iter().filter(|pattern| pattern.captures(path).is_none());
         let mut loose = missed.filter_map(|pattern| pattern.loose_captures(path)).flatten();
-        loose.any(|(variable, _)| found.iter().all(|(known, _)| *known != variable))
+        loose
+            .any(|(variable, _)| state.names().may_check(variable) && found.iter().all(|(known, _)| *known != variable))
     }
 
     /// Of several patterns for a path, the one with most segments is used.
@@ -315,7 +316,7 @@ fn patterns(element: &XmlElement, prefix: &str, compiler: &mut BundleCompiler<'_
     let mut patterns = Vec::new();
     for pattern in element.all("Pattern") {
         let (is_path, ignores_case) = (matches!(source, TextSource::Path), pattern.flag("ignoreCase", false));
-        let mut variable = |name: &str| compiler.names.id(&format!("{prefix}{name}"));
+        let mut variable = |name: &str| compiler.names.id_for(&format!("{prefix}{name}"), VariableUse::Unread);
         match TextPattern::parse(pattern.trimmed(), is_path, ignores_case, &mut variable) {
             Ok(parsed) => patterns.push(parsed),
             Err(why) => compiler.problems.named("InvalidPattern", format!("line {}: {why}", pattern.line)),

@@ -44,7 +44,7 @@ use crate::compile::BundleCompiler;
 use crate::condition::FlowCondition;
 use crate::fault::FlowFault;
 use crate::outside::Outside;
-use crate::variable::{FlowState, VariableId, VariableNames};
+use crate::variable::{FlowState, VariableId, VariableNames, VariableUse};
 
 /// Only these types of policies run. `tests/suites/security/work.rs` gives each one its worst inputs.
 pub const POLICY_TYPES: [&str; 35] = [
@@ -125,17 +125,30 @@ pub struct CompiledPolicy {
     pub action: PolicyAction,
 }
 
+/// What a policy does with the variables that it names.
+fn use_of_variables(policy: &XmlElement) -> VariableUse {
+    match &*policy.name {
+        "AssignMessage" | "ExtractVariables" | "MessageLogging" | "RaiseFault" => VariableUse::Copied,
+        _ => VariableUse::Checked,
+    }
+}
+
 impl CompiledPolicy {
     /// `None`: the policy is invalid. This is reported.
     pub fn parse(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<Self> {
         let is_enabled = element.flag("enabled", true);
         warn_of_unknown(element, compiler);
         let action = if is_enabled {
-            action(element, compiler)?
+            let outer = std::mem::replace(&mut compiler.names.current_use, use_of_variables(element));
+            let parsed = action(element, compiler);
+            compiler.names.current_use = outer;
+            parsed?
         } else {
             Self::check(element, compiler);
             PolicyAction::Nothing
         };
+        compiler.names.checks_copies |=
+            matches!(action, PolicyAction::Javascript(_) | PolicyAction::Check(_) | PolicyAction::ServiceCallout(_));
         let is_limit = matches!(action, PolicyAction::Quota(_) | PolicyAction::SpikeArrest(_));
         let kind = if is_limit { "ratelimit".to_owned() } else { element.name.to_ascii_lowercase() };
         let fails_open = matches!(&action, PolicyAction::ServiceCallout(callout) if callout.fails_open());

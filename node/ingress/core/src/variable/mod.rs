@@ -8,7 +8,7 @@ pub(crate) mod state;
 
 pub(crate) use accesses::{MASK, spellings};
 pub use names::VariableNames;
-pub(crate) use names::{MessageUse, VariableId};
+pub(crate) use names::{MessageUse, VariableId, VariableUse};
 pub(crate) use state::FlowState;
 
 use crate::message::HttpMessage;

@@ -1,6 +1,6 @@
 //! The variables that a proxy uses. Each has a number, so a request needs no look-up by name.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use http::HeaderMap;
 
@@ -37,6 +37,17 @@ pub struct VariableEntry {
     pub context: Option<ContextReader>,
     /// The value until a policy writes the variable.
     pub(crate) constant: Option<FlowValue>,
+    strongest_use: VariableUse,
+}
+
+/// What a proxy does with a variable.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum VariableUse {
+    Unread,
+    /// A policy writes it into a message, a log or another variable.
+    Copied,
+    /// A condition or a policy may decide by it.
+    Checked,
 }
 
 /// What steps read of a message.
@@ -124,6 +135,12 @@ pub struct VariableNames {
     pub(crate) computes_names: bool,
     /// A step or a condition can take long even for a small request. The flow then always leaves the workers.
     pub(crate) is_costly: bool,
+    /// What the policy that is being compiled does with the variables that it names.
+    pub(crate) current_use: VariableUse,
+    /// A condition or a policy may decide by a variable that is the copy of another one.
+    pub(crate) checks_copies: bool,
+    /// The texts that conditions compare with.
+    pub(crate) compared_texts: BTreeSet<String>,
 }
 
 impl Default for VariableNames {
@@ -141,6 +158,9 @@ impl Default for VariableNames {
             lacks_secret: false,
             computes_names: false,
             is_costly: false,
+            current_use: VariableUse::Checked,
+            checks_copies: false,
+            compared_texts: BTreeSet::new(),
         };
         for name in ["request", "response", "error", "message"] {
             names.id(name);
@@ -152,7 +172,35 @@ impl Default for VariableNames {
 impl VariableNames {
     /// The number of a variable. A new name gets a new number.
     pub(crate) fn id(&mut self, name: &str) -> VariableId {
+        self.id_for(name, self.current_use)
+    }
+
+    /// As [`id`](Self::id), for an operand of a condition.
+    pub(crate) fn id_in_condition(&mut self, name: &str) -> VariableId {
+        let id = self.id_for(name, VariableUse::Checked);
+        if matches!(self.entry(id).part, Some((_, MessagePart::Verb))) {
+            // A form can name another verb.
+            self.read_form(VariableId::REQUEST);
+        } else if self.entry(id).context.is_none() && !name.starts_with("fault.") && !name.starts_with("response.") {
+            self.checks_copies = true;
+        }
+        id
+    }
+
+    /// Whether a check of the proxy may depend on this variable.
+    pub(crate) fn may_check(&self, id: VariableId) -> bool {
+        match self.entry(id).strongest_use {
+            VariableUse::Unread => self.computes_names,
+            VariableUse::Copied => self.checks_copies,
+            VariableUse::Checked => true,
+        }
+    }
+
+    /// As [`id`](Self::id), for another use than the current one.
+    pub(crate) fn id_for(&mut self, name: &str, used: VariableUse) -> VariableId {
         let id = self.find(name).unwrap_or_else(|| self.add(name));
+        let entry = &mut self.entries[id.index()];
+        entry.strongest_use = entry.strongest_use.max(used);
         // Also if the name is known: another flow may use it, for which `message` is another message.
         let of_body = self.entry(id).part.as_ref().filter(|(_, part)| part.needs_body());
         if let Some(message) = of_body.map(|(message, _)| *message) {
@@ -164,7 +212,13 @@ impl VariableNames {
     fn add(&mut self, name: &str) -> VariableId {
         let part = MessagePart::split(name).map(|(message, part)| (self.id(message), part));
         let id = VariableId(self.entries.len() as u32);
-        self.entries.push(VariableEntry { name: name.into(), part, context: context::reader(name), constant: None });
+        self.entries.push(VariableEntry {
+            name: name.into(),
+            part,
+            context: context::reader(name),
+            constant: None,
+            strongest_use: VariableUse::Unread,
+        });
         self.ids.insert(name.into(), id);
         self.flow.add(name, id);
         id

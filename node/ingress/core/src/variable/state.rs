@@ -1,7 +1,7 @@
 //! The variables of one request.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, OnceLock};
 
 use callboard_engine::work::{INLINE_BYTES, INLINE_STEPS, OverBudget, WorkBudget, WorkMemory};
 use parking_lot::Mutex;
@@ -38,6 +38,8 @@ pub struct FlowState {
     memory: Vec<WorkMemory>,
     /// URLs that callouts themselves have written into their variables. A different value comes from the flow.
     pub callout_urls: Vec<(VariableId, String)>,
+    /// The client's form is searched only once, because it may be large.
+    verbs_in_form: OnceLock<BTreeSet<String>>,
     /// `None`: the request is not traced.
     accesses: Option<Mutex<RecordedAccesses>>,
 }
@@ -63,6 +65,7 @@ impl FlowState {
             budget,
             memory: Vec::new(),
             callout_urls,
+            verbs_in_form: OnceLock::new(),
             accesses,
         }
     }
@@ -89,6 +92,12 @@ impl FlowState {
     /// The bytes of all variables and messages.
     fn size(&self) -> usize {
         self.values.iter().flatten().chain(self.unlisted.values()).map(FlowValue::size).sum()
+    }
+
+    /// The verbs that a server may read in the client's request and in its form, besides its own.
+    pub fn other_verbs(&self) -> BTreeSet<String> {
+        let Some(request) = self.message(VariableId::REQUEST) else { return BTreeSet::new() };
+        &request.other_verbs() | self.verbs_in_form.get_or_init(|| request.verbs_in_form())
     }
 
     pub fn names(&self) -> &VariableNames {

@@ -129,7 +129,8 @@ impl OpenApiCheck {
         let found = found.ok_or_else(|| format!("No API path found that matches request '{path}'"));
         let check = |found| {
             self.check(found, path, &request.verb, message, &state.budget)?;
-            request.other_verbs().iter().try_for_each(|verb| self.check(found, path, verb, message, &state.budget))
+            let others = &request.other_verbs() | &request.verbs_in_form();
+            others.iter().try_for_each(|verb| self.check(found, path, verb, message, &state.budget))
         };
         let Err(why) = found.and_then(check) else { return Ok(()) };
         let (resource, reason) = (&self.resource, format!("[ERROR - {why}.: []]"));
