@@ -27,7 +27,7 @@ async fn a_replica_on_a_full_disk_takes_deletions_and_gets_the_rest_when_there_i
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_without_room_for_a_backlog_takes_the_entries_that_wait_for_it() {
-    let mut cluster = Cluster::of_voters(2).await;
+    let cluster = Cluster::of_voters(2).await;
     cluster.write(0..2).await;
     for node in [1, 2] {
         cluster.groups(node).set_full(RefusedData { backlog_beyond: Some(0.into()), ..RefusedData::default() });
