@@ -95,6 +95,7 @@ fn a_key_on_a_verb_holds_for_the_verb_in_a_form() {
     for (kind, body, expected) in [
         (FORM, "a=1&%5Fmethod=delete", 400),
         (FORM, "_method=A&_method=B&_method=C&_method=DELETE", 400),
+        ("application/x-www-form-urlencoded; x=é", "_method=DELETE", 400),
         (FORM, "_method=PUT", 200),
         ("text/plain", "_method=DELETE", 200),
     ] {

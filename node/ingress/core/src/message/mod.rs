@@ -204,8 +204,9 @@ impl HttpMessage {
     }
 }
 
+/// The header up to its first byte that is not UTF-8. Servers read the type in spite of such a byte in a parameter.
 fn content_type(headers: &HeaderMap) -> &str {
-    headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default()
+    headers.get(CONTENT_TYPE).and_then(|value| value.as_bytes().utf8_chunks().next()).map_or("", |start| start.valid())
 }
 
 pub(crate) fn is_form(headers: &HeaderMap) -> bool {
