@@ -81,14 +81,14 @@ pub fn is_reserved(path: &str, hosts: impl Fn(&str) -> bool) -> bool {
 }
 
 /// Whether an app could read the request as the run of a job, or as the change of a configuration item. A handler may
-/// take any verb, and a job needs no data. So each request for a job counts, and each change with a body. `length`:
+/// take any verb, and a job needs no data. So each request for `/job/NAME` counts, and others with a body. `length`:
 /// that of the body, if it is known.
 pub fn is_notice(verb: &Method, uri: &Uri, headers: &HeaderMap, length: Option<u64>) -> bool {
     let query = uri.query().unwrap_or_default();
     let is_post = || verb == Method::POST || other_verbs(verb.as_str(), headers, query).contains("POST");
     some_reading(uri.path(), |first, rest| match (first, rest) {
-        ("job", [_, ..]) => true,
-        ("configuration", [_, ..]) => length != Some(0) || is_post(),
+        ("job", [_]) => true,
+        ("job" | "configuration", [_, ..]) => length != Some(0) || is_post(),
         _ => false,
     })
 }
@@ -146,9 +146,9 @@ mod tests {
             assert!(!is_callback(Method::POST, path), "{path}");
         }
         for verb in [Method::GET, Method::HEAD, Method::DELETE, Method::POST] {
-            assert!(is_callback(verb.clone(), "/job/backup") && is_callback(verb, "/job/a/b"));
+            assert!(is_callback(verb, "/job/backup"));
         }
-        for path in ["/configuration/store", "/configuration/store/key"] {
+        for path in ["/job/a/b", "/configuration/store", "/configuration/store/key"] {
             assert!(!is_callback(Method::GET, path), "{path}");
             for length in [Some(2), None] {
                 assert!(is_notice(&Method::PUT, &path.parse().unwrap(), &HeaderMap::new(), length), "{path}");

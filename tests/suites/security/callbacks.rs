@@ -70,6 +70,7 @@ fn with_ingress(setup: Setup, port: u16) -> Setup {
         "/shop": "app:shop",
         "/service": "service:shop",
         "/open": { "to": "app:shop", "openCallbacks": ["/in/paid", "/job/search"] },
+        "/jobs": { "to": "app:shop", "openCallbacks": ["POST /job/*"] },
     });
     let environment = json!({ "routes": routes, "allowedPrivateHosts": ["callboard://app/shop"] });
     let file = setup.home().join("environment.yaml");
@@ -121,7 +122,7 @@ async fn with_the_flags_of_the_chart_only_the_node_reaches_the_callbacks_of_its_
     app_request(&gateway, "POST", "/v1.0/publish/pubsub/paid").json(&json!(1)).send().await.expect(204);
     assert_eq!(app.wait_for(1, "/in/paid", TIMEOUT).await[0].header("dapr-api-token"), Some("token-of-shop"));
     invoke("POST", "in/paid").send().await.expect(200);
-    for path in ["/open/in/paid", "/opening/in/paid", "/open/job/search", "/shop/in/later"] {
+    for path in ["/open/in/paid", "/opening/in/paid", "/open/job/search", "/jobs/job/42", "/shop/in/later"] {
         assert_eq!(request(edge, "POST", path).send().await.status, 200, "{path}");
     }
     shop.write_resource("later.yaml", &subscription("later"));

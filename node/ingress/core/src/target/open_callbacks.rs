@@ -1,6 +1,11 @@
 //! The callbacks of an app that a route or a connection opens by name. The node of the app refuses all others.
 
+use callboard_engine::policy::path_readings;
+
 use crate::message::HttpMessage;
+
+/// For an app whose own API has paths such as `/job/42`.
+const ALL_JOBS: &str = "/job/*";
 
 /// Each is open only as it is written: another spelling could be another callback.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -27,7 +32,7 @@ impl OpenCallbacks {
 
     /// Whether the path of the request is open for each verb that a server may read in it.
     pub fn contains(&self, request: &HttpMessage) -> bool {
-        let is_open = |verb: &String| self.0.iter().any(|named| named.path == request.path && named.has_verb(verb));
+        let is_open = |verb: &String| self.0.iter().any(|named| named.has_path(&request.path) && named.has_verb(verb));
         is_open(&request.verb) && request.other_verbs().iter().all(is_open)
     }
 }
@@ -35,9 +40,13 @@ impl OpenCallbacks {
 impl NamedCallback {
     fn parse(entry: &str) -> Option<Self> {
         let (verb, path) = entry.trim().rsplit_once(' ').unwrap_or(("", entry.trim()));
-        let is_path = path.starts_with('/') && !path.contains(['*', '?']);
+        let is_path = path == ALL_JOBS || (path.starts_with('/') && !path.contains(['*', '?']));
         let is_valid = is_path && verb.bytes().all(|letter| letter.is_ascii_uppercase());
         is_valid.then(|| Self { verb: (!verb.is_empty()).then(|| verb.to_owned()), path: path.to_owned() })
+    }
+
+    fn has_path(&self, path: &str) -> bool {
+        self.path == path || (self.path == ALL_JOBS && path.starts_with("/job/") && path_readings::is_plain(path))
     }
 
     fn has_verb(&self, verb: &str) -> bool {
