@@ -31,6 +31,8 @@ use crate::large_requests::API_USER;
 
 /// How long to wait for the first message.
 const FIRST_WITHIN: Duration = Duration::from_secs(30);
+/// The answers have their own share of the compute pool, so they never wait behind the app's requests.
+const ANSWERS_USER: &str = "actor-answers";
 
 pub async fn subscribe(node: &Arc<NodeContext>, body: Body) -> Response<Body> {
     // Messages have the same limit as the answers of HTTP apps.
@@ -62,7 +64,7 @@ pub async fn subscribe(node: &Arc<NodeContext>, body: Body) -> Response<Body> {
     node.tasks().spawn(TaskKind::Work, "actor-events", async move {
         let taking = async {
             loop {
-                match messages.next(tasks.compute(), API_USER).await {
+                match messages.next(tasks.compute(), ANSWERS_USER).await {
                     Ok(Some(message)) => answers.take(message),
                     Ok(None) => break,
                     Err(error) => {
