@@ -96,6 +96,7 @@ impl GroupClaims {
         for record in expired(records, &owned, clock::wall()) {
             let topic = TopicKey::new(&*topic.namespace, &*topic.pubsub, record.topic.as_str());
             self.broker.unregister(&topic, &record.group).boxed().await?;
+            tracing::warn!(topic = %record.topic, group = %record.group, "a consumer group is removed: it was unused for seven days");
         }
         Ok(())
     }

@@ -16,6 +16,7 @@ use callboard_machine::meta::PROTOCOL_3;
 use callboard_network::gossip::GossipHandle;
 use callboard_network::questions::{NodeQuestion, NodeQuestions, QuestionHandlers};
 use callboard_pubsub_core::shard::directory::{SubscriberDirectory, SubscriberOffer};
+use callboard_pubsub_core::shard::retention::WATCHED_FOR;
 use callboard_pubsub_server::broker::Broker;
 use callboard_pubsub_server::subscriber::Subscriber;
 use callboard_types::{NodeId, TopicKey};
@@ -87,6 +88,7 @@ impl SubscriberSync {
     async fn announce(&self) {
         let (mut offers, mut registered) = (self.subscriber.offers(), BTreeMap::<RegisteredGroup, Instant>::new());
         let (mut failure, mut number) = (None::<String>, 0);
+        let began = clock::monotonic();
         let mut owners = self.claims.names.changes();
         let mut files = self.joined.local.process.resources.changes();
         loop {
@@ -95,7 +97,7 @@ impl SubscriberSync {
             let is_claimed = self.claims.keep_owned(&mut wanted).await;
             registered.retain(|group, _| wanted.contains_key(group));
             self.publish(&own.healthy, &registered, &mut number);
-            let failed = self.register_due(wanted, &mut registered).await;
+            let failed = self.register_due(wanted, &mut registered, began).await;
             if let Some(why) = failed.as_ref().filter(|_| failed != failure) {
                 tracing::warn!("a subscription waits, because its consumer group is not registered: {why}");
             }
@@ -118,6 +120,7 @@ impl SubscriberSync {
         &self,
         mut wanted: WantedGroups,
         registered: &mut BTreeMap<RegisteredGroup, Instant>,
+        began: Instant,
     ) -> Option<String> {
         let now = clock::monotonic();
         wanted.retain(|group, _| registered.get(group).is_none_or(|at| now.saturating_since(*at) >= REGISTER_EVERY));
@@ -142,8 +145,9 @@ impl SubscriberSync {
             }
         }
         self.claims.list_refused(&refused);
-        // After a failure, an expired record may be one that the app still wants.
+        // After a failure or a long stop, an expired record may be one that a subscriber still wants.
         if failure.is_none()
+            && now.saturating_since(began) >= WATCHED_FOR
             && let Some((topic, _)) = refused.first()
         {
             failure = self.claims.remove_expired(topic).await.err().map(|error| error.to_string());

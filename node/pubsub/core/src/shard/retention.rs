@@ -16,7 +16,7 @@ use callboard_types::Timestamp;
 pub const GROUP_LIFE: Duration = Duration::from_secs(7 * 24 * 3_600);
 /// The owner forgets no group before it has watched the shard for this long. After a long stop of the cluster or a
 /// restore, the subscribers need time to register again.
-const WATCHED_FOR: Duration = Duration::from_secs(3_600);
+pub const WATCHED_FOR: Duration = Duration::from_secs(3_600);
 /// An expired event stays this much longer, so that a subscriber that restarts still makes its dead letter.
 const EXPIRED_FOR: Duration = Duration::from_secs(60);
 
