@@ -24,7 +24,7 @@ use callboard_network::meta::MetaClient;
 use callboard_network::node_client::{LinkError, MAX_BODY, NodeClient};
 use callboard_network::peer::{PeerRefusal, PeerRequest};
 use callboard_proto::calls as wire;
-use callboard_sidecar::app::Error as AppError;
+use callboard_sidecar::app::{CallbackRefusal, Error as AppError};
 use callboard_sidecar::config::NodeLimits;
 use callboard_types::{ActorKey, ClusterId, Epoch, NodeId, PartitionId};
 use http::Response;
@@ -476,7 +476,8 @@ fn failure_of(error: &OwnerError, request: &ActorRequest) -> RouteFailure {
         OwnerError::Cut(_) => RouteFailure::Cut,
         OwnerError::NoHost => RouteFailure::NoHost,
         OwnerError::Quarantined if request.timeout().is_some_and(|left| !left.is_zero()) => RouteFailure::Quarantined,
-        OwnerError::App(AppError::NotSent(_) | AppError::Unhealthy) => RouteFailure::AppAway,
+        OwnerError::App(AppError::NotSent(_) | AppError::Unhealthy)
+        | OwnerError::Callback(CallbackRefusal::Unlisted) => RouteFailure::AppAway,
         OwnerError::Unknown(_) if request.is_idempotent() => RouteFailure::Unreachable,
         OwnerError::Refused(_)
         | OwnerError::Quarantined
@@ -488,6 +489,7 @@ fn failure_of(error: &OwnerError, request: &ActorRequest) -> RouteFailure {
         | OwnerError::Rejected(_)
         | OwnerError::TooLarge(_)
         | OwnerError::Unwanted
+        | OwnerError::Callback(CallbackRefusal::Closed)
         | OwnerError::TooManyReminders(_)
         | OwnerError::TopicBudgetFull(_)
         | OwnerError::DiskFull

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use callboard_base::clock;
+use callboard_base::http::internal_headers;
 use callboard_base::stats::{method_of, status_of};
 use callboard_base::telemetry::span::{self, Span};
 use callboard_engine::Instant;
@@ -57,11 +58,16 @@ impl ActorHost {
     pub(crate) async fn dispatch(
         &self,
         actor: &ActorKey,
-        turn: TurnDispatch,
+        mut turn: TurnDispatch,
         permitted: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Result<Response<Bytes>, Error> {
         if !turn.is_gated && self.type_config(&actor.actor_type).is_some_and(|config| config.commit_at_turn_end) {
             return Err(AppError::NotSent("the actor's owner has not heard of --commit-at-turn-end yet".into()).into());
+        }
+        if turn.call.headers.remove(internal_headers::CLOSED).is_some()
+            && let Some(refusal) = Box::pin(self.inner.instances.app.refusal_of_method(turn.call.uri.path())).await?
+        {
+            return Err(Error::Callback(refusal));
         }
         let mut waits_until = None;
         let pass = loop {

@@ -355,6 +355,7 @@ pub(crate) fn job_error(error: HostError) -> Error {
         | HostError::Full
         | HostError::Quarantined
         | HostError::Lapsed
+        | HostError::Callback(_)
         | HostError::Unwanted => Error::App(AppError::NotSent(error.to_string())),
     }
 }

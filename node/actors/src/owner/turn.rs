@@ -261,6 +261,7 @@ impl TurnRunner {
             Err(HostError::NotActive | HostError::Fenced) => (Err(Error::Fenced), DispatchEnd::HostRefused),
             Err(HostError::Quarantined) => (Err(Error::Quarantined), DispatchEnd::HostRefused),
             Err(HostError::Unwanted) => (Err(Error::Unwanted), not_dispatched),
+            Err(HostError::Callback(refusal)) => (Err(Error::Callback(refusal)), not_dispatched),
             Err(HostError::Lapsed) => {
                 let not_sent = |()| Error::App(AppError::NotSent(HostError::Lapsed.to_string()));
                 (Err(self.lease.check().map_or_else(Error::from, not_sent)), not_dispatched)

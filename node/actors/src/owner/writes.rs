@@ -275,6 +275,7 @@ fn outcome(result: &Result<(), Error>) -> WriteOutcome {
             | Error::Deadlock(_)
             | Error::App(_)
             | Error::Unwanted
+            | Error::Callback(_)
             | Error::TopicBudgetFull(_)
             | Error::TooManyReminders(_)
             | Error::DiskFull

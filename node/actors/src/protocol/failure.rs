@@ -8,7 +8,7 @@ use callboard_machine::partition::CommandRejection;
 use callboard_machine::partition::idempotency::KeyRefusal;
 use callboard_machine::partition::topic::TopicRejection;
 use callboard_proto::calls::{ActorError, actor_error::Code};
-use callboard_sidecar::app::Error as AppError;
+use callboard_sidecar::app::{CallbackRefusal, Error as AppError};
 use callboard_types::{NodeId, PartitionId};
 
 use super::convert::millis;
@@ -54,6 +54,8 @@ pub fn encode(error: &Error, owner: Option<NodeId>) -> ActorError {
         },
         Error::TooLarge(why) => (Code::TooLarge, why.clone(), 0, 0),
         Error::Unwanted => plain(Code::Unwanted),
+        Error::Callback(CallbackRefusal::Closed) => plain(Code::CallbackClosed),
+        Error::Callback(CallbackRefusal::Unlisted) => plain(Code::CallbackUnlisted),
         Error::TopicBudgetFull(topic) => (Code::TopicBudgetFull, topic.clone(), 0, 0),
         Error::TooManyReminders(limit) => (Code::TooManyReminders, String::new(), *limit as u64, 0),
         Error::DiskFull => plain(Code::DiskFull),
@@ -104,6 +106,8 @@ pub fn decode(error: ActorError) -> (Error, Option<NodeId>) {
         Code::AlreadySeen => Error::Rejected(CommandRejection::Topic(TopicRejection::AlreadySeen)),
         Code::TooManyGroups => Error::Rejected(CommandRejection::Topic(TopicRejection::TooManyGroups)),
         Code::Unwanted => Error::Unwanted,
+        Code::CallbackClosed => Error::Callback(CallbackRefusal::Closed),
+        Code::CallbackUnlisted => Error::Callback(CallbackRefusal::Unlisted),
         Code::TopicBudgetFull => Error::TopicBudgetFull(text),
         Code::TooManyReminders => Error::TooManyReminders(usize::try_from(number).unwrap_or(usize::MAX)),
         Code::TooLarge => Error::TooLarge(text),
@@ -125,6 +129,8 @@ pub fn encode_host_error(error: &HostError) -> ActorError {
         HostError::Quarantined => plain(Code::Quarantined),
         HostError::Lapsed => plain(Code::Lapsed),
         HostError::Unwanted => plain(Code::Unwanted),
+        HostError::Callback(CallbackRefusal::Closed) => plain(Code::CallbackClosed),
+        HostError::Callback(CallbackRefusal::Unlisted) => plain(Code::CallbackUnlisted),
         HostError::App(error) => encode_app_error(error),
     }
 }
@@ -137,6 +143,8 @@ pub fn decode_host_error(error: ActorError) -> HostError {
         Code::Quarantined => HostError::Quarantined,
         Code::Lapsed => HostError::Lapsed,
         Code::Unwanted => HostError::Unwanted,
+        Code::CallbackClosed => HostError::Callback(CallbackRefusal::Closed),
+        Code::CallbackUnlisted => HostError::Callback(CallbackRefusal::Unlisted),
         Code::AppNotInitialized => HostError::App(AppError::NotInitialized),
         Code::AppUnhealthy => HostError::App(AppError::Unhealthy),
         Code::AppNotSent => HostError::App(AppError::NotSent(error.text)),

@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-use callboard_sidecar::app::Error as AppError;
+use callboard_sidecar::app::{CallbackRefusal, Error as AppError};
 
 /// Why a request of a turn has no answer from the app.
 #[derive(Debug, thiserror::Error)]
@@ -24,6 +24,9 @@ pub enum Error {
     /// The timer of this tick no longer exists. Nothing reached the app.
     #[error("the timer no longer exists")]
     Unwanted,
+    /// The call comes from the ingress, and its method is not open. Nothing reached the app.
+    #[error(transparent)]
+    Callback(CallbackRefusal),
     #[error(transparent)]
     App(#[from] AppError),
 }

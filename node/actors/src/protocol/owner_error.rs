@@ -8,7 +8,7 @@ use callboard_engine::actor::mailbox::TurnRefusal;
 use callboard_machine::limits::LimitExceeded;
 use callboard_machine::partition::CommandRejection;
 use callboard_raft::NotOwner;
-use callboard_sidecar::app::Error as AppError;
+use callboard_sidecar::app::{CallbackRefusal, Error as AppError};
 use callboard_types::{ErrorClass, PartitionId};
 
 /// Why a request about an actor failed at its owner.
@@ -56,6 +56,9 @@ pub enum Error {
     /// The reminder or timer that asked for the turn no longer exists. Nothing happened.
     #[error("the reminder or timer no longer exists")]
     Unwanted,
+    /// The call comes from the ingress, and its method is not open. Nothing reached the app.
+    #[error(transparent)]
+    Callback(CallbackRefusal),
     /// All topics together have used their share of a disk; the field names the refused one. Nothing was written.
     #[error("topic {0} takes no events: the topics have used their share of the disk. See `callboard topics`")]
     TopicBudgetFull(String),
@@ -76,7 +79,8 @@ impl Error {
         match self {
             Error::NotServing(_) | Error::Cut(_) => ErrorClass::Redirected,
             Error::NoHost | Error::NoTurn(..) | Error::TooManyReminders(_) | Error::DiskFull => ErrorClass::Busy,
-            Error::Quarantined => ErrorClass::Busy,
+            Error::Quarantined | Error::Callback(CallbackRefusal::Unlisted) => ErrorClass::Busy,
+            Error::Callback(CallbackRefusal::Closed) => ErrorClass::Rejected,
             Error::Rejected(CommandRejection::Restoring) => ErrorClass::Busy,
             Error::Refused(refusal) => refusal.class(),
             Error::App(error) => error.class(),

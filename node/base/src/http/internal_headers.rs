@@ -23,8 +23,7 @@ pub const AT_ONCE: HeaderName = HeaderName::from_static("callboard-at-once");
 /// The route of the ingress has opened this path of the app, although it may be a callback.
 pub const OPENED: HeaderName = HeaderName::from_static("callboard-opened");
 
-/// In an actor call of the ingress: the methods that take events are closed to it. In an answer: the host has refused
-/// the call for this reason.
+/// In an actor call of the ingress: the methods that take events are closed to it.
 pub const CLOSED: HeaderName = HeaderName::from_static("callboard-closed");
 
 /// The idempotency key of an actor call or a publish. A caller sends it to its node, and no app gets it.

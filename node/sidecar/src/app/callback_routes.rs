@@ -27,6 +27,17 @@ const LISTED_WITHIN: Duration = Duration::from_secs(1);
 /// After this time, a request from outside makes the node ask the app again.
 const FRESH_FOR: Duration = Duration::from_secs(10);
 
+/// Why a request from outside does not reach the app.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum CallbackRefusal {
+    /// The path is a callback.
+    #[error("this method takes events, and the route does not name it")]
+    Closed,
+    /// Any path may be a callback.
+    #[error("the app has not answered GET /dapr/subscribe")]
+    Unlisted,
+}
+
 /// Routes in all their readings: in small letters, and without a slash at either end.
 pub type RouteSet = BTreeSet<String>;
 

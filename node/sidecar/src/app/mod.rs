@@ -37,6 +37,7 @@ use answer::AppAnswer;
 use app_state::{AppEvent, AppNews, AppState, ObservationPlan};
 use bindings::TickReceiver;
 use bytes::Bytes;
+pub use callback_routes::CallbackRefusal;
 use callback_routes::CallbackRoutes;
 use callboard_base::clock;
 use callboard_base::http::body::Body;
@@ -56,7 +57,7 @@ use events::streams::ServedTypes;
 use futures_util::{FutureExt, TryFutureExt};
 pub use grants::TypeGrants;
 use http::header::{HOST, HeaderName, HeaderValue};
-use http::{HeaderMap, Request, Response, StatusCode};
+use http::{HeaderMap, Request, Response};
 pub use limits::ChannelLimits;
 use parking_lot::Mutex;
 use shares::{AppShares, user_of_callback, user_of_invocation};
@@ -219,6 +220,15 @@ pub(crate) struct AppChannelInner {
     lists_routes: bool,
 }
 
+impl From<CallbackRefusal> for Error {
+    fn from(refusal: CallbackRefusal) -> Self {
+        match refusal {
+            CallbackRefusal::Closed => Self::Forbidden,
+            CallbackRefusal::Unlisted => Self::NotSent(refusal.to_string()),
+        }
+    }
+}
+
 impl AppChannel {
     /// Opens the channel, and watches the app until the node's tasks stop. Without an app, calls fail with
     /// [`Error::NotInitialized`].
@@ -313,15 +323,6 @@ impl AppChannel {
     /// status is no error.
     pub async fn call_if(&self, mut request: Request<Bytes>, gate: WriteGate<'_>) -> Result<Response<Bytes>, Error> {
         let inner = &self.inner;
-        if let Some(mark) = request.headers_mut().remove(internal_headers::CLOSED)
-            && Box::pin(self.is_event_method(request.uri().path())).await?
-        {
-            // An answer, because an error would say that the app or the activation has failed.
-            let mut refusal = Response::new(Bytes::new());
-            *refusal.status_mut() = StatusCode::FORBIDDEN;
-            refusal.headers_mut().insert(internal_headers::CLOSED, mark);
-            return Ok(refusal);
-        }
         match &inner.transport {
             Some(AppTransport::Http1(_) | AppTransport::Http2(_)) => {
                 let transport = inner.transport_if_healthy()?;
@@ -339,17 +340,17 @@ impl AppChannel {
         }
     }
 
-    /// Whether a subscription of the app delivers events to the actor's method at this path.
-    async fn is_event_method(&self, path: &str) -> Result<bool, Error> {
-        let Some(route) = callback_routes::route_of_actor_call(path) else { return Ok(false) };
+    /// Why the actor's method at this path takes no call from outside, if that is so.
+    ///
+    /// # Errors
+    ///
+    /// The app is not healthy, so the node does not ask it for its subscriptions.
+    pub async fn refusal_of_method(&self, path: &str) -> Result<Option<CallbackRefusal>, Error> {
+        let Some(route) = callback_routes::route_of_actor_call(path) else { return Ok(None) };
         if self.inner.lists_routes {
-            // The node does not ask an unhealthy app for its list.
             self.inner.transport_if_healthy()?;
         }
-        match self.refuse_callback_route(&route).await {
-            Err(Error::Forbidden) => Ok(true),
-            checked => checked.map(|()| false),
-        }
+        Ok(self.refuse_callback_route(&route).await.err())
     }
 
     async fn call_over_stream(&self, request: &Request<Bytes>, gate: WriteGate<'_>) -> Result<Response<Bytes>, Error> {
@@ -419,7 +420,6 @@ impl AppChannel {
         let (slot, transport) = begun?;
         // After `begin`, which may have waited for another process of the app. A gRPC app takes no events at routes.
         if access == RouteAccess::WithoutCallbacks && inner.speaks_http() {
-            inner.callback_routes.refresh().await;
             self.refuse_callback_route(request.uri().path()).await?;
         }
         let late = |_elapsed| Error::Lost(format!("no answer within {} s", inner.limits.answer.as_secs()));
@@ -440,14 +440,15 @@ impl AppChannel {
         Ok(Response::from_parts(head, body))
     }
 
-    async fn refuse_callback_route(&self, path: &str) -> Result<(), Error> {
+    async fn refuse_callback_route(&self, path: &str) -> Result<(), CallbackRefusal> {
         let routes = self.callback_routes();
+        routes.refresh().await;
         if !self.knows_routes() {
             // Boxed, because it is rare.
             Box::pin(self.wait_for_routes()).await?;
         }
         let resources = self.resources.as_ref().map(|resources| resources.now());
-        if routes.contains(path, resources.as_ref()) { Err(Error::Forbidden) } else { Ok(()) }
+        if routes.contains(path, resources.as_ref()) { Err(CallbackRefusal::Closed) } else { Ok(()) }
     }
 
     fn knows_routes(&self) -> bool {
@@ -455,14 +456,13 @@ impl AppChannel {
         !self.inner.lists_routes || (view.config_read && self.callback_routes().is_settled(view.app_process))
     }
 
-    async fn wait_for_routes(&self) -> Result<(), Error> {
+    async fn wait_for_routes(&self) -> Result<(), CallbackRefusal> {
         let mut views = self.watch();
         let started = views.wait_for(|view| view.config_read).map_ok(|view| view.app_process);
         if let Ok(Ok(app_process)) = tokio::time::timeout(STARTS_WITHIN, started).await {
             self.callback_routes().wait_for_list(app_process).await;
         }
-        let unknown = || Error::NotSent("the app has not answered GET /dapr/subscribe".to_owned());
-        self.knows_routes().then_some(()).ok_or_else(unknown)
+        self.knows_routes().then_some(()).ok_or(CallbackRefusal::Unlisted)
     }
 
     /// The routes at which the app takes events.

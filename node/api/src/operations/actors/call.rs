@@ -196,10 +196,6 @@ fn answer(actor: &ActorKey, method: &str, mut response: Response<Bytes>) -> Resu
             return Ok(response);
         }
         status if status.is_success() => "reminder has been canceled".to_owned(),
-        StatusCode::FORBIDDEN if response.headers().contains_key(internal_headers::CLOSED) => {
-            let message = format!("the method {method} takes events, and the route does not name it");
-            return Err(CallFailure::new(ApiError::new(ApiCode::PermissionDenied, message), AttemptOutcome::Refused));
-        }
         StatusCode::NOT_FOUND => {
             format!("actor method not found: actors/{}/{}/method/{method}", actor.actor_type, actor.actor_id)
         }

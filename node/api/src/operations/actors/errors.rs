@@ -10,6 +10,7 @@ use callboard_actors::owner::Error as OwnerError;
 use callboard_base::http::error::{ApiCode, ApiError, SOON};
 use callboard_engine::actor::mailbox::TurnRefusal;
 use callboard_machine::partition::CommandRejection;
+use callboard_sidecar::app::CallbackRefusal;
 use http::StatusCode;
 
 use crate::operations::idempotency;
@@ -75,9 +76,11 @@ pub fn common(error: &Error) -> Option<ApiError> {
         | OwnerError::Rejected(CommandRejection::Restoring)
         | OwnerError::NoTurn(..)
         | OwnerError::Quarantined
+        | OwnerError::Callback(CallbackRefusal::Unlisted)
         | OwnerError::Refused(TurnRefusal::EpochOver) => ApiCode::Unavailable,
         OwnerError::Unknown(_) | OwnerError::Refused(TurnRefusal::Superseded) => ApiCode::OutcomeUnknown,
         OwnerError::Rejected(CommandRejection::Key(refusal)) => idempotency::code_of(*refusal),
+        OwnerError::Callback(CallbackRefusal::Closed) => ApiCode::PermissionDenied,
         OwnerError::TooLarge(_) => ApiCode::BadRequest,
         OwnerError::NoHost
         | OwnerError::Unwanted

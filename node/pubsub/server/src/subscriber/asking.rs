@@ -18,6 +18,8 @@ use callboard_sidecar::app::topics::ListedSubscriptions;
 use callboard_sidecar::app::{AppChannel, AppView};
 
 const ANSWERS_WITHIN: Duration = Duration::from_secs(30);
+/// With more routes, only those of the first list and of the last one stay closed.
+const KEPT_ROUTES: usize = 10_000;
 /// The pause after a request without an answer. It doubles with each further one.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
@@ -103,7 +105,8 @@ async fn follow_routes(app: &AppChannel, tasks: &Tasks) {
     loop {
         routes.wait_until_stale().await;
         if let Ok(SubscribeAnswer::List(list)) = ask(app, tasks).await {
-            routes.set_listed(first.iter().chain(&routes_in(&list)).map(String::as_str));
+            let known = Some(routes.listed().borrow().clone()).filter(|known| known.len() <= KEPT_ROUTES);
+            routes.set_listed(known.as_ref().unwrap_or(&first).iter().chain(&routes_in(&list)).map(String::as_str));
         }
     }
 }
