@@ -91,6 +91,9 @@ async fn change(
     let query = [("namespace", namespace.as_deref()), ("kind", Some(&kind)), ("name", Some(&name)), ("app", app_id)];
     let answer = context.send("POST", &with_query(&format!("{PATH}/{action}"), &query), Bytes::new()).await?;
     let row = serde_json::from_slice(&answer).context("the node's answer cannot be read")?;
+    if app_id.is_none() {
+        writeln!(std::io::stderr(), "The name is free. These were its owners:")?;
+    }
     print(&context, &[row], report.form, out).await
 }
 
