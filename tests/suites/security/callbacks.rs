@@ -183,12 +183,16 @@ async fn a_method_that_takes_events_is_closed_unless_the_route_names_it() {
     let app = App::hosting(&["Cart"]).await;
     app.answers("/actors/Cart/", 200, "");
     let to_carts = |method: &str| json!({ "actorType": "Cart", "actorMethod": method, "actorId": "event.subject" });
-    let list = json!([{ "pubsubname": "pubsub", "topic": "paid", "route": "/paid", "metadata": to_carts("paid") }]);
+    let mistyped = json!({ "actorType": "Cart", "actorMethod": "lost", "actorId": "event.(" });
+    let list = json!([
+        { "pubsubname": "pubsub", "topic": "paid", "route": "/paid", "metadata": to_carts("paid") },
+        { "pubsubname": "pubsub", "topic": "lost", "route": "/lost", "metadata": mistyped },
+    ]);
     app.answers("/dapr/subscribe", 200, &list.to_string());
     let routes = json!({ "routes": { "/all": "actor:Cart", "/named": { "to": "actor:Cart", "methods": ["paid"] } } });
     let edge = IngressNode::start(&routes, |setup| subscribed(setup.app(&app), "sent", to_carts("sent"))).await;
     wait_for_status(edge.address(), "/all/a/add", 200).await;
-    for path in ["/all/b/paid", "/all/b/PAID/", "/all/b/sent"] {
+    for path in ["/all/b/paid", "/all/b/PAID/", "/all/b/sent", "/all/b/lost"] {
         assert_eq!(edge.post(path).header("connection", "callboard-closed").send().await.status, 403, "{path}");
     }
     assert_eq!(app.count("/actors/Cart/b/method/"), 0);

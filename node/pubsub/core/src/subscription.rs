@@ -208,7 +208,14 @@ pub fn read_list(
 fn paths_of(entry: &Value) -> Vec<String> {
     let rules = entry["routes"]["rules"].as_array().into_iter().flatten().map(|rule| &rule["path"]);
     let paths = rules.chain([&entry["routes"]["default"], &entry["route"]]);
-    paths.filter_map(Value::as_str).filter(|path| !path.is_empty()).map(str::to_owned).collect()
+    let method = entry["metadata"]["actorType"].as_str().zip(entry["metadata"]["actorMethod"].as_str());
+    let of_actors = method.map(|(actor_type, method)| route_of_method(actor_type, method));
+    paths.filter_map(Value::as_str).filter(|path| !path.is_empty()).map(str::to_owned).chain(of_actors).collect()
+}
+
+/// The route of a method for all actors of a type: the path of a call without the id.
+pub fn route_of_method(actor_type: &str, method: &str) -> String {
+    format!("/actors/{actor_type}/method/{method}")
 }
 
 /// One subscription for each component, topic and group: the last one of the app, or else the first one of the files.

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use callboard_base::clock;
 use callboard_engine::policy::path_readings;
-use callboard_pubsub_core::subscription::TopicSubscription;
+use callboard_pubsub_core::subscription::{TopicSubscription, route_of_method};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -148,7 +148,7 @@ impl CallbackRoutes {
 
 /// The routes at which a subscription delivers events. That of an actor's method lacks the id of the actor.
 pub fn routes_of(subscription: &TopicSubscription) -> Vec<String> {
-    let of_actors = subscription.actor.iter().map(|to| format!("/actors/{}/method/{}", to.actor_type, to.method));
+    let of_actors = subscription.actor.iter().map(|to| route_of_method(&to.actor_type, &to.method));
     subscription.rules.iter().map(|rule| rule.path.clone()).chain(of_actors).collect()
 }
 
