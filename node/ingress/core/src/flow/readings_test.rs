@@ -78,12 +78,12 @@ fn a_spelling_may_miss_a_variable_on_which_no_check_depends() {
     let copy = "<AssignMessage name='A'><AssignVariable><Name>copy</Name><Template>{user}</Template></AssignVariable>\
                 <IgnoreUnresolvedVariables>true</IgnoreUnresolvedVariables></AssignMessage>";
     for (variable, expected) in [("request.verb", 200), ("copy", 400)] {
-        let flows = format!("<Flows><Flow><Condition>{variable} = \"root\"</Condition>{KEY}</Flow></Flows>");
+        let flows = format!("<Flows><Flow><Condition>{variable} = \"boss\"</Condition>{KEY}</Flow></Flows>");
         let bundle = TestBundle::of(&[EXTRACT, copy])
             .with_policies(&[VERIFY])
             .with_endpoint(&flows)
             .in_environment("apiKeys: [{key: k}]");
-        assert_eq!(status(&bundle, "GET /p/users/root/"), expected, "{variable}");
+        assert_eq!(status(&bundle, "GET /p/users/boss/"), expected, "{variable}");
     }
 }
 
