@@ -238,8 +238,10 @@ async fn a_leader_without_a_vote_leads_until_it_hands_over() {
     assert!(lease.check().is_err());
     assert_eq!(cluster.leader(P0).await, 4);
     let former = cluster.replica(leader, P0);
+    // A new leader changes no members before its first commit.
+    cluster.write(1..2).await;
     cluster.groups(4).remove_learner(P0, former).await.unwrap();
-    cluster.write(1..5).await;
+    cluster.write(2..5).await;
     cluster.shutdown().await;
 }
 
