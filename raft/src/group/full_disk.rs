@@ -24,6 +24,8 @@ use crate::type_config::{EntryPayload, LogId, LogProposal};
 
 /// About so many bytes of a snapshot are always taken. The snapshot of an emptied partition frees its old rows.
 const SMALL_SNAPSHOT: u64 = 1 << 20;
+/// A message of so many bytes is always taken, so that a few small entries hold up no deletion. A long backlog has larger ones.
+const SMALL_BACKLOG: u64 = 16 << 10;
 
 /// What the replicas of a node do not take. By default they take everything.
 #[derive(Debug, Default)]
@@ -41,7 +43,9 @@ impl RefusedData {
     pub(crate) fn covers(&self, group: GroupId, last: Option<LogId>, ask: &ReplicaRequest, bytes: u64) -> bool {
         match ask {
             ReplicaRequest::Append { request, .. } => {
-                let is_backlog = |id: LogId| last < Some(id) && Some(id) <= request.leader_commit;
+                // A new leader names no commit before it has made one.
+                let is_inherited = |id: LogId| id.leader_id.term < request.vote.leader_id.term;
+                let is_backlog = |id: LogId| last < Some(id) && (Some(id) <= request.leader_commit || is_inherited(id));
                 let mut entries = request.entries.iter();
                 if self.entries.contains(&group) {
                     entries.any(|entry| adds(&entry.payload))
@@ -62,7 +66,7 @@ impl RefusedData {
     }
 
     fn admit_backlog(&self, bytes: u64) -> bool {
-        let Some(room) = &self.backlog_beyond else { return true };
+        let Some(room) = self.backlog_beyond.as_ref().filter(|_| bytes > SMALL_BACKLOG) else { return true };
         room.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| (left > 0).then(|| left.saturating_sub(bytes)))
             .is_ok()
     }

@@ -28,11 +28,11 @@ async fn a_replica_on_a_full_disk_takes_deletions_and_gets_the_rest_when_there_i
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_without_room_for_a_backlog_takes_the_entries_that_wait_for_it() {
     let cluster = Cluster::of_voters(2).await;
-    cluster.write(0..2).await;
+    let (leader, lease) = cluster.claim().await;
     for node in [1, 2] {
         cluster.groups(node).set_full(RefusedData { backlog_beyond: Some(0.into()), ..RefusedData::default() });
     }
-    cluster.write(2..20).await;
-    cluster.await_keys(2, 0..20).await;
+    let write = command(lease.epoch(), actor("tom"), vec![upsert("key-0", "x".repeat(64 << 10))]);
+    assert_eq!(cluster.partition(leader).propose(write).await.unwrap(), PartitionResponse::Done);
     cluster.shutdown().await;
 }
