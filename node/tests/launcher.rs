@@ -7,10 +7,10 @@ use std::process::{Command as Process, Stdio};
 use std::time::Duration;
 
 use callboard_base::tasks::ShutdownSignal;
-use callboard_sidecar::config::{AppConfig, Config};
-use callboard_sidecar::os::app_process::{AppCommand, AppEnd, AppGroup, AppOutput, environment};
-use callboard_sidecar::os::listeners::BoundPorts;
-use callboard_sidecar::os::supervisor::GRACE_MS;
+use callboard_config::{AppConfig, Config};
+use callboard_os::app_process::{AppCommand, AppEnd, AppGroup, AppOutput, environment};
+use callboard_os::listeners::BoundPorts;
+use callboard_os::supervisor::GRACE_MS;
 use tokio_util::sync::CancellationToken;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_callboard");

@@ -9,11 +9,11 @@
 
 use std::sync::Arc;
 
-use callboard_base::http::trace_context::SpanContext;
 use callboard_base::problems::{Problem, ProblemKind};
 use callboard_base::tasks::Tasks;
 use callboard_engine::actor::fence::WriteToken;
 use callboard_engine::actor::handlers::{TurnContext, WriteOrigin, WriteTarget};
+use callboard_http::trace_context::SpanContext;
 use callboard_machine::partition::ActorOp;
 use callboard_types::{ActorKey, Timestamp};
 use http::HeaderMap;

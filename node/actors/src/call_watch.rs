@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use callboard_base::problems::{Problem, ProblemKind};
 use callboard_base::tasks::Tasks;
+use callboard_config::NodeLimits;
 use callboard_network::questions::NodeQuestions;
-use callboard_sidecar::config::NodeLimits;
 use callboard_types::{NodeId, PartitionId};
 
 use crate::live_calls::CallSurvey;

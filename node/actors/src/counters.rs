@@ -1,7 +1,7 @@
 //! Metrics of actors: forwarded requests, refusals of mailboxes, and callbacks in the app.
 
-use callboard_base::metrics::Metrics;
 use callboard_engine::actor::mailbox::TurnRefusal;
+use callboard_telemetry::metrics::Metrics;
 use http::Response;
 use prometheus::{IntCounter, IntCounterVec, Opts};
 
@@ -155,7 +155,7 @@ impl HostCounters {
 
 #[cfg(test)]
 mod tests {
-    use callboard_base::metrics::spec::MetricsSpec;
+    use callboard_telemetry::metrics::spec::MetricsSpec;
 
     use super::*;
 

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_app::call::AppCall;
+use callboard_app::path;
 use callboard_base::clock;
-use callboard_base::stats::status_of;
 use callboard_base::tasks::{TaskKind, Tasks};
-use callboard_base::telemetry::span::Span;
 use callboard_engine::actor::mailbox::RequestKind;
 use callboard_engine::reminder::timer::TimerTick;
-use callboard_sidecar::app::call::AppCall;
-use callboard_sidecar::app::path;
+use callboard_telemetry::stats::status_of;
+use callboard_telemetry::traces::span::Span;
 use callboard_types::NodeId;
 
 use crate::error::Error;

@@ -8,14 +8,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_base::http::error::{ApiCode, ApiError};
-use callboard_base::http::server::{OpenCount, OpenCounter};
-use callboard_base::metrics::{Label, Metrics, computed};
-use callboard_base::telemetry::spec::ApiLoggingSpec;
+use callboard_config::Config;
+use callboard_http::error::{ApiCode, ApiError};
+use callboard_http::server::{OpenCount, OpenCounter};
 use callboard_machine::meta::OperatorSecret;
-use callboard_sidecar::config::Config;
-use callboard_sidecar::policy::resources::api::{ApiProtocol, EndpointGroup};
-use callboard_sidecar::policy::resources::{LiveResources, ResourcePart};
+use callboard_resources::api::{ApiProtocol, EndpointGroup};
+use callboard_resources::{LiveResources, ResourcePart};
+use callboard_telemetry::metrics::{Label, Metrics, computed};
+use callboard_telemetry::traces::spec::ApiLoggingSpec;
 use http::HeaderMap;
 use http::header::USER_AGENT;
 use prometheus::proto::MetricType::GAUGE;
@@ -169,7 +169,7 @@ impl ApiLog {
 
 #[cfg(test)]
 mod tests {
-    use callboard_base::metrics::spec::MetricsSpec;
+    use callboard_telemetry::metrics::spec::MetricsSpec;
 
     use super::*;
 

@@ -4,18 +4,18 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use callboard_actors::Actors;
-use callboard_base::metrics::components::ComponentCalls;
-use callboard_base::metrics::publishes::PublishCounts;
+use callboard_app::AppChannel;
 use callboard_base::tasks::{ShutdownSignal, Tasks};
 use callboard_bindings::OutputBindings;
 use callboard_cluster::ClusterMember;
 use callboard_cluster::shared_store::SharedStore;
+use callboard_config::Config;
 use callboard_ingress_server::Ingress;
+use callboard_os::listeners::BoundPorts;
 use callboard_pubsub_server::subscriber::Subscriber;
-use callboard_sidecar::app::AppChannel;
-use callboard_sidecar::config::Config;
-use callboard_sidecar::os::listeners::BoundPorts;
-use callboard_sidecar::policy::resources::LiveResources;
+use callboard_resources::LiveResources;
+use callboard_telemetry::metrics::components::ComponentCalls;
+use callboard_telemetry::metrics::publishes::PublishCounts;
 use parking_lot::RwLock;
 use tokio::sync::watch;
 

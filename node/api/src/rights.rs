@@ -13,9 +13,9 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use callboard_app::API_TOKEN;
 use callboard_cluster::operators::OperatorRole;
 use callboard_machine::meta::OperatorSecret;
-use callboard_sidecar::app::API_TOKEN;
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use tokio::sync::watch;

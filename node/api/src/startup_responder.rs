@@ -6,10 +6,10 @@
 use std::time::Duration;
 
 use callboard_base::descriptors;
-use callboard_base::http::error::{ApiCode, ApiError};
-use callboard_base::http::server::{HttpServer, RequestHandler, ServedAnswer, ServerLimits, ServerProtocols};
 use callboard_base::tasks::Tasks;
-use callboard_sidecar::os::listeners::BoundListeners;
+use callboard_http::error::{ApiCode, ApiError};
+use callboard_http::server::{HttpServer, RequestHandler, ServedAnswer, ServerLimits, ServerProtocols};
+use callboard_os::listeners::BoundListeners;
 use http::header::{CONNECTION, HeaderValue, RETRY_AFTER};
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;

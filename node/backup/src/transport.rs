@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use callboard_base::http::body::Body;
-use callboard_base::http::client::forward_proxy::ForwardProxies;
-use callboard_base::http::client::http1::{Http1Pool, OPEN, PoolLimits};
-use callboard_base::http::client::net::{ServerAddress, TlsTarget};
-use callboard_base::http::client::tls;
+use callboard_http::body::Body;
+use callboard_http::client::forward_proxy::ForwardProxies;
+use callboard_http::client::http1::{Http1Pool, OPEN, PoolLimits};
+use callboard_http::client::net::{ServerAddress, TlsTarget};
+use callboard_http::client::tls;
 use http::header::{HOST, HeaderValue, PROXY_AUTHORIZATION, USER_AGENT};
 use http::{Request, Response, Uri};
 use http_body_util::BodyExt;

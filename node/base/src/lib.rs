@@ -10,27 +10,14 @@
 //! | [`descriptors`] | how many connections and files each part of the node may have open |
 //! | [`shares`] | how much of a common limit one actor type, app or client gets |
 //! | [`held`] | how much memory all bodies and their trees may hold |
-//! | [`http`] | bodies with limits, the server, the clients, gRPC on top of them, and Dapr's errors |
-//! | [`metrics`] | the page for Prometheus, with Dapr's names |
 //! | [`problems`] | the list to which each part reports what an operator must know |
-//! | [`telemetry`] | spans, and their export to OpenTelemetry or Zipkin |
-//! | [`stats`] | what the node remembers of recent calls, for operators |
-//!
-//! A client of [`http`] always says whether a failed request may have reached its server. The retries of the crates
-//! above depend on that.
 
 pub mod clock;
 pub mod compute;
 pub mod descriptors;
-#[doc(hidden)]
-pub mod fuzzing;
 pub mod held;
-pub mod http;
-pub mod metrics;
 pub mod problems;
 pub mod shares;
 pub mod simulated;
 pub mod sockets;
-pub mod stats;
 pub mod tasks;
-pub mod telemetry;

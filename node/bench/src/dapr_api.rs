@@ -1,7 +1,7 @@
 //! Measures the Dapr API: service invocation, actor calls and reminders, on one node and on a cluster.
 
 use anyhow::Context;
-use callboard_sidecar::os::env::ProcessEnv;
+use callboard_os::env::ProcessEnv;
 
 use crate::args::BenchArgs;
 use crate::load::{self, ArrivalModel, LoadPlan, RepeatMode};

@@ -7,7 +7,7 @@ use std::io;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use callboard_base::http::grpc::frame;
+use callboard_http::grpc::frame;
 use http::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, TE};
 use http::{Method, Response, Uri};
 use http_body::Body;

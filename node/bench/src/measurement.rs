@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
-use callboard_sidecar::os::env::ProcessEnv;
+use callboard_os::env::ProcessEnv;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::args::{BenchArgs, ReportOutput};

@@ -3,8 +3,8 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use callboard_sidecar::os::env::ProcessEnv;
-use callboard_sidecar::os::supervisor;
+use callboard_os::env::ProcessEnv;
+use callboard_os::supervisor;
 use clap::Parser;
 
 use crate::args::BenchArgs;

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use callboard_engine::parse::duration::parse_go_duration;
-use callboard_sidecar::os::app_process::{AppCommand, AppOutput};
-use callboard_sidecar::os::env::ProcessEnv;
+use callboard_os::app_process::{AppCommand, AppOutput};
+use callboard_os::env::ProcessEnv;
 use clap::Parser;
 use serde_json::{Value, json};
 

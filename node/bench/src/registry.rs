@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use callboard_engine::parse::duration::parse_go_duration;
-use callboard_sidecar::os::env::ProcessEnv;
+use callboard_os::env::ProcessEnv;
 use clap::Parser;
 
 use crate::args::{BenchArgs, ReportOutput};

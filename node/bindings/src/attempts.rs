@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use callboard_engine::parse::duration::format_go;
 use callboard_engine::policy::resiliency::breaker::BreakerRefusal;
-use callboard_sidecar::policy::executor::{AttemptOutcome, PolicyExecutor, RepeatableCall};
+use callboard_resources::executor::{AttemptOutcome, PolicyExecutor, RepeatableCall};
 use futures_util::future::BoxFuture;
 
 use crate::call::{BindingFailure, BindingResult};

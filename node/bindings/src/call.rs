@@ -5,7 +5,7 @@ use std::fmt::Display;
 
 use bytes::Bytes;
 use callboard_engine::policy::resiliency::retry::FailureKind;
-use callboard_sidecar::policy::executor::AttemptOutcome;
+use callboard_resources::executor::AttemptOutcome;
 use http::HeaderMap;
 
 /// What an app asks of an output binding.

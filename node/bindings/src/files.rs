@@ -18,8 +18,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use callboard_base::held::{HeldAnswer, HeldMemory};
-use callboard_sidecar::os::own_files::ClosedFiles;
-use callboard_sidecar::policy::resources::FolderBinding;
+use callboard_os::own_files::ClosedFiles;
+use callboard_resources::FolderBinding;
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, mkdirat, open, openat, renameat, statat, unlinkat};
 use rustix::io::Errno;
 use serde_json::json;
@@ -231,7 +231,7 @@ fn walk(
 mod tests {
     use std::os::unix::fs::symlink;
 
-    use callboard_sidecar::os::own_files::{IS_OWN, OwnFiles};
+    use callboard_os::own_files::{IS_OWN, OwnFiles};
 
     use super::*;
 

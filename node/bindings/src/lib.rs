@@ -11,7 +11,7 @@
 //!   call       a request, its answer, and its failure
 //! ```
 //!
-//! The node makes its [`OutputBindings`], and calls [`start_ticks`]. `callboard-sidecar` reads the settings.
+//! The node makes its [`OutputBindings`], and calls [`start_ticks`]. `callboard-resources` reads the settings.
 //! Each call and each tick looks its binding up there, so a changed file needs no further step.
 //!
 //! Other types of bindings are deliberately absent: each would bring the client of a database or a cloud.

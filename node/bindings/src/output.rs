@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_base::metrics::bindings::BindingMetrics;
 use callboard_invoke::ServiceInvoker;
-use callboard_sidecar::policy::resources::{BINDING_TYPES, BindingTarget, LiveResources, Resources};
+use callboard_resources::{BINDING_TYPES, BindingTarget, LiveResources, Resources};
+use callboard_telemetry::metrics::bindings::BindingMetrics;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::sync::Semaphore;

@@ -12,10 +12,10 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use std::{fmt, io};
 
-use callboard_base::http::client::net::{ServerAddress, TlsTarget};
-use callboard_base::http::client::tls;
 use callboard_base::sockets::TcpStream;
-use callboard_sidecar::policy::resources::SmtpBinding;
+use callboard_http::client::net::{ServerAddress, TlsTarget};
+use callboard_http::client::tls;
+use callboard_resources::SmtpBinding;
 use lettre::Message;
 use lettre::transport::smtp::Error as SmtpError;
 use lettre::transport::smtp::authentication::{Credentials, DEFAULT_MECHANISMS};

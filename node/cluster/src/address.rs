@@ -5,8 +5,8 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 
-use callboard_sidecar::config::Config;
-use callboard_sidecar::os::listeners::PeerListeners;
+use callboard_config::Config;
+use callboard_os::listeners::PeerListeners;
 
 /// How many addresses of one name are used.
 const MAX_ADDRESSES: usize = 32;

@@ -16,10 +16,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use callboard_base::tasks::TaskKind;
+use callboard_config::NodeRole;
 use callboard_machine::meta::{MetaCommand, MetaRejection, MetaResponse, MetaState, NodeRecord, StoredRole};
 use callboard_network::meta;
 use callboard_raft::GroupStatus;
-use callboard_sidecar::config::NodeRole;
 use callboard_types::NodeId;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;

@@ -7,7 +7,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use anyhow::Context;
-use callboard_sidecar::os::checked;
+use callboard_os::checked;
 use callboard_types::NodeId;
 
 /// The folder of the store in a data directory.

@@ -14,10 +14,11 @@ use std::time::Duration;
 use callboard_base::clock;
 use callboard_base::problems::{Problem, ProblemKind};
 use callboard_base::tasks::TaskKind;
+use callboard_config::DataDir;
+use callboard_os::ballast;
+use callboard_os::ballast::BallastFacts;
+use callboard_os::disk_room::{DiskRoom, TopicPressure, bytes_in, free_bytes};
 use callboard_raft::PartitionReplica;
-use callboard_sidecar::config::DataDir;
-use callboard_sidecar::os::ballast::{self, BallastFacts};
-use callboard_sidecar::os::disk_room::{DiskRoom, TopicPressure, bytes_in, free_bytes};
 use callboard_storage::{CompactionRoom, DiskPlan};
 
 use crate::disk::STORE;

@@ -1,7 +1,7 @@
 //! How much room the data of a node takes. A node measures that only when it is asked.
 
 use callboard_network::questions::{NodeQuestion, QuestionHandlers};
-use callboard_sidecar::os::disk_room::{bytes_in, free_bytes};
+use callboard_os::disk_room::{bytes_in, free_bytes};
 use serde::{Deserialize, Serialize};
 
 use crate::disk::STORE;

@@ -15,14 +15,14 @@ use std::time::Duration;
 use anyhow::Context;
 use callboard_base::clock;
 use callboard_base::tasks::Tasks;
+use callboard_config::{Config, NodeRole, PortPurpose};
 use callboard_machine::meta::PROTOCOL_1;
 use callboard_network::foreign::ForeignContact;
 use callboard_network::gossip::names_cluster;
 use callboard_network::mtls::SecuredLinks;
 use callboard_network::peer::{AddressDirectory, NodeIdentity, NodeLinks, PeerConfig, PeerHandlers, StoredBody};
+use callboard_os::listeners::PeerListeners;
 use callboard_proto::calls as wire;
-use callboard_sidecar::config::{Config, NodeRole, PortPurpose};
-use callboard_sidecar::os::listeners::PeerListeners;
 use callboard_types::{ClusterId, NodeId};
 use rules::ClaimEvidence;
 #[cfg(test)]

@@ -6,12 +6,11 @@
 //! Redis and files cannot be marked, so their marks are keys in the cluster ([`bucket`]). `run --check` asks no
 //! cluster. For it, a data directory has a note of the stores that were imported from Redis ([`note_redis`]).
 
-use std::fs;
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
 use callboard_engine::placement::bucket::StateBucket;
-use callboard_sidecar::os::data_dir;
+use callboard_os::data_dir;
 
 /// The file of the mark: the ids of the clusters, one per line.
 const IMPORTED: &str = "imported";

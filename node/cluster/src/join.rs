@@ -16,18 +16,17 @@ use std::time::Duration;
 
 use anyhow::Context;
 use callboard_base::clock;
+use callboard_config::NodeRole;
 use callboard_machine::meta::{ClusterSettings, MetaCommand, MetaResponse, NodeRecord, StoredRole};
 use callboard_network::discovery::{FormingGuard, LocalEntry, LocalNodes};
 use callboard_network::meta::MetaClient;
 use callboard_network::peer::{NodeIdentity, PeerFailure};
+use callboard_os::data_dir;
 use callboard_proto::calls as wire;
 use callboard_raft::{Groups, MetaAt, MetaUpdate, Storable};
-use callboard_sidecar::config::NodeRole;
-use callboard_sidecar::os::data_dir;
 use callboard_types::{ClusterId, ErrorClass, NodeId};
 
-use crate::address::MemberScope;
-use crate::address::resolved;
+use crate::address::{MemberScope, resolved};
 use crate::bootstrap::{BootstrapOutcome, ClusterBootstrap};
 use crate::founding;
 use crate::keyring::{self, KeySource};

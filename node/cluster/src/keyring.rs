@@ -27,6 +27,7 @@ use std::time::Duration;
 use anyhow::Context;
 use callboard_base::clock;
 use callboard_base::tasks::Tasks;
+use callboard_config::{Config, MtlsConfig};
 use callboard_machine::meta::{
     ClusterSecret, ClusterSecrets, MetaCommand, MetaRejection, MetaResponse, MetaState, StoredRole,
 };
@@ -37,8 +38,6 @@ use callboard_network::mtls::files::CertificateContent;
 use callboard_network::mtls::{SecuredLinks, SpiffeId, TlsMaterial, token};
 use callboard_network::peer::NodeLinks;
 use callboard_proto::calls::BootstrapMessage;
-use callboard_sidecar::config::{Config, MtlsConfig};
-use callboard_sidecar::policy::resources;
 use callboard_types::{ClusterId, NodeId, Timestamp};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -108,7 +107,7 @@ pub(crate) enum KeySource {
 
 impl Keyring {
     pub fn new(config: &Config, dir: &Path) -> anyhow::Result<Self> {
-        let domain = resources::trust_domain(&config.configurations, |name| std::env::var(name).ok())?;
+        let domain = callboard_resources::trust_domain(&config.configurations, |name| std::env::var(name).ok())?;
         let name = SpiffeId {
             trust_domain: domain.unwrap_or_else(|| TRUST_DOMAIN.to_owned()),
             namespace: config.namespace.clone(),

@@ -7,8 +7,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use callboard_app::callback_routes::{CallbackRoutes, RouteSet};
 use callboard_base::tasks::{TaskKind, Tasks};
-use callboard_sidecar::app::callback_routes::{CallbackRoutes, RouteSet};
 use tokio::sync::watch;
 
 use crate::disk::{read_line, write_line};

@@ -10,14 +10,14 @@ use anyhow::Context;
 use callboard_actors::host::{FolderAge, LeftActors};
 use callboard_base::clock;
 use callboard_base::tasks::{ShutdownSignal, Tasks};
+use callboard_config::{Config, PortPurpose};
 use callboard_engine::actor::fence::FenceLimits;
 use callboard_machine::meta::{OperatorSecret, PROTOCOL_1};
 use callboard_network::discovery::{LocalEntry, LocalNodes, LocalRegistration, RunningNode, this_place};
 use callboard_network::peer::{AddressDirectory, NodeIdentity, NodeLinks, PeerConfig};
-use callboard_sidecar::config::{Config, PortPurpose};
-use callboard_sidecar::os::listeners::PeerListeners;
-use callboard_sidecar::os::port_holder;
-use callboard_sidecar::policy::resources::LiveResources;
+use callboard_os::listeners::PeerListeners;
+use callboard_os::port_holder;
+use callboard_resources::LiveResources;
 use parking_lot::Mutex;
 
 use crate::damaged_data::{self, FormerPlace};

@@ -2,6 +2,7 @@
 
 use anyhow::Context;
 use callboard_base::clock;
+use callboard_config::{Config, DataDir, NodeRole};
 use callboard_engine::placement::partition::HASH_VERSION;
 use callboard_engine::placement::ring::RING_VERSION;
 use callboard_machine::meta::{
@@ -9,7 +10,6 @@ use callboard_machine::meta::{
 };
 use callboard_network::mtls::token;
 use callboard_raft::Groups;
-use callboard_sidecar::config::{Config, DataDir, NodeRole};
 use callboard_types::NodeId;
 
 /// An owner's lease at a host ends when the host has had no answer from the owner for this long (milliseconds).

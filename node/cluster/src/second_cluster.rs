@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 use callboard_base::tasks::Tasks;
+use callboard_config::PortPurpose;
 use callboard_network::foreign::ForeignContact;
-use callboard_sidecar::config::PortPurpose;
 
 use crate::address::MemberScope;
 use crate::disk::{read_line, write_line};

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 use callboard_network::discovery::{LocalEntry, LocalNodes, LocalRegistration, this_place};
-use callboard_sidecar::os::data_dir::{self, DATA, FOUNDED, HeldDataDir};
-use callboard_sidecar::os::port_holder;
+use callboard_os::data_dir::{DATA, FOUNDED, HeldDataDir};
+use callboard_os::{data_dir, port_holder};
 use callboard_types::{ClusterId, NodeId};
 
 /// The name of the node of the store that a machine's nodes share.

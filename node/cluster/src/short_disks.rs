@@ -11,16 +11,16 @@
 //! - Where the topics are over their budget on the node of one copy, the owner refuses events for shards with a backlog.
 //!   At the hard limit there, it refuses all events.
 
-use callboard_base::clock;
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_base::clock;
 use callboard_base::tasks::TaskKind;
 use callboard_engine::Instant;
 use callboard_engine::cluster::view::ClusterView;
 use callboard_network::gossip::GossipHandle;
+use callboard_os::disk_room::{DiskRoom, LimitedGroups, TopicPressure};
 use callboard_raft::{GroupStatus, RefusedData};
-use callboard_sidecar::os::disk_room::{DiskRoom, LimitedGroups, TopicPressure};
 use callboard_types::{GroupId, NodeId, ReplicaId};
 use futures_util::future::join_all;
 

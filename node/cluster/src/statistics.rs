@@ -6,10 +6,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_base::stats::{
+use callboard_network::questions::{NodeQuestion, NodeQuestions, QuestionHandlers};
+use callboard_telemetry::stats::{
     CallStats, CalleeKind, ReportedCall, ReportedCounts, ReportedSteps, ReportedTurn, TraceNotice,
 };
-use callboard_network::questions::{NodeQuestion, NodeQuestions, QuestionHandlers};
 use callboard_types::ActorKey;
 use serde::{Deserialize, Serialize};
 

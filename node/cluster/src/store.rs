@@ -10,10 +10,10 @@ use anyhow::Context;
 use callboard_actors::PartitionOwners;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_base::{clock, descriptors};
+use callboard_config::{Config, NodeRole};
 use callboard_network::peer::NodeLinks;
+use callboard_os::{disk_room, private_dir};
 use callboard_raft::{Groups, GroupsConfig, StartError};
-use callboard_sidecar::config::{Config, NodeRole};
-use callboard_sidecar::os::{disk_room, private_dir};
 use callboard_storage::{DiskPlan, StateDb};
 use callboard_types::{GroupId, NodeId};
 

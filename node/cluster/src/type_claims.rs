@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_app::{AppChannel, TypeGrants};
 use callboard_registry_core::names::{ClaimPreview, ClaimVerdict, NameClaim, OwnedKind};
 use callboard_registry_server::NameKeeper;
-use callboard_sidecar::app::{AppChannel, TypeGrants};
 
 use crate::joined_node::JoinedNode;
 

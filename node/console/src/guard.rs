@@ -6,7 +6,7 @@
 
 use std::net::IpAddr;
 
-use callboard_base::http::sites::{LinkUse, SiteRules};
+use callboard_http::sites::{LinkUse, SiteRules};
 use http::header::FORWARDED;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName};

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use askama::Template;
 use callboard_admin::cluster::{ConsoleEntry, ConsoleRole};
-use callboard_base::http::body::Body;
-use callboard_base::http::error::{json, no_content, text};
-use callboard_base::http::server::{RequestHandler, ServedAnswer};
+use callboard_http::body::Body;
+use callboard_http::error::{json, no_content, text};
+use callboard_http::server::{RequestHandler, ServedAnswer};
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, LOCATION};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};

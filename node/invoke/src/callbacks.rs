@@ -3,16 +3,16 @@
 //! Another caller could run an actor's code during one of its turns.
 //!
 //! These paths are the same for all apps, and are closed to all callers. The routes of subscriptions and bindings are
-//! closed only to callers from outside the cluster: see [`callboard_sidecar::app::callback_routes`].
+//! closed only to callers from outside the cluster: see [`callboard_app::callback_routes`].
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_base::http::internal_headers;
+use callboard_app::{AppChannel, Error as AppError, STARTS_WITHIN};
 use callboard_engine::actor::actor_config::HostedTypes;
 use callboard_engine::policy::path_readings::{self, folded};
 use callboard_engine::policy::verb_readings::other_verbs;
-use callboard_sidecar::app::{AppChannel, Error as AppError, STARTS_WITHIN};
+use callboard_http::internal_headers;
 use http::request::Parts;
 use http::{HeaderMap, Method, Uri};
 

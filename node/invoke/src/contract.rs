@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use callboard_base::http::body::Body;
-use callboard_base::http::error::{json, text};
+use callboard_app::RouteAccess;
+use callboard_http::body::Body;
+use callboard_http::error::{json, text};
 use callboard_registry_core::contract::ContractDocument;
 use callboard_registry_server::{OwnAppCall, ServiceRegistry};
-use callboard_sidecar::app::RouteAccess;
 use futures_util::FutureExt;
 use http::{Method, Request, Response, StatusCode, Uri};
 

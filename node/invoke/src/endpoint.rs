@@ -6,14 +6,14 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use callboard_base::http::body::Body;
-use callboard_base::http::error::{ApiCode, ApiError, SOON, text};
-use callboard_base::http::internal_headers;
-use callboard_base::http::server::{RequestHandler, ServedAnswer};
-use callboard_base::http::sites::{LinkUse, SiteRules};
+use callboard_app::RouteAccess;
 use callboard_base::shares::client_network;
+use callboard_http::body::Body;
+use callboard_http::error::{ApiCode, ApiError, SOON, text};
+use callboard_http::internal_headers;
+use callboard_http::server::{RequestHandler, ServedAnswer};
+use callboard_http::sites::{LinkUse, SiteRules};
 use callboard_registry_server::ServiceRegistry;
-use callboard_sidecar::app::RouteAccess;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 

@@ -14,17 +14,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use callboard_app::answer;
+use callboard_app::answer::AppAnswer;
 use callboard_base::descriptors::TO_SERVICES;
-use callboard_base::http::body::Body;
-use callboard_base::http::client::forward_proxy::ForwardProxies;
-use callboard_base::http::client::http1::{Http1Pool, OPEN, PoolLimits, SendError};
-use callboard_base::http::client::net::{ServerAddress, TlsTarget};
-use callboard_base::http::client::tls;
-use callboard_base::http::tunnel;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_engine::policy::path_readings;
-use callboard_sidecar::app::answer::{self, AppAnswer};
-use callboard_sidecar::policy::resources::HttpEndpoint;
+use callboard_http::body::Body;
+use callboard_http::client::forward_proxy::ForwardProxies;
+use callboard_http::client::http1::{Http1Pool, OPEN, PoolLimits, SendError};
+use callboard_http::client::net::{ServerAddress, TlsTarget};
+use callboard_http::client::tls;
+use callboard_http::tunnel;
+use callboard_resources::HttpEndpoint;
 use http::header::{
     AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, HOST, HeaderValue, LOCATION, PROXY_AUTHORIZATION,
     WWW_AUTHENTICATE,
@@ -56,7 +57,7 @@ pub enum Error {
     #[error("{0}")]
     Send(#[from] SendError),
     #[error("{0}")]
-    Body(#[from] callboard_base::http::body::Error),
+    Body(#[from] callboard_http::body::Error),
     #[error("stopped after 10 redirects")]
     Redirects,
     #[error("the endpoint lacks a secret: {0}")]
@@ -282,8 +283,8 @@ pub fn resolve(from: &Uri, location: &str) -> Option<Uri> {
 /// Cleans the path of a target. The query stays unchanged.
 fn clean_target(target: &str) -> String {
     match target.split_once('?') {
-        Some((path, query)) => format!("{}?{query}", callboard_base::http::escaping::clean(path)),
-        None => callboard_base::http::escaping::clean(target).into_owned(),
+        Some((path, query)) => format!("{}?{query}", callboard_http::escaping::clean(path)),
+        None => callboard_http::escaping::clean(target).into_owned(),
     }
 }
 

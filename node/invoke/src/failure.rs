@@ -1,12 +1,13 @@
 //! Why a call fails, and what its caller gets.
 
+use callboard_app::Error as AppError;
 use callboard_base::held::BodyMemoryFull;
-use callboard_base::http::body::{self, Body};
-use callboard_base::http::client::http1::SendError;
-use callboard_base::http::error::{ApiCode, ApiError};
 use callboard_engine::policy::resiliency::retry::FailureKind;
-use callboard_sidecar::app::Error as AppError;
-use callboard_sidecar::policy::executor::{AttemptOutcome, CallFailure};
+use callboard_http::body;
+use callboard_http::body::Body;
+use callboard_http::client::http1::SendError;
+use callboard_http::error::{ApiCode, ApiError};
+use callboard_resources::executor::{AttemptOutcome, CallFailure};
 use callboard_types::ErrorClass;
 use http::{Response, StatusCode};
 

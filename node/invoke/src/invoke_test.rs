@@ -2,10 +2,10 @@
 
 use std::io::Write;
 
-use callboard_base::metrics::calls::AppCalls;
-use callboard_sidecar::app::ChannelLimits;
-use callboard_sidecar::config::AppConfig;
-use callboard_sidecar::policy::resources::{ResourceReader, Resources};
+use callboard_app::ChannelLimits;
+use callboard_config::AppConfig;
+use callboard_resources::{ResourceReader, Resources};
+use callboard_telemetry::metrics::calls::AppCalls;
 use callboard_tests::app::{App, Reply};
 use callboard_tests::tls::Authority;
 use parking_lot::Mutex;
@@ -345,7 +345,7 @@ async fn a_body_that_becomes_too_large_on_its_way_is_500_with_the_reason() {
     let rig = InvokeRig::new(&tasks, Some(&app), "");
     let (sender, body) = Body::channel(2);
     sender.send(Ok(bytes::Bytes::from_static(b"so far"))).await.unwrap();
-    sender.send(Err(callboard_base::http::body::Error::TooLarge)).await.unwrap();
+    sender.send(Err(callboard_http::body::Error::TooLarge)).await.unwrap();
     let request = Request::builder().method("POST").uri("/v1.0/invoke/own/method/m").body(body).unwrap();
     let (status, body) = rig.send(request).await;
     assert_eq!(status, 500);

@@ -3,23 +3,23 @@
 
 use std::sync::{Arc, OnceLock};
 
+use callboard_app::AppChannel;
 use callboard_base::clock;
-use callboard_base::http::body::{Body, Error as BodyError};
-use callboard_base::http::client::http1::SendError;
-use callboard_base::http::error::{ApiCode, ApiError, text};
-use callboard_base::http::internal_headers;
-use callboard_base::http::server::OpenCounter;
-use callboard_base::http::tunnel::{self, ClientTunnel, TunnelEntry};
-use callboard_base::metrics::invocations::{CallKind, InvocationCalls};
 use callboard_base::shares::FairShares;
-use callboard_base::stats::{CallWatch, status_of};
 use callboard_base::tasks::Tasks;
+use callboard_config::Config;
 use callboard_engine::policy::resiliency::DEFAULT_LOOKUP_RETRY;
 use callboard_engine::policy::resiliency::retry::RetryPolicy;
-use callboard_sidecar::app::AppChannel;
-use callboard_sidecar::config::Config;
-use callboard_sidecar::policy::executor::CallFailure;
-use callboard_sidecar::policy::resources::{HttpEndpoint, LiveResources, ResourcePart};
+use callboard_http::body::{Body, Error as BodyError};
+use callboard_http::client::http1::SendError;
+use callboard_http::error::{ApiCode, ApiError, text};
+use callboard_http::server::OpenCounter;
+use callboard_http::tunnel::{ClientTunnel, TunnelEntry};
+use callboard_http::{internal_headers, tunnel};
+use callboard_resources::executor::CallFailure;
+use callboard_resources::{HttpEndpoint, LiveResources, ResourcePart};
+use callboard_telemetry::metrics::invocations::{CallKind, InvocationCalls};
+use callboard_telemetry::stats::{CallWatch, status_of};
 use http::header::HeaderValue;
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 

@@ -3,18 +3,19 @@
 
 use std::sync::Arc;
 
-use callboard_base::http::body::{Body, Error as BodyError};
-use callboard_base::http::grpc::headers::write_trace;
-use callboard_base::http::internal_headers;
-use callboard_base::metrics::invocations::InvocationCalls;
-use callboard_base::stats::status_of;
-use callboard_base::telemetry::span::{self, Span};
+use callboard_app::{AppChannel, Error as AppError, RouteAccess};
+use callboard_config::Config;
 use callboard_engine::policy::access::{CalledOperation, CallerIdentity, DEFAULT_TRUST_DOMAIN};
 use callboard_engine::policy::verb_readings::{MAX_OTHER_VERBS, other_verbs};
-use callboard_sidecar::app::{AppChannel, Error as AppError, RouteAccess};
-use callboard_sidecar::config::Config;
-use callboard_sidecar::policy::middleware::{PipelineRun, through};
-use callboard_sidecar::policy::resources::{LiveResources, ResourcePart};
+use callboard_http::body::{Body, Error as BodyError};
+use callboard_http::grpc::headers::write_trace;
+use callboard_http::internal_headers;
+use callboard_resources::middleware::{PipelineRun, through};
+use callboard_resources::{LiveResources, ResourcePart};
+use callboard_telemetry::metrics::invocations::InvocationCalls;
+use callboard_telemetry::stats::status_of;
+use callboard_telemetry::traces::span;
+use callboard_telemetry::traces::span::Span;
 use http::header::HeaderValue;
 use http::{HeaderMap, Request, Response};
 

@@ -9,9 +9,9 @@
 
 use std::fmt::Write;
 
-use callboard_base::http::escaping::{PlusMeaning, UnescapeError, percent_decode};
+use callboard_app::path::{BadEscape, push_verbatim};
 use callboard_engine::policy::path_readings::decode_fully;
-use callboard_sidecar::app::path::{BadEscape, push_verbatim};
+use callboard_http::escaping::{PlusMeaning, UnescapeError, percent_decode};
 
 /// The method of an app.
 #[derive(Debug, Clone, PartialEq, Eq)]

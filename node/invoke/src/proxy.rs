@@ -3,17 +3,17 @@
 //! The metadata names the app. All kinds of streams are supported, with headers, trailers and status. The node does not
 //! decode the messages.
 
-use callboard_base::http::body::Body;
-use callboard_base::http::client::http1::SendError;
-use callboard_base::http::grpc::{Code, GrpcStatus};
-use callboard_base::http::internal_headers;
-use callboard_base::metrics::invocations::CallKind;
-use callboard_base::stats::status_of;
+use callboard_app::Error as AppError;
 use callboard_engine::policy::resiliency::DEFAULT_LOOKUP_RETRY;
 use callboard_engine::policy::resiliency::retry::{FailureKind, RetryPolicy};
-use callboard_sidecar::app::Error as AppError;
-use callboard_sidecar::policy::executor::{AttemptOutcome, CallFailure};
-use callboard_sidecar::policy::resources::ResourcePart;
+use callboard_http::body::Body;
+use callboard_http::client::http1::SendError;
+use callboard_http::grpc::{Code, GrpcStatus};
+use callboard_http::internal_headers;
+use callboard_resources::ResourcePart;
+use callboard_resources::executor::{AttemptOutcome, CallFailure};
+use callboard_telemetry::metrics::invocations::CallKind;
+use callboard_telemetry::stats::status_of;
 use http::header::{HOST, HeaderName};
 use http::{Request, Response, Version};
 

@@ -1,9 +1,9 @@
 //! When a request that has failed at one instance of an app or a service is sent to another one.
 
 use bytes::Bytes;
-use callboard_base::http::body::Body;
-use callboard_base::http::tunnel;
 use callboard_engine::policy::resiliency::retry::RetryPolicy;
+use callboard_http::body::Body;
+use callboard_http::tunnel;
 use http::Request;
 use http::request::Parts;
 

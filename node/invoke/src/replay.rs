@@ -12,7 +12,7 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use callboard_base::held::HeldMemory;
-use callboard_base::http::body::{Body, Error};
+use callboard_http::body::{Body, Error};
 use http::HeaderMap;
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use parking_lot::Mutex;

@@ -2,8 +2,8 @@
 
 use std::sync::{Arc, OnceLock};
 
-use callboard_sidecar::app::AppChannel;
-use callboard_sidecar::policy::resources::{HttpEndpoint, LiveResources, ResourcePart};
+use callboard_app::AppChannel;
+use callboard_resources::{HttpEndpoint, LiveResources, ResourcePart};
 use http::header::HeaderValue;
 
 use super::remote::{InstanceLocation, NodeConnection, RemoteApps};

@@ -10,12 +10,12 @@
 
 use std::time::Duration;
 
+use callboard_app::STARTS_WITHIN;
 use callboard_base::clock;
-use callboard_base::http::error::ApiError;
-use callboard_base::http::grpc::headers::timeout;
 use callboard_engine::policy::resiliency::retry::{FailureKind, RetryAttempts, RetryPolicy};
-use callboard_sidecar::app::STARTS_WITHIN;
-use callboard_sidecar::policy::executor::{AttemptOutcome, CallFailure};
+use callboard_http::error::ApiError;
+use callboard_http::grpc::headers::timeout;
+use callboard_resources::executor::{AttemptOutcome, CallFailure};
 use http::HeaderMap;
 use tokio::sync::watch;
 

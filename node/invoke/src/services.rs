@@ -9,13 +9,13 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_base::http::body::Body;
-use callboard_base::http::client::http1::SendError;
+use callboard_config::RegistryScope;
 use callboard_engine::policy::resiliency::ejection::OutlierDetector;
+use callboard_http::body::Body;
+use callboard_http::client::http1::SendError;
 use callboard_registry_core::Tenant;
 use callboard_registry_core::v4::callable::{CallableInstance, CallableService};
 use callboard_registry_server::ServiceRegistry;
-use callboard_sidecar::config::RegistryScope;
 use http::{Request, Response, StatusCode};
 use parking_lot::Mutex;
 use tokio::sync::watch;

@@ -1,10 +1,10 @@
 //! Limits the calls of the API for each callee. If one actor type, app or server hangs, calls of others still get
 //! places.
 
+use callboard_app::call::REENTRANCY_ID;
 use callboard_base::descriptors;
-use callboard_base::http::error::{ApiCode, ApiError, SOON};
 use callboard_base::shares::{RequestPlace, RequestShares};
-use callboard_sidecar::app::call::REENTRANCY_ID;
+use callboard_http::error::{ApiCode, ApiError, SOON};
 use http::{HeaderMap, Version};
 
 /// The calls in progress that came through the HTTP API or the gRPC API. The ingress has limits of its own.

@@ -9,7 +9,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use callboard_base::http::escaping::{UnescapeError, clean, is_url, path_unescape};
+use callboard_http::escaping::{UnescapeError, clean, is_url, path_unescape};
 use http::HeaderMap;
 use http::header::{AUTHORIZATION, HeaderName};
 

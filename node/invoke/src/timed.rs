@@ -4,8 +4,8 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use callboard_base::http::body::{Body, Error};
-use callboard_sidecar::policy::executor::CallTimeout;
+use callboard_http::body::{Body, Error};
+use callboard_resources::executor::CallTimeout;
 use http::Response;
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use tokio::time::{Instant, Sleep};

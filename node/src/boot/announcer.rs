@@ -8,12 +8,11 @@ use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_sidecar::config::{Config, DAPR_VERSION};
-use callboard_sidecar::os::listeners::BoundPorts;
+use callboard_config::{Config, DAPR_VERSION};
+use callboard_os::listeners::BoundPorts;
+use callboard_os::program_name::ProgramName;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
-
-use super::program_name::ProgramName;
 
 /// An app without a port counts as started if it still runs after this time.
 const PROOF: Duration = Duration::from_millis(200);

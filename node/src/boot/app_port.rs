@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use callboard_sidecar::app::AppChannel;
-use callboard_sidecar::os::port_holder;
+use callboard_app::AppChannel;
+use callboard_os::port_holder;
 
 /// Most apps listen within this time.
 const USUAL_START_TIME: Duration = Duration::from_secs(5);

@@ -2,11 +2,10 @@
 //!
 //! `deploy/docs/security.md` has the same checklist for users.
 
+use callboard_config::{AccountsConfig, Config, MtlsConfig, PortPurpose};
 use callboard_network::peer::NodeLinks;
-use callboard_sidecar::config::{AccountsConfig, Config, MtlsConfig, PortPurpose};
-use callboard_sidecar::os::data_dir::DataDirChoice;
-use callboard_sidecar::os::listeners::BoundPorts;
-use callboard_sidecar::policy::resources;
+use callboard_os::data_dir::DataDirChoice;
+use callboard_os::listeners::BoundPorts;
 
 /// Whether the links between nodes are encrypted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,7 +73,7 @@ fn guard(purpose: PortPurpose, config: &Config, links: LinkProtection) -> Result
 /// One line for each item of the checklist that concerns this node: `ok`, or `open` and what to do.
 pub fn checklist(config: &Config, data: &DataDirChoice) -> Vec<String> {
     let has_app = config.app.is_some();
-    let has_list = resources::has_access_list(&config.configurations, |name| std::env::var(name).ok());
+    let has_list = callboard_resources::has_access_list(&config.configurations, |name| std::env::var(name).ok());
     let reachable = |purpose| config.is_reachable(purpose);
     let is_encrypted = config.ingress.tls_port.is_some() || !config.ingress.trusted_proxies.is_empty();
     let has_accounts = matches!(config.registry.accounts, AccountsConfig::On { .. });

@@ -6,14 +6,14 @@ use std::time::Duration;
 use anyhow::Context;
 use callboard_api::{NodeContext, actor_caller};
 use callboard_base::clock;
-use callboard_base::http::server::{HttpServer, ServerLimits, ServerProtocols};
-use callboard_base::metrics::Metrics;
 use callboard_base::sockets::BoundTcp;
+use callboard_http::server::{HttpServer, ServerLimits, ServerProtocols};
 use callboard_ingress_server::quotas::{QuotaCounts, SharedQuotas};
 use callboard_ingress_server::server::IngressServer;
 use callboard_ingress_server::{Ingress, IngressContext, tls};
 use callboard_invoke::ServiceInvoker;
-use callboard_sidecar::os::own_files::OwnFiles;
+use callboard_os::own_files::OwnFiles;
+use callboard_telemetry::metrics::Metrics;
 
 /// Browsers send long cookies.
 const LARGEST_HEAD: usize = 64 << 10;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use callboard_api::NodeContext;
 use callboard_base::tasks::TaskKind;
 use callboard_cluster::import_mark;
-use callboard_sidecar::os::data_dir::DataDirChoice;
+use callboard_os::data_dir::DataDirChoice;
 
 /// The partition with the marks may have no owner yet. It is asked this often, with this pause.
 const TRIES: usize = 10;

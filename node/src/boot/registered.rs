@@ -5,21 +5,21 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use callboard_api::NodeContext;
+use callboard_app::AppView;
 use callboard_base::sockets::BoundTcp;
 use callboard_base::tasks::TaskKind;
 use callboard_cluster::address::AdvertisedAddress;
+use callboard_config::PortPurpose;
 use callboard_engine::cluster::view::{ClusterView, NodePresence, NodeReport};
 use callboard_invoke::ServiceInvoker;
 use callboard_machine::meta::MetaState;
+use callboard_os::listeners::BoundPorts;
 use callboard_registry_core::cluster::{EngineCluster, EngineNode};
 use callboard_registry_core::v4::center::{RegistryNode, registry_tenant, self_registration};
 use callboard_registry_core::v4::sidecar::{RegisteredStatus, SidecarApp, SidecarContract};
 use callboard_registry_core::{RegistrySettings, Tenant};
 use callboard_registry_server::DescribedApp;
 use callboard_registry_server::presence::{OwnInstance, OwnInstanceKind};
-use callboard_sidecar::app::AppView;
-use callboard_sidecar::config::PortPurpose;
-use callboard_sidecar::os::listeners::BoundPorts;
 use callboard_types::{GroupId, NodeId, PartitionId};
 
 /// Registers what clients reach at this node, as long as it runs. `app_endpoint`: where they reach its app.

@@ -5,19 +5,18 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use callboard_api::{HttpApi, NodeContext, RequestAdmission};
-use callboard_base::descriptors;
-use callboard_base::held;
-use callboard_base::http::error::text;
-use callboard_base::http::server::{HttpServer, RequestHandler, ServedAnswer, ServerLimits, ServerProtocols};
-use callboard_base::http::sites::{LinkUse, SiteRules};
-use callboard_base::metrics::Metrics;
-use callboard_base::metrics::bindings::BindingMetrics;
+use callboard_base::{descriptors, held};
 use callboard_bindings::{OutputBindings, start_ticks};
 use callboard_console::ConsoleServer;
+use callboard_http::error::text;
+use callboard_http::server::{HttpServer, RequestHandler, ServedAnswer, ServerLimits, ServerProtocols};
+use callboard_http::sites::{LinkUse, SiteRules};
 use callboard_ingress_server::quotas::QuotaCounts;
 use callboard_invoke::ServiceInvoker;
 use callboard_invoke::endpoint::AppEndpoint;
-use callboard_sidecar::os::listeners::{BoundListeners, UnixSocket};
+use callboard_os::listeners::{BoundListeners, UnixSocket};
+use callboard_telemetry::metrics::bindings::BindingMetrics;
+use callboard_telemetry::metrics::{Metrics, MetricsPort};
 use http::header::ACCEPT_LANGUAGE;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
@@ -118,7 +117,7 @@ impl RunningServers {
         }
         let metrics_server = HttpServer::new(node.tasks().clone(), ServerProtocols::Http1, limits(budget.monitoring));
         for listener in listeners.metrics {
-            let handler = MonitoringPort { handler: metrics.clone(), sites: sites.clone(), client };
+            let handler = MonitoringPort { handler: MetricsPort(metrics.clone()), sites: sites.clone(), client };
             metrics_server.serve("metrics", listener, handler)?;
         }
         let servers =

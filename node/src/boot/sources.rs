@@ -1,10 +1,10 @@
 //! Where a node finds its resources and the settings of its traces: in the files that its configuration names.
 
-use callboard_base::telemetry::settings::{self, ExportSettings};
-use callboard_sidecar::config::Config;
-use callboard_sidecar::os::own_files::OwnFiles;
-use callboard_sidecar::policy::resources;
-use callboard_sidecar::policy::resources::reload::ResourceSource;
+use callboard_config::Config;
+use callboard_os::own_files::OwnFiles;
+use callboard_resources::reload::ResourceSource;
+use callboard_telemetry::traces::settings;
+use callboard_telemetry::traces::settings::ExportSettings;
 
 /// Where the node's resources are.
 pub(crate) fn source(config: &Config) -> ResourceSource {
@@ -25,6 +25,6 @@ pub(crate) fn source(config: &Config) -> ResourceSource {
 /// Where traces go. Nowhere: the node exports none.
 pub(crate) fn read_traces(config: &Config) -> anyhow::Result<Vec<ExportSettings>> {
     let env = |name: &str| std::env::var(name).ok();
-    let spec = resources::tracing(&config.configurations, env).map_err(anyhow::Error::msg)?;
+    let spec = callboard_resources::tracing(&config.configurations, env).map_err(anyhow::Error::msg)?;
     settings::of(&spec, env, &config.app_id, &config.node_name).map_err(|why| anyhow::anyhow!("traces: {why}"))
 }

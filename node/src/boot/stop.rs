@@ -19,11 +19,10 @@ use std::time::Duration;
 use callboard_actors as actors;
 use callboard_api::{NodeContext, NodePhase, RequestAdmission};
 use callboard_base::clock;
-use callboard_base::http::tunnel;
 use callboard_base::tasks::{TaskKind, Tasks};
-use callboard_sidecar::config;
-use callboard_sidecar::os::port_holder::{self, PortTransport};
-use callboard_sidecar::os::{app_process, supervisor};
+use callboard_http::tunnel;
+use callboard_os::port_holder::PortTransport;
+use callboard_os::{app_process, port_holder, supervisor};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
@@ -76,7 +75,7 @@ impl SupervisedApp {
         announce: StartupAnnouncer,
     ) -> anyhow::Result<Self> {
         if let Some(port) = node.config.app.as_ref().map(|app| app.port).filter(|port| is_taken(*port)) {
-            let holder = port_holder::of_port(PortTransport::Tcp, config::loopback()[0], port);
+            let holder = port_holder::of_port(PortTransport::Tcp, callboard_config::loopback()[0], port);
             let holder = holder.map_or_else(|| "another program".to_owned(), |holder| holder.to_string());
             tracing::warn!(
                 "port {port} is in use by {holder}, which would be taken for the app: stop it, or use another --app-port"
@@ -128,7 +127,7 @@ impl SupervisedApp {
 /// Whether a program on this machine accepts connections on `port`.
 fn is_taken(port: u16) -> bool {
     let answers = |ip| std::net::TcpStream::connect_timeout(&(ip, port).into(), Duration::from_millis(100)).is_ok();
-    config::loopback().into_iter().any(answers)
+    callboard_config::loopback().into_iter().any(answers)
 }
 
 /// Finishes what runs, ends the app, and closes the servers. What takes longer than its grace time is cut off.

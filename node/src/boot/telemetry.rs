@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use callboard_api::{NodeContext, node_metrics};
-use callboard_base::metrics::Metrics;
-use callboard_base::telemetry::export;
+use callboard_telemetry::metrics::Metrics;
+use callboard_telemetry::traces::export;
 
 use super::sources::read_traces;
 

@@ -11,10 +11,10 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-use callboard_sidecar::os::app_process::AppCommand;
+use callboard_os::app_process::AppCommand;
+use callboard_os::program_name::ProgramName;
 
 use super::flag_reader::{FlagReader, MAX_NAME, path_safe};
-use crate::boot::program_name::ProgramName;
 
 /// The id of a node without an app.
 const WITHOUT_APP: &str = "app";
@@ -81,8 +81,8 @@ fn id_of(folder: &Path, words: &[&OsStr]) -> String {
 mod tests {
     use std::ffi::OsString;
 
-    use callboard_sidecar::os::app_process::AppOutput;
-    use callboard_sidecar::os::env::ProcessEnv;
+    use callboard_os::app_process::AppOutput;
+    use callboard_os::env::ProcessEnv;
 
     use super::*;
     use crate::cli::flags::GivenFlags;

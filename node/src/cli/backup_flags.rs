@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use callboard_backup::{BackupUrl, KEY_VARIABLE};
 use callboard_cluster::continuous_backup::ContinuousBackup;
-use callboard_sidecar::config::BackupConfig;
+use callboard_config::BackupConfig;
 
 use super::flag_reader::FlagReader;
 
@@ -61,10 +61,10 @@ fn time(reader: &mut FlagReader<'_>, flag: &str, default: Duration) -> Duration 
 
 #[cfg(test)]
 mod tests {
-    use callboard_sidecar::os::env::ProcessEnv;
+    use callboard_os::env::ProcessEnv;
+    use callboard_os::program_name::ProgramName;
 
     use super::*;
-    use crate::boot::program_name::ProgramName;
     use crate::cli::flags::GivenFlags;
 
     fn read_flags(flags: &[(&'static str, &str)]) -> Result<Option<BackupConfig>, String> {

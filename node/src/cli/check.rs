@@ -8,10 +8,10 @@
 use std::io::Write;
 use std::path::PathBuf;
 
+use callboard_config::Config;
 use callboard_ingress_server::follow;
-use callboard_sidecar::config::Config;
-use callboard_sidecar::os::data_dir;
-use callboard_sidecar::policy::resources::Error as ResourceError;
+use callboard_os::data_dir;
+use callboard_resources::Error as ResourceError;
 
 use super::logging;
 use super::resolve::NodeLaunch;
@@ -107,10 +107,10 @@ mod tests {
     use std::fs;
     use std::path::Path;
 
-    use callboard_sidecar::os::env::ProcessEnv;
+    use callboard_os::env::ProcessEnv;
+    use callboard_os::program_name::ProgramName;
 
     use super::*;
-    use crate::boot::program_name::ProgramName;
     use crate::cli::flags::GivenFlags;
     use crate::cli::resolve;
 

@@ -7,10 +7,9 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
+use callboard_config::{Config, MtlsConfig, NodeRole, PortConfig, PortPurpose};
 use callboard_network::mtls::files::CertificateFiles;
 use callboard_network::mtls::token;
-use callboard_sidecar::config::{self, Config, MtlsConfig, NodeRole, PortConfig, PortPurpose};
-use callboard_sidecar::policy::resources;
 
 use super::flag_reader::FlagReader;
 use super::flags::GivenFlags;
@@ -120,7 +119,8 @@ pub fn mtls(reader: &mut FlagReader<'_>) -> MtlsConfig {
 /// counts only if other machines can reach the peer port.
 pub fn mtls_of_configuration(config: &mut Config) -> Option<String> {
     // The start reports a file that cannot be read.
-    let is_wanted = resources::wants_mtls(&config.configurations, |name| std::env::var(name).ok()).unwrap_or(false);
+    let is_wanted =
+        callboard_resources::wants_mtls(&config.configurations, |name| std::env::var(name).ok()).unwrap_or(false);
     if !is_wanted || config.mtls != MtlsConfig::default() {
         return None;
     }
@@ -143,8 +143,8 @@ pub fn peer_listen(
         let hosts = join.iter().filter_map(|address| Some(address.rsplit_once(':')?.0));
         match hosts.chain(advertise).all(is_own) {
             true if apis.iter().any(IpAddr::is_loopback) => apis.iter().copied().filter(IpAddr::is_loopback).collect(),
-            true => config::loopback(),
-            false => config::all_interfaces(),
+            true => callboard_config::loopback(),
+            false => callboard_config::all_interfaces(),
         }
     })
 }

@@ -8,18 +8,18 @@
 
 use std::ffi::{OsStr, OsString};
 
-use callboard_sidecar::config::DAPR_VERSION;
-use callboard_sidecar::os::shell::quoted;
+use callboard_commands::ClientCommand;
+use callboard_config::DAPR_VERSION;
+use callboard_os::program_name::ProgramName;
+use callboard_os::shell::quoted;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, ArgMatches, Command, FromArgMatches, Subcommand};
 use clap_complete::Shell;
 
-use super::commands::ClientCommand;
 use super::flags::{self, GivenFlags};
 use super::kubernetes::injector::InjectorArgs;
 use super::usage_errors::UsageErrors;
 use super::{help, run_file};
-use crate::boot::program_name::ProgramName;
 
 /// Most unknown flags that are reported.
 const MAX_UNKNOWN: usize = 32;
@@ -145,7 +145,9 @@ pub fn parse(argv: &[OsString], program: ProgramName) -> Result<CliAction, Parse
             }
             CommonCommand::Completion { shell } => Ok(CliAction::Print(completion(program, shell))),
             CommonCommand::Injector(args) => Ok(CliAction::Injector(args)),
-            CommonCommand::Client(command) => command.complete().map(CliAction::Client).map_err(ParseStop::Clap),
+            CommonCommand::Client(command) => {
+                command.complete(super::run_file::app_ids).map(CliAction::Client).map_err(ParseStop::Clap)
+            }
         },
     }
 }

@@ -10,13 +10,13 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use callboard_config::PortChoice;
 use callboard_engine::parse::{duration, quantity};
-use callboard_sidecar::config::{self, PortChoice};
-use callboard_sidecar::os::env::ProcessEnv;
+use callboard_os::env::ProcessEnv;
+use callboard_os::program_name::ProgramName;
 
 use super::flags::GivenFlags;
 use super::usage_errors::UsageErrors;
-use crate::boot::program_name::ProgramName;
 
 /// Longest name in bytes. Names are part of paths and records.
 pub const MAX_NAME: usize = 128;
@@ -79,7 +79,7 @@ impl<'a> FlagReader<'a> {
             let bare = value.strip_prefix('[').and_then(|v| v.strip_suffix(']')).unwrap_or(value);
             match bare.parse::<IpAddr>() {
                 Ok(ip) => addresses.push(ip),
-                Err(_) if bare.eq_ignore_ascii_case("localhost") => addresses.extend(config::loopback()),
+                Err(_) if bare.eq_ignore_ascii_case("localhost") => addresses.extend(callboard_config::loopback()),
                 Err(_) => {
                     self.mistakes.add(format!("--{flag} {value}"), "not an IP address: write for example 127.0.0.1");
                 }

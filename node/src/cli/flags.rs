@@ -174,7 +174,7 @@ impl GivenFlags {
     }
 
     /// Adds the environment's value for each flag that is absent.
-    pub fn or_env(&mut self, env: &callboard_sidecar::os::env::ProcessEnv) {
+    pub fn or_env(&mut self, env: &callboard_os::env::ProcessEnv) {
         for flag in FLAGS {
             if let Some(value) = flag.env.and_then(|name| env.get(name))
                 && !self.has(flag.name)

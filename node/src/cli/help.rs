@@ -86,8 +86,9 @@ pub fn answer(word: &OsStr, grammar: &Command) -> Option<Result<&'static str, Us
 
 #[cfg(test)]
 mod tests {
+    use callboard_os::program_name::ProgramName;
+
     use super::*;
-    use crate::boot::program_name::ProgramName;
     use crate::cli::command;
 
     fn ask(word: &str) -> Option<Result<&'static str, UsageErrors>> {

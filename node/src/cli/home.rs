@@ -10,14 +10,13 @@
 
 use std::path::PathBuf;
 
-use callboard_sidecar::config::Config;
-use callboard_sidecar::os::env::ProcessEnv;
-use callboard_sidecar::policy::resources;
-use callboard_sidecar::policy::resources::reload::UsableFiles;
+use callboard_config::Config;
+use callboard_os::env::ProcessEnv;
+use callboard_os::program_name::ProgramName;
+use callboard_resources::reload::UsableFiles;
 
 use super::resolve::NodeLaunch;
 use crate::boot;
-use crate::boot::program_name::ProgramName;
 
 /// Adds the files in the user's home directory to the files that `launch` reads.
 pub fn add(launch: &mut NodeLaunch, env: &ProcessEnv, program: ProgramName) {
@@ -28,7 +27,8 @@ pub fn add(launch: &mut NodeLaunch, env: &ProcessEnv, program: ProgramName) {
     let config = &mut launch.config;
     let (file, folder) = (dapr.join("config.yaml"), dapr.join("components"));
     if config.configurations.is_empty() && file.is_file() {
-        let has_rules = resources::read_text(&file).ok().is_none_or(|text| resources::may_have_rules(&text));
+        let has_rules =
+            callboard_resources::read_text(&file).ok().is_none_or(|text| callboard_resources::may_have_rules(&text));
         let only_this = Config { resources: Vec::new(), configurations: vec![file], ..config.clone() };
         match check(&only_this).or_else(|why| if has_rules { Ok(()) } else { Err(why) }) {
             Ok(()) => {
@@ -65,8 +65,8 @@ pub fn add(launch: &mut NodeLaunch, env: &ProcessEnv, program: ProgramName) {
 /// Checks everything that a start reads from a Configuration.
 fn check(config: &Config) -> anyhow::Result<()> {
     let env = |name: &str| std::env::var(name).ok();
-    resources::metrics(&config.configurations, env)?;
-    resources::trust_domain(&config.configurations, env)?;
+    callboard_resources::metrics(&config.configurations, env)?;
+    callboard_resources::trust_domain(&config.configurations, env)?;
     boot::read_traces(config)?;
     boot::source(config).check()?;
     Ok(())

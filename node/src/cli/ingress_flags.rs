@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use callboard_config::{IngressConfig, PortChoice};
 use callboard_ingress_core::routing::plain_route;
-use callboard_sidecar::config::{IngressConfig, PortChoice};
 use ipnet::IpNet;
 
 use super::flag_reader::FlagReader;

@@ -7,7 +7,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use callboard_sidecar::os::app_process::{AppOutput, LineOutput};
+use callboard_os::app_process::{AppOutput, LineOutput};
 
 use super::flag_reader::path_safe;
 use super::logging::LogLabel;
@@ -72,11 +72,11 @@ fn path(folder: &Path, app_id: &str, kind: &str, now: u64) -> PathBuf {
 
 #[cfg(test)]
 mod tests {
-    use callboard_sidecar::os::app_process::AppCommand;
-    use callboard_sidecar::os::env::ProcessEnv;
+    use callboard_os::app_process::AppCommand;
+    use callboard_os::env::ProcessEnv;
+    use callboard_os::program_name::ProgramName;
 
     use super::*;
-    use crate::boot::program_name::ProgramName;
     use crate::cli::flags::GivenFlags;
     use crate::cli::resolve;
 

@@ -3,9 +3,8 @@
 //! Paragraphs and tables are fitted to the width. Code is never broken, so a user can copy it. A link to another page
 //! becomes the command that prints it. Without styles, headings are underlined and code in a sentence keeps its quotes.
 
+use callboard_commands::terminal::TerminalScreen;
 use pulldown_cmark::{Event, HeadingLevel, Options, Parser, Tag, TagEnd};
-
-use super::terminal::TerminalScreen;
 
 /// Longer lines are hard to read. It is also the width in a pipe.
 const MAX_WIDTH: usize = 100;

@@ -19,17 +19,17 @@ use callboard_base::compute::evaluator;
 use callboard_base::descriptors::{self, OptionalParts};
 use callboard_base::tasks::ShutdownSignal;
 use callboard_cluster::damaged_data;
-use callboard_sidecar::config::{Config, DataDir, NodeRole};
-use callboard_sidecar::policy::resources;
+use callboard_commands::error_text::describe_error;
+use callboard_commands::terminal::TerminalScreen;
+use callboard_config::{Config, DataDir, NodeRole};
+use callboard_os::program_name::ProgramName;
 use tokio::runtime::Runtime;
 
 mod app_id;
 mod backup_flags;
 mod check;
-mod client;
 mod cluster_flags;
 mod command;
-pub(crate) mod commands;
 mod dapr_lines;
 mod flag_reader;
 mod flags;
@@ -45,24 +45,21 @@ mod registry_flags;
 mod report;
 mod resolve;
 pub(crate) mod run_file;
-mod signals;
-mod terminal;
 mod usage_errors;
 mod wait;
 
 use app_process::AppOutput;
 use callboard_ingress_server::script_process;
 use callboard_network::discovery::{RunningNode, UNIX_SOCKET};
-use callboard_sidecar::os::{app_dir, app_process, data_dir, env, listeners, port_holder, shell, supervisor};
+use callboard_os::{app_dir, app_process, data_dir, env, listeners, port_holder, shell, signals, supervisor};
 use command::{CliAction, ParseStop};
 use data_dir::DataDirChoice;
 use env::ProcessEnv;
-use program_name::ProgramName;
-use report::{EXIT_USAGE, describe_error, report};
+use report::{EXIT_USAGE, report};
 use shell::quoted;
 use usage_errors::UsageErrors;
 
-use crate::boot::{NodeStart, announcer, program_name};
+use crate::boot::{NodeStart, announcer};
 
 /// Most threads for blocking work.
 const MAX_BLOCKING_THREADS: usize = 64;
@@ -118,7 +115,7 @@ fn perform(action: CliAction, env: &ProcessEnv, program: ProgramName) -> anyhow:
         }
         CliAction::Bench(words) => Err(bench(&words)),
         CliAction::Page(page) => {
-            let text = markdown::render(page, terminal::TerminalScreen::of_stdout(env));
+            let text = markdown::render(page, TerminalScreen::of_stdout(env));
             perform(CliAction::Print(text), env, program)
         }
         CliAction::Print(text) => match std::io::stdout().write_all(text.as_bytes()) {
@@ -218,7 +215,7 @@ fn prepare(launch: resolve::NodeLaunch, program: ProgramName) -> anyhow::Result<
         }
         name.clone_into(&mut config.node_name);
     }
-    config.metrics = resources::metrics(&config.configurations, |name| std::env::var(name).ok())?;
+    config.metrics = callboard_resources::metrics(&config.configurations, |name| std::env::var(name).ok())?;
     if config.metrics.enabled == Some(false) {
         config.ports.metrics = None;
     }

@@ -1,9 +1,9 @@
 //! The flags of ports.
 
-use callboard_sidecar::config::{AppConfig, HttpConfig, IngressConfig, PortChoice, PortConfig, RegistryConfig};
+use callboard_config::{AppConfig, HttpConfig, IngressConfig, PortChoice, PortConfig, RegistryConfig};
+use callboard_os::program_name::ProgramName;
 
 use super::flag_reader::FlagReader;
-use crate::boot::program_name::ProgramName;
 
 /// `daprd` derives the default port for other nodes from the app id, within this range.
 pub const DAPRD_PEER_PORTS: std::ops::Range<u16> = 47300..49348;

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use callboard_base::http::server::tls::ServerCertificate;
+use callboard_config::{AccountsConfig, NodeRole, PortChoice, RegistryConfig, RegistryScope};
 use callboard_engine::policy::registry_quotas::RegistryQuotas;
+use callboard_http::server::tls::ServerCertificate;
 use callboard_registry_core::accounts::ROOT;
 use callboard_registry_core::accounts::password::check_new;
 use callboard_registry_core::v4::validate;
-use callboard_sidecar::config::{AccountsConfig, NodeRole, PortChoice, RegistryConfig, RegistryScope};
 
 use super::flag_reader::FlagReader;
 

@@ -10,23 +10,23 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use callboard_base::held;
-use callboard_base::metrics::spec::MetricsSpec;
+use callboard_config::{
+    AppConfig, AppProtocol, BootstrapConfig, Config, HealthCheck, HttpConfig, NodeRole, ReadMode, ShutdownConfig,
+};
 use callboard_engine::placement::ring::MAX_WEIGHT;
 use callboard_engine::reminder::missed;
 use callboard_network::discovery::RunTemplate;
-use callboard_sidecar::config::{
-    self, AppConfig, AppProtocol, BootstrapConfig, Config, HealthCheck, HttpConfig, NodeRole, ReadMode, ShutdownConfig,
-};
-use callboard_sidecar::os::env::ProcessEnv;
-use callboard_sidecar::os::memory_room::memory_size;
-use callboard_sidecar::os::{app_process, data_dir};
+use callboard_os::env::ProcessEnv;
+use callboard_os::memory_room::memory_size;
+use callboard_os::program_name::ProgramName;
+use callboard_os::{app_process, data_dir};
+use callboard_telemetry::metrics::spec::MetricsSpec;
 
 use super::flag_reader::FlagReader;
 use super::flags::{FLAGS, FlagGroup, GivenFlags};
 use super::logs::{self, LogDestination};
 use super::usage_errors::UsageErrors;
 use super::{app_id, backup_flags, cluster_flags, ingress_flags, logging, port_flags, registry_flags};
-use crate::boot::program_name::ProgramName;
 
 /// Most partitions of a cluster.
 const MAX_PARTITIONS: u32 = 128;
@@ -100,7 +100,7 @@ fn launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppCommand>) -
     notice_ignored(reader);
     notice_blank(reader);
     let app_id = app_id::read(reader, child.as_ref());
-    let cluster = reader.name("cluster", config::DEFAULT_CLUSTER);
+    let cluster = reader.name("cluster", callboard_config::DEFAULT_CLUSTER);
     let node_name = reader.name("node-name", &app_id::default_node_name(reader, &app_id));
     let app = app(reader);
     let http = http(reader);
@@ -113,13 +113,13 @@ fn launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppCommand>) -
     let peer_listen = cluster_flags::peer_listen(reader, &http.listen, &join, advertise.as_deref());
     let metrics_listen = reader.addresses("metrics-listen-address").unwrap_or_else(|| match reader.program {
         // As in Dapr, whose pods have their APIs on loopback only.
-        ProgramName::Daprd => config::all_interfaces(),
+        ProgramName::Daprd => callboard_config::all_interfaces(),
         ProgramName::Callboard | ProgramName::Dapr => http.listen.clone(),
     });
     let data = data(reader, &cluster, &node_name, &join, advertise.as_deref());
     let base = Config::new(&app_id);
     let config = Config {
-        namespace: reader.env.get("NAMESPACE").unwrap_or(config::DEFAULT_NAMESPACE).to_owned(),
+        namespace: reader.env.get("NAMESPACE").unwrap_or(callboard_config::DEFAULT_NAMESPACE).to_owned(),
         zone: reader.given.text("zone").unwrap_or_default().to_owned(),
         weight: weight(reader),
         app,
@@ -128,7 +128,7 @@ fn launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppCommand>) -
         bootstrap: bootstrap(reader, role),
         shutdown: shutdown(reader),
         reads: reads(reader),
-        limits: config::NodeLimits {
+        limits: callboard_config::NodeLimits {
             slow_call: reader.duration("slow-call-after", base.limits.slow_call),
             idempotency_window: reader.positive_duration("idempotency-window", base.limits.idempotency_window),
             deadlock: reader.duration("deadlock-after", base.limits.deadlock),
@@ -314,12 +314,12 @@ fn init_endpoints(reader: &mut FlagReader<'_>) -> (bool, bool) {
 
 fn http(reader: &mut FlagReader<'_>) -> HttpConfig {
     let listen = reader.addresses("dapr-listen-addresses").unwrap_or_else(|| match reader.program {
-        ProgramName::Callboard | ProgramName::Dapr => config::loopback(),
-        ProgramName::Daprd => config::all_interfaces(),
+        ProgramName::Callboard | ProgramName::Dapr => callboard_config::loopback(),
+        ProgramName::Daprd => callboard_config::all_interfaces(),
     });
     let public = match reader.port("dapr-public-port") {
         Some(port) if port.number != 0 => {
-            let on = reader.addresses("dapr-public-listen-address").unwrap_or_else(config::all_interfaces);
+            let on = reader.addresses("dapr-public-listen-address").unwrap_or_else(callboard_config::all_interfaces);
             on.into_iter().map(|ip| SocketAddr::new(ip, port.number)).collect()
         }
         Some(_) | None => Vec::new(),

@@ -16,15 +16,15 @@ use anyhow::{Context, bail};
 use callboard_base::compute::child::this_binary;
 use callboard_base::tasks::ShutdownSignal;
 use callboard_network::discovery::NodeRegistry;
-use callboard_sidecar::os::app_process::{self, AppOutput};
-use callboard_sidecar::policy::resources;
+use callboard_os::app_process;
+use callboard_os::app_process::AppOutput;
+use callboard_os::program_name::ProgramName;
 use clap::{Arg, ArgMatches, Command};
 use serde_json::{Map, Value};
 use tokio::task::JoinSet;
 
 use super::flags::{self, FlagGroup, FlagSpec};
 use super::usage_errors::UsageErrors;
-use crate::boot::program_name::ProgramName;
 
 /// Most apps in one file.
 pub const MAX_APPS: usize = 256;
@@ -257,7 +257,7 @@ fn read(file: &Path) -> anyhow::Result<Vec<RunFileApp>> {
         return members(&text, &std::env::current_dir()?).context("--run-file -");
     }
     let file = file_in(file);
-    let text = resources::read_text(&file).with_context(|| format!("--run-file {}", file.display()))?;
+    let text = callboard_resources::read_text(&file).with_context(|| format!("--run-file {}", file.display()))?;
     let base = file.canonicalize()?.parent().map_or_else(|| PathBuf::from("/"), Path::to_owned);
     members(&text, &base).with_context(|| format!("--run-file {}", file.display()))
 }
@@ -275,10 +275,10 @@ pub fn members(text: &str, base: &Path) -> anyhow::Result<Vec<RunFileApp>> {
     let Value::Object(mut file) = serde_yaml_ng::from_str::<Value>(text)? else { bail!("not a multi-app run file") };
     variables::keep_texts(&mut file, text);
     let mut merged = serde_yaml_ng::to_value(file)?;
-    resources::merge_keys(&mut merged)?;
+    callboard_resources::merge_keys(&mut merged)?;
     let file: Map<String, Value> = serde_yaml_ng::from_value(merged)?;
     let is_misspelled =
-        |field: &&String| resources::resembles(field, "common") && !text.contains(&format!("{field}: &"));
+        |field: &&String| callboard_resources::resembles(field, "common") && !text.contains(&format!("{field}: &"));
     if let Some(field) = file.keys().filter(|field| *field != "common").find(is_misspelled) {
         bail!("{field} has no effect: write common");
     }
@@ -318,7 +318,7 @@ fn member(common: &Map<String, Value>, app: &Value, base: &Path) -> anyhow::Resu
         if let Some((_, flag)) = FIELDS.iter().find(|(name, _)| name == field) {
             flags.push(format!("--{flag}={}", text(value)));
         } else if !["appDirPath", "command", "env"].contains(&field.as_str()) && !is_path(field) {
-            if GUARDS.iter().any(|guard| resources::resembles(field, guard)) {
+            if GUARDS.iter().any(|guard| callboard_resources::resembles(field, guard)) {
                 bail!("{field} of {app_id} has no effect: a run file has no such field");
             }
             unknown.push(field.clone());

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
+use callboard_commands::client::{ApiEndpoint, ApiRequest};
 
-use super::client::{ApiEndpoint, ApiRequest};
 use super::flags::GivenFlags;
 
 /// Longest time to wait in total.

@@ -400,8 +400,8 @@ fn tasks_are_spawned_in_one_place_per_crate() {
 #[test]
 fn the_clock_is_read_in_one_place() {
     // The commands are separate programs: they read the clock as a user does.
-    const READERS: [&str; 4] =
-        ["node/base/src/clock.rs", "node/bench/", "node/src/cli/", "node/registry/core/examples/"];
+    const READERS: [&str; 5] =
+        ["node/base/src/clock.rs", "node/bench/", "node/commands/", "node/src/cli/", "node/registry/core/examples/"];
     let words = ["Instant::now(", "SystemTime::now(", "Utc::now(", "Local::now(", "OffsetDateTime::now"];
     let mut found = Vec::new();
     for (path, text) in files(&[".rs"]) {

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use callboard_base::http::compression::gzip;
+use callboard_http::compression::gzip;
 use callboard_ingress_core::POLICY_TYPES;
 use callboard_tests::app::App;
 use callboard_tests::http::Outgoing;

@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use callboard_engine::actor::fence::{ActivationFence, FenceLimits};
-use callboard_sidecar::os::checked;
+use callboard_os::checked;
 use callboard_types::ActorKey;
 use parking_lot::Mutex;
 

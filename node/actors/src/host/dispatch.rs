@@ -8,17 +8,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use callboard_app::Error as AppError;
+use callboard_app::call::{AppCall, OCCURRENCE, REENTRANCY_ID};
 use callboard_base::clock;
-use callboard_base::http::internal_headers;
-use callboard_base::stats::{method_of, status_of};
-use callboard_base::telemetry::span::{self, Span};
 use callboard_engine::Instant;
 use callboard_engine::actor::fence::{
     DeleteAnswer, DispatchHeader, DispatchVerdict, RemovalProgress, SessionId, TurnPass,
 };
 use callboard_engine::actor::mailbox::ReentrancyId;
-use callboard_sidecar::app::Error as AppError;
-use callboard_sidecar::app::call::{AppCall, OCCURRENCE, REENTRANCY_ID};
+use callboard_http::internal_headers;
+use callboard_telemetry::stats::{method_of, status_of};
+use callboard_telemetry::traces::span;
+use callboard_telemetry::traces::span::Span;
 use callboard_types::{ActorKey, FencingToken};
 use http::Response;
 

@@ -23,7 +23,7 @@ use bytes::{Buf, BufMut};
 use callboard_base::clock;
 use callboard_engine::actor::deadlock::TurnMark;
 use callboard_engine::actor::handlers::{ActorDigest, AppHandler, HandlerState, TurnContext};
-use callboard_sidecar::os::checked;
+use callboard_os::checked;
 
 const VERSION: u8 = 1;
 /// It divides the size of a page, so `kill -9` cannot tear a record.

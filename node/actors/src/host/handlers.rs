@@ -7,14 +7,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use callboard_app::call::REENTRANCY_ID;
+use callboard_app::{AppChannel, AppView, Error as AppError};
 use callboard_base::clock;
-use callboard_base::http::trace_context::SpanContext;
 use callboard_engine::actor::deadlock::TurnMark;
 use callboard_engine::actor::handlers::{
     ActorDigest, AppHandler, AppMoment, HandlerState, HandlerTable, OrphanWrite, TurnContext, WriteOrigin, WriteTarget,
 };
-use callboard_sidecar::app::call::REENTRANCY_ID;
-use callboard_sidecar::app::{AppChannel, AppView, Error as AppError};
+use callboard_http::trace_context::SpanContext;
 use callboard_types::ActorKey;
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use parking_lot::Mutex;

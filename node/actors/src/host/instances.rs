@@ -8,10 +8,10 @@ use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_app::events::streams::ServedTypes;
+use callboard_app::{AppChannel, AppView};
 use callboard_engine::Instant;
 use callboard_engine::actor::fence::{ActivationFence, DispatchHeader, DispatchVerdict, RemovalProgress};
-use callboard_sidecar::app::events::streams::ServedTypes;
-use callboard_sidecar::app::{AppChannel, AppView};
 use callboard_types::{ActorKey, PartitionId};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};

@@ -3,10 +3,10 @@
 use std::io;
 use std::path::Path;
 
+use callboard_config::AppConfig;
 use callboard_engine::actor::fence::{ActivationFence, FenceLimits};
 use callboard_engine::actor::handlers::{ActorDigest, AppHandler, HandlerState, TurnContext};
-use callboard_sidecar::config::AppConfig;
-use callboard_sidecar::os::port_holder;
+use callboard_os::port_holder;
 
 use super::activation_journal::ActivationJournal;
 use super::handler_file::{HandlerFile, RecordedHandlers};

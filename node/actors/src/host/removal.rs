@@ -14,13 +14,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use callboard_app::{Error as AppError, path};
 use callboard_base::clock;
-use callboard_base::http::trace_context::mark_turn;
 use callboard_base::shares::PermitShares;
 use callboard_base::tasks::{TaskKind, Tasks};
-use callboard_base::telemetry::repeated::RepeatedLine;
 use callboard_engine::actor::fence::{CloseVerdict, DeleteAnswer, InstanceRemoval};
-use callboard_sidecar::app::{Error as AppError, path};
+use callboard_http::trace_context::mark_turn;
+use callboard_telemetry::traces::repeated::RepeatedLine;
 use callboard_types::{ActorKey, FencingToken};
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;

@@ -9,10 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_base::http::trace_context::{self, SpanContext};
 use callboard_engine::Instant;
 use callboard_engine::actor::deadlock::{LiveCall, LiveCallId, TurnMark};
 use callboard_engine::actor::mailbox::{ReentrancyId, TurnKind, TurnStart};
+use callboard_http::trace_context;
+use callboard_http::trace_context::SpanContext;
 use callboard_types::{ActorKey, NodeId, Timestamp};
 use http::HeaderMap;
 use parking_lot::Mutex;

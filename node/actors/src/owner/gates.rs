@@ -10,11 +10,11 @@ use std::sync::{Arc, OnceLock};
 
 use callboard_base::held::HeldMemory;
 use callboard_base::problems::NodeProblems;
-use callboard_base::telemetry::repeated::RepeatedLine;
 use callboard_engine::actor::handlers::WriteOrigin;
 use callboard_engine::actor::output_gate::{CommitNumber, GateLimits, OutputGate};
 use callboard_machine::limits::{MAX_COMMAND_BYTES, MAX_OPS};
 use callboard_machine::partition::{ActorOp, IntentId};
+use callboard_telemetry::traces::repeated::RepeatedLine;
 use callboard_types::{ActorKey, FencingToken, NodeId, ShardKey, Timestamp, WriteNumber};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;

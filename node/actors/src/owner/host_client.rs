@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use callboard_app::Error as AppError;
 use callboard_base::clock;
 use callboard_engine::actor::actor_config::ActorTypeConfig;
 use callboard_engine::actor::fence::{DeleteAnswer, SealReport};
@@ -18,7 +19,6 @@ use callboard_engine::cluster::view::ClusterView;
 use callboard_network::node_client::{LinkError, NodeClient};
 use callboard_proto::{Any, calls as wire};
 use callboard_raft::MetaHandle;
-use callboard_sidecar::app::Error as AppError;
 use callboard_types::{ActorKey, ClusterId, Epoch, FencingToken, NodeId, PartitionId};
 use http::{HeaderMap, Response};
 use parking_lot::Mutex;

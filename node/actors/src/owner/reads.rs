@@ -10,9 +10,9 @@
 use std::time::Duration;
 
 use callboard_base::clock;
+use callboard_config::ReadMode;
 use callboard_machine::partition::{CommandRejection, PartitionCommand, PartitionResponse, StateValue, StoredReminder};
 use callboard_raft::{ActorQuery, ActorRow, OwnerLease, PartitionReader, PartitionReplica, ProposeError, StateRow};
-use callboard_sidecar::config::ReadMode;
 use callboard_storage::CacheLookup;
 use callboard_types::{ActorKey, Timestamp};
 

@@ -16,9 +16,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use callboard_app::call::{AppCall, OCCURRENCE, PERMANENT};
+use callboard_app::{Error as AppError, jobs, path};
 use callboard_base::clock;
-use callboard_base::stats::status_of;
-use callboard_base::telemetry::span::Span;
 use callboard_engine::Instant;
 use callboard_engine::actor::mailbox::RequestKind;
 use callboard_engine::reminder::due::{ReminderFiring, ReminderId};
@@ -26,8 +26,8 @@ use callboard_engine::reminder::missed::{FiringStep, MissedFirings, OverdueFirin
 use callboard_engine::reminder::{AfterFailure, StoredSchedule, after_failure, callback_body, job};
 use callboard_machine::partition::{ActorOp, HoldScope, StoredReminder};
 use callboard_raft::{OwnerLease, PartitionReplica};
-use callboard_sidecar::app::call::{AppCall, OCCURRENCE, PERMANENT};
-use callboard_sidecar::app::{Error as AppError, jobs, path};
+use callboard_telemetry::stats::status_of;
+use callboard_telemetry::traces::span::Span;
 use callboard_types::{ActorKey, ErrorClass};
 use http::header::HeaderValue;
 use http::{HeaderMap, HeaderName, Response};

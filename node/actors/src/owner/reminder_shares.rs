@@ -1,6 +1,6 @@
 //! Waits for the permits of reminder turns, and shows which actor types wait.
 //!
-//! All types share the permits of [`NodeLimits::reminder_turns`](callboard_sidecar::config::NodeLimits). If the
+//! All types share the permits of [`NodeLimits::reminder_turns`](callboard_config::NodeLimits). If the
 //! handlers of one type hang, its turns can hold them all until they time out. The other types then use their reserved
 //! permits ([`PermitShares`]).
 
@@ -10,9 +10,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_base::http::server::OpenCounter;
 use callboard_base::shares::PermitShares;
 use callboard_engine::Instant;
+use callboard_http::server::OpenCounter;
 use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 

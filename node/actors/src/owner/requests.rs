@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_base::telemetry::span::{self, Span};
 use callboard_engine::reminder::{ReminderPlan, StoredSchedule};
 use callboard_machine::partition::{ActorOp, CommandRejection, ReminderSpec};
+use callboard_telemetry::traces::span;
+use callboard_telemetry::traces::span::Span;
 use callboard_types::{ActorKey, NodeId, SHARDS_NAMESPACE, Timestamp};
 
 use super::context::OwnerContext;

@@ -11,6 +11,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use callboard_app::Error as AppError;
+use callboard_app::call::AppCall;
 use callboard_base::clock;
 use callboard_base::held::HeldMemory;
 use callboard_base::shares::FairShares;
@@ -20,9 +22,7 @@ use callboard_engine::actor::mailbox::{CallId, RequestKind, RestartReason, TurnE
 use callboard_machine::partition::CommandRejection;
 use callboard_machine::partition::idempotency::KeyRefusal;
 use callboard_raft::OwnerLease;
-use callboard_sidecar::app::Error as AppError;
-use callboard_sidecar::app::call::AppCall;
-use callboard_sidecar::policy::executor::CallTimeout;
+use callboard_resources::executor::CallTimeout;
 use callboard_types::{ActorKey, NodeId};
 use http::{HeaderMap, Response, Uri};
 use tokio::sync::oneshot;

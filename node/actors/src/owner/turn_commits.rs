@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use callboard_app::Error as AppError;
 use callboard_base::clock;
 use callboard_base::held::HeldMemory;
 use callboard_base::tasks::{TaskKind, Tasks};
@@ -25,8 +26,7 @@ use callboard_machine::limits::{MAX_COMMAND_BYTES, MAX_OPS};
 use callboard_machine::partition::topic::TopicOp;
 use callboard_machine::partition::{self, ActorOp, CommandRejection};
 use callboard_raft::OwnerLease;
-use callboard_sidecar::app::Error as AppError;
-use callboard_sidecar::policy::executor::CallTimeout;
+use callboard_resources::executor::CallTimeout;
 use callboard_types::{ActorKey, NodeId, WriteNumber};
 use futures_util::FutureExt;
 use http::{HeaderName, Response};

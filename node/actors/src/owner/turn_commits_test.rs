@@ -1,12 +1,12 @@
 //! Commits at the end of a turn: what a turn sees, when its answer leaves, and what a failure leaves behind.
 
 use bytes::Bytes;
+use callboard_app::call::AppCall;
+use callboard_app::{Error as AppError, path};
 use callboard_base::clock;
 use callboard_engine::actor::drain::DrainCause;
 use callboard_engine::actor::handlers::WriteOrigin;
 use callboard_machine::partition::{ActorOp, CommandRejection, IntentId, ReminderSpec, StateValue};
-use callboard_sidecar::app::call::AppCall;
-use callboard_sidecar::app::{Error as AppError, path};
 use callboard_types::{Activation, Epoch, FailurePolicy, NodeId, Timestamp};
 
 use super::stage_test::{Asked, Call, Stage, TIMEOUT, answered, cat, upsert};

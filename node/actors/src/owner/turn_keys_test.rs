@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use callboard_app::call::AppCall;
 use callboard_base::clock;
 use callboard_machine::limits::{MAX_KEPT_ANSWER_BYTES, MAX_KEYS};
 use callboard_machine::partition::idempotency::{IdempotencyKey, KeyRefusal, USAGE_KEY};
 use callboard_machine::partition::topic::TopicRow;
 use callboard_machine::partition::{ActorOp, CommandRejection};
-use callboard_sidecar::app::call::AppCall;
 use callboard_types::{Timestamp, keys_place};
 use http::HeaderMap;
 

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use callboard_app::Error as AppError;
+use callboard_app::call::AppCall;
 use callboard_base::clock;
 use callboard_engine::Instant;
 use callboard_engine::actor::drain::DrainCause;
 use callboard_engine::cluster::view::{ClusterView, NodePresence, NodeReport, ViewRole};
-use callboard_sidecar::app::Error as AppError;
-use callboard_sidecar::app::call::AppCall;
-use callboard_sidecar::os::checked;
+use callboard_os::checked;
 use callboard_types::{Activation, NodeId};
 use http::HeaderMap;
 

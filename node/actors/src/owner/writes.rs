@@ -12,8 +12,8 @@ use callboard_machine::partition::topic::TopicOp;
 use callboard_machine::partition::{
     self, ActorCommand, ActorOp, BatchCommand, PartitionCommand, PartitionResponse, RestoreHold,
 };
+use callboard_os::disk_room::{DiskRoom, TopicPressure};
 use callboard_raft::{OwnerLease, PartitionReplica, ProposeError};
-use callboard_sidecar::os::disk_room::{DiskRoom, TopicPressure};
 use callboard_types::{Activation, ActorKey, GroupId, ShardKey, Timestamp};
 use tokio::sync::Notify;
 

@@ -4,14 +4,14 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use callboard_app::call::AppCall;
 use callboard_base::clock;
 use callboard_base::held::HeldMemory;
-use callboard_base::http::trace_context::SpanContext;
 use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 use callboard_engine::Instant;
 use callboard_engine::actor::mailbox::{ReentrancyId, RequestKind};
+use callboard_http::trace_context::SpanContext;
 use callboard_machine::partition::idempotency::IdempotencyKey;
-use callboard_sidecar::app::call::AppCall;
 use callboard_types::{ActorKey, NodeId, ShardKey};
 
 /// How long a call waits for its turn. Shorter than the time-outs of the SDKs, so that their clients get the reason.

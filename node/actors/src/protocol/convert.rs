@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use callboard_app::call::AppCall;
 use callboard_base::clock;
 use callboard_engine::Instant;
 use callboard_engine::actor::actor_config::{ActorTypeConfig, HostedTypes, ReentrancyConfig};
@@ -17,7 +18,6 @@ use callboard_machine::partition::idempotency::IdempotencyKey;
 use callboard_machine::partition::{ActorCommand, ActorOp, StateValue, StoredReminder};
 use callboard_proto::calls as wire;
 use callboard_raft::Storable;
-use callboard_sidecar::app::call::AppCall;
 use callboard_types::{
     Activation, ActorKey, ClusterId, Epoch, FencingToken, NodeId, PartitionId, Timestamp, TopicKey, WriteNumber,
 };

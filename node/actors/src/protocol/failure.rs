@@ -3,12 +3,13 @@
 
 use std::time::Duration;
 
+use callboard_app::{CallbackRefusal, Error as AppError};
 use callboard_engine::actor::mailbox::TurnRefusal;
 use callboard_machine::partition::CommandRejection;
 use callboard_machine::partition::idempotency::KeyRefusal;
 use callboard_machine::partition::topic::TopicRejection;
-use callboard_proto::calls::{ActorError, actor_error::Code};
-use callboard_sidecar::app::{CallbackRefusal, Error as AppError};
+use callboard_proto::calls::ActorError;
+use callboard_proto::calls::actor_error::Code;
 use callboard_types::{NodeId, PartitionId};
 
 use super::convert::millis;

@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-use callboard_sidecar::app::{CallbackRefusal, Error as AppError};
+use callboard_app::{CallbackRefusal, Error as AppError};
 
 /// Why a request of a turn has no answer from the app.
 #[derive(Debug, thiserror::Error)]

@@ -4,11 +4,11 @@ use std::borrow::Cow;
 use std::fmt::Debug;
 use std::time::Duration;
 
+use callboard_app::{CallbackRefusal, Error as AppError};
 use callboard_engine::actor::mailbox::TurnRefusal;
 use callboard_machine::limits::LimitExceeded;
 use callboard_machine::partition::CommandRejection;
 use callboard_raft::NotOwner;
-use callboard_sidecar::app::{CallbackRefusal, Error as AppError};
 use callboard_types::{ErrorClass, PartitionId};
 
 /// Why a request about an actor failed at its owner.

@@ -9,12 +9,12 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use callboard_actors::WriteSource;
 use callboard_base::clock;
-use callboard_base::http::error::{ApiCode, ApiError};
-use callboard_base::http::grpc::headers::timeout;
-use callboard_base::http::grpc::{Code as GrpcCode, packed};
-use callboard_base::http::trace_context::{BAGGAGE, ROOM, TRACEPARENT, TRACESTATE};
 use callboard_engine::reminder::ReminderRequest;
 use callboard_engine::reminder::timer::TimerRequest;
+use callboard_http::error::{ApiCode, ApiError};
+use callboard_http::grpc::headers::timeout;
+use callboard_http::grpc::{Code as GrpcCode, packed};
+use callboard_http::trace_context::{BAGGAGE, ROOM, TRACEPARENT, TRACESTATE};
 use callboard_invoke::{CallShares, method};
 use callboard_machine::partition::{ActorOp, StoredReminder};
 use callboard_proto::dapr::common::JobFailurePolicy;
@@ -32,8 +32,7 @@ use http::{HeaderMap, Version};
 
 use crate::context::NodeContext;
 use crate::http::actors::transaction::{Error as Unfit, TTL, expiry_of};
-use crate::operations::actors as api;
-use crate::operations::idempotency;
+use crate::operations::{actors as api, idempotency};
 
 fn own_actor(node: &NodeContext, actor_type: &str, actor_id: &str) -> Result<ActorKey, ApiError> {
     api::own_actor(node, actor_type.into(), actor_id.into())

@@ -1,9 +1,9 @@
 //! Output bindings over gRPC.
 
 use bytes::Bytes;
-use callboard_base::http::body::Body;
-use callboard_base::http::grpc::frame;
 use callboard_bindings::BindingRequest;
+use callboard_http::body::Body;
+use callboard_http::grpc::frame;
 use callboard_proto::dapr::runtime::{InvokeBindingRequest, InvokeBindingResponse};
 use http::{HeaderMap, Response};
 

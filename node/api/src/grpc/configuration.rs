@@ -4,10 +4,10 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use callboard_base::http::body::Body;
-use callboard_base::http::error::ApiError;
-use callboard_base::http::grpc::{Code, GrpcStatus, frame};
 use callboard_base::tasks::TaskKind;
+use callboard_http::body::Body;
+use callboard_http::error::ApiError;
+use callboard_http::grpc::{Code, GrpcStatus, frame};
 use callboard_proto::dapr::runtime::{
     GetConfigurationRequest, GetConfigurationResponse, SubscribeConfigurationRequest, SubscribeConfigurationResponse,
     UnsubscribeConfigurationRequest, UnsubscribeConfigurationResponse,

@@ -1,17 +1,18 @@
 //! `SubscribeActorEventsAlpha1`: an app hosts actors over a stream that it opens.
 //!
 //! The first message names the types that the app hosts. It has the same content as `/dapr/config`, and the same rules
-//! apply. The stream then belongs to the app channel ([`events`](callboard_sidecar::app::events)).
+//! apply. The stream then belongs to the app channel ([`events`](callboard_app::events)).
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_base::http::body::Body;
-use callboard_base::http::grpc::frame::GrpcMessages;
-use callboard_base::http::grpc::{Code, GrpcStatus};
+use callboard_app::ChannelLimits;
 use callboard_base::tasks::TaskKind;
 use callboard_engine::actor::actor_config::{self, HostedTypes};
 use callboard_engine::parse::duration::format_go;
+use callboard_http::body::Body;
+use callboard_http::grpc::frame::GrpcMessages;
+use callboard_http::grpc::{Code, GrpcStatus};
 use callboard_proto::dapr::runtime::subscribe_actor_events_request_alpha1::RequestType;
 use callboard_proto::dapr::runtime::subscribe_actor_events_response_alpha1::ResponseType;
 use callboard_proto::dapr::runtime::{
@@ -19,7 +20,6 @@ use callboard_proto::dapr::runtime::{
     SubscribeActorEventsRequestInitialAlpha1 as Initial, SubscribeActorEventsResponseAlpha1 as ToApp,
     SubscribeActorEventsResponseInitialAlpha1 as Welcome,
 };
-use callboard_sidecar::app::ChannelLimits;
 use futures_util::StreamExt;
 use http::Response;
 use serde_json::{Map, Value, json};

@@ -1,10 +1,11 @@
 //! `InvokeService`: a unary call that invokes an app. The app may speak HTTP or gRPC.
 
 use bytes::Bytes;
-use callboard_base::http::body::Body;
-use callboard_base::http::error::ApiError;
-use callboard_base::http::grpc::{GrpcStatus, frame, headers};
-use callboard_base::http::internal_headers::{self, TypeUrl};
+use callboard_http::body::Body;
+use callboard_http::error::ApiError;
+use callboard_http::grpc::{GrpcStatus, frame, headers};
+use callboard_http::internal_headers;
+use callboard_http::internal_headers::TypeUrl;
 use callboard_invoke::ServiceInvoker;
 use callboard_invoke::method::WantedMethod;
 use callboard_proto::Any;
@@ -104,7 +105,7 @@ fn verb(verb: Verb) -> Method {
 }
 
 /// The app's answer as a message, or its error as a status.
-async fn answered(response: Response<Body>, limit: u64) -> Result<Response<Body>, callboard_base::http::body::Error> {
+async fn answered(response: Response<Body>, limit: u64) -> Result<Response<Body>, callboard_http::body::Error> {
     let (mut head, body) = response.into_parts();
     let status = HeaderValue::from(head.status.as_u16());
     let app_status =

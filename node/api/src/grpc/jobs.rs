@@ -1,14 +1,14 @@
 //! Jobs over gRPC.
 
-use callboard_base::http::error::{ApiCode, ApiError};
+use callboard_app::jobs;
 use callboard_engine::reminder::job::JobRequest;
+use callboard_http::error::{ApiCode, ApiError};
 use callboard_proto::dapr::common::job_failure_policy::Policy;
 use callboard_proto::dapr::common::{JobFailurePolicy, JobFailurePolicyConstant, JobFailurePolicyDrop};
 use callboard_proto::dapr::runtime::{
     DeleteJobRequest, DeleteJobResponse, DeleteJobsByPrefixRequest, DeleteJobsByPrefixResponse, GetJobRequest,
     GetJobResponse, Job, ListJobsRequest, ListJobsResponse, ScheduleJobRequest, ScheduleJobResponse,
 };
-use callboard_sidecar::app::jobs;
 use callboard_types::FailurePolicy;
 
 use super::actors::policy;

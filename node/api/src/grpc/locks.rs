@@ -1,9 +1,9 @@
 //! Distributed locks over gRPC.
 
 use bytes::Bytes;
-use callboard_base::http::body::Body;
-use callboard_base::http::error::ApiError;
-use callboard_base::http::grpc::frame;
+use callboard_http::body::Body;
+use callboard_http::error::ApiError;
+use callboard_http::grpc::frame;
 use callboard_proto::dapr::runtime::{TryLockRequest, TryLockResponse, UnlockRequest, UnlockResponse};
 use http::Response;
 

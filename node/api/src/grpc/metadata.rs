@@ -1,7 +1,7 @@
 //! The node's metadata as a message. It contains the counts of active actors twice, because some clients read only the
 //! older field.
 
-use callboard_base::http::error::ApiError;
+use callboard_http::error::ApiError;
 use callboard_proto::dapr::runtime::actor_runtime::ActorRuntimeStatus;
 use callboard_proto::dapr::runtime::{
     ActiveActorsCount, ActorRuntime, AppConnectionHealthProperties, AppConnectionProperties, GetMetadataRequest,

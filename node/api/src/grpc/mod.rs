@@ -45,20 +45,21 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use callboard_base::clock;
-use callboard_base::http::body::Body;
-use callboard_base::http::error::{ApiCode, text};
-use callboard_base::http::grpc::headers::read_trace;
-use callboard_base::http::grpc::{Code, GrpcStatus, frame, status};
-use callboard_base::http::observed::ReadFrame;
-use callboard_base::http::server::{RequestHandler, ServedAnswer};
-use callboard_base::http::trace_context::{self, InvalidTraceHeaders};
-use callboard_base::metrics::{Label, Metrics};
-use callboard_base::telemetry::export;
-use callboard_base::telemetry::span::Span;
 use callboard_engine::Instant;
 use callboard_engine::work::LARGE_BODY;
+use callboard_http::body::Body;
+use callboard_http::error::{ApiCode, text};
+use callboard_http::grpc::headers::read_trace;
+use callboard_http::grpc::{Code, GrpcStatus, frame, status};
+use callboard_http::observed::ReadFrame;
+use callboard_http::server::{RequestHandler, ServedAnswer};
+use callboard_http::trace_context;
+use callboard_http::trace_context::InvalidTraceHeaders;
 use callboard_invoke::ServiceInvoker;
-use callboard_sidecar::policy::resources::api::ApiProtocol;
+use callboard_resources::api::ApiProtocol;
+use callboard_telemetry::metrics::{Label, Metrics};
+use callboard_telemetry::traces::export;
+use callboard_telemetry::traces::span::Span;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::request::Parts;
 use http::{HeaderMap, Request, Response, StatusCode, Uri};
@@ -362,7 +363,7 @@ impl GrpcApiInner {
     }
 }
 
-async fn shut_down(node: &Arc<NodeContext>, headers: &HeaderMap) -> Result<(), callboard_base::http::error::ApiError> {
+async fn shut_down(node: &Arc<NodeContext>, headers: &HeaderMap) -> Result<(), callboard_http::error::ApiError> {
     operations::shut_down(node, ShutdownKind::asked(headers.get(FORCE_SHUTDOWN).map(HeaderValue::as_bytes)));
     Ok(())
 }

@@ -1,12 +1,12 @@
 //! Publishing over gRPC. A bulk publish has the status OK also if entries have failed: its answer lists them.
 
-use callboard_base::http::error::ApiError;
-use callboard_base::telemetry::span::Span;
+use callboard_http::error::ApiError;
 use callboard_proto::dapr::runtime::{
     BulkPublishRequest, BulkPublishResponse, BulkPublishResponseFailedEntry, PublishEventRequest,
 };
 use callboard_pubsub_core::bulk::PublishEntry;
 use callboard_pubsub_core::envelope::EventMetadata;
+use callboard_telemetry::traces::span::Span;
 use http::request::Parts;
 
 use crate::context::NodeContext;

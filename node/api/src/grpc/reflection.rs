@@ -4,8 +4,9 @@
 
 use std::convert::Infallible;
 
-use callboard_base::http::body::{self, Body};
-use callboard_base::http::grpc::{Code, GrpcStatus};
+use callboard_http::body;
+use callboard_http::body::Body;
+use callboard_http::grpc::{Code, GrpcStatus};
 use callboard_proto::dapr::DESCRIPTORS;
 use futures_util::future::BoxFuture;
 use http::{Request, Response};

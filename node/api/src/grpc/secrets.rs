@@ -1,10 +1,10 @@
 //! The secrets API over gRPC.
 
-use callboard_base::http::error::ApiError;
+use callboard_http::error::ApiError;
 use callboard_proto::dapr::runtime::{
     GetBulkSecretRequest, GetBulkSecretResponse, GetSecretRequest, GetSecretResponse, SecretResponse,
 };
-use callboard_sidecar::policy::resources::SecretTexts;
+use callboard_resources::SecretTexts;
 
 use crate::context::NodeContext;
 use crate::operations::secrets;

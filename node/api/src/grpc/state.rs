@@ -1,6 +1,6 @@
 //! The state API over gRPC. The [operations](crate::operations::state) use its messages directly.
 
-use callboard_base::http::error::ApiError;
+use callboard_http::error::ApiError;
 use callboard_proto::dapr::common::StateItem;
 use callboard_proto::dapr::runtime::{
     BulkStateItem, DeleteBulkStateRequest, DeleteStateRequest, ExecuteStateTransactionRequest, GetBulkStateRequest,

@@ -3,13 +3,13 @@
 use std::future::Future;
 
 use bytes::Bytes;
-use callboard_base::http::body::Body;
-use callboard_base::http::error::ApiError;
-use callboard_base::telemetry::span::Span;
+use callboard_http::body::Body;
+use callboard_http::error::ApiError;
 use callboard_proto::dapr::runtime::{
     DeleteBulkStateRequest, DeleteStateRequest, ExecuteStateTransactionRequest, GetBulkSecretRequest,
     GetBulkStateRequest, GetSecretRequest, GetStateRequest, QueryStateRequest, SaveStateRequest,
 };
+use callboard_telemetry::traces::span::Span;
 use http::Response;
 use prost::{Message, Name};
 

@@ -4,9 +4,10 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use callboard_base::http::body::{self, Body};
-use callboard_base::http::grpc::status::GRPC;
-use callboard_base::http::grpc::{Code, GrpcStatus, frame};
+use callboard_http::body;
+use callboard_http::body::Body;
+use callboard_http::grpc::status::GRPC;
+use callboard_http::grpc::{Code, GrpcStatus, frame};
 use futures_util::{Stream, StreamExt};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, Response};

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::compute::ComputePool;
-use callboard_base::http::body::Body;
-use callboard_base::http::grpc::frame::GrpcMessages;
-use callboard_base::http::grpc::{Code, GrpcStatus};
 use callboard_base::tasks::TaskKind;
 use callboard_engine::work::{REQUEST_STEPS, WorkBudget};
+use callboard_http::body::Body;
+use callboard_http::grpc::frame::GrpcMessages;
+use callboard_http::grpc::{Code, GrpcStatus};
 use callboard_proto::dapr::runtime::subscribe_topic_events_request_alpha1::SubscribeTopicEventsRequestType as Said;
 use callboard_proto::dapr::runtime::subscribe_topic_events_response_alpha1::SubscribeTopicEventsResponseType as Sent;
 use callboard_proto::dapr::runtime::{

@@ -3,11 +3,11 @@
 use std::future::Future;
 
 use bytes::Bytes;
-use callboard_base::http::body::Body;
-use callboard_base::http::error::ApiError;
-use callboard_base::http::grpc::detail::{ErrorDetail, any};
-use callboard_base::http::grpc::status::GRPC;
-use callboard_base::http::grpc::{Code, GrpcStatus, frame};
+use callboard_http::body::Body;
+use callboard_http::error::ApiError;
+use callboard_http::grpc::detail::{ErrorDetail, any};
+use callboard_http::grpc::status::GRPC;
+use callboard_http::grpc::{Code, GrpcStatus, frame};
 use callboard_proto::{Duration, rpc};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, Response};

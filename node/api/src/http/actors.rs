@@ -7,12 +7,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use callboard_actors::WriteSource;
-use callboard_base::http::body::{self, Body};
-use callboard_base::http::error::{ApiError, no_content};
 use callboard_engine::parse::json;
 use callboard_engine::policy::path_readings;
 use callboard_engine::reminder::ReminderRequest;
 use callboard_engine::reminder::timer::TimerRequest;
+use callboard_http::body;
+use callboard_http::body::Body;
+use callboard_http::error::{ApiError, no_content};
 use callboard_ingress_server::ActorCaller;
 use callboard_invoke::identity::INGRESS_APP;
 use callboard_invoke::{CallShares, method};

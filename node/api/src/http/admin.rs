@@ -37,8 +37,6 @@ use callboard_actors::protocol::scan::{ActorFilter, ListedRow, PAGE_BYTES, Remin
 use callboard_actors::{Error, GatheredRows};
 use callboard_backup::BackupRecord;
 use callboard_base::clock;
-use callboard_base::http::body::Body;
-use callboard_base::http::error::{ApiCode, ApiError, json as json_answer, no_content};
 use callboard_cluster::operators::OperatorRole;
 use callboard_engine::Instant;
 use callboard_engine::parse::json::quoted;
@@ -46,6 +44,8 @@ use callboard_engine::placement::bucket::{
     StateBucket, has_secret_values, is_of_buckets, namespace_of, namespace_of_apps,
 };
 use callboard_engine::reminder::job;
+use callboard_http::body::Body;
+use callboard_http::error::{ApiCode, ApiError, json as json_answer, no_content};
 use callboard_machine::meta::MetaState;
 use callboard_machine::partition::{DroppedFiring, StateValue, StoredReminder};
 use callboard_raft::{ActorRow, StateRow};

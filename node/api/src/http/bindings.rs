@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use callboard_base::http::body::Body;
-use callboard_base::http::error::{ApiError, json, no_content};
 use callboard_bindings::BindingRequest;
+use callboard_http::body::Body;
+use callboard_http::error::{ApiError, json, no_content};
 use http::{Request, Response};
 use serde::Deserialize;
 use serde_json::value::RawValue;

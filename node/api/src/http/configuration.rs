@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use callboard_base::http::body::Body;
-use callboard_base::http::error::{ApiError, json as json_answer, no_content};
+use callboard_http::body::Body;
+use callboard_http::error::{ApiError, json as json_answer, no_content};
 use http::{Response, StatusCode};
 use serde_json::{Map, json};
 

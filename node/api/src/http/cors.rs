@@ -5,7 +5,7 @@
 //!
 //! Source: WHATWG, Fetch Standard, "CORS protocol".
 
-use callboard_base::http::body::Body;
+use callboard_http::body::Body;
 use http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
     ACCESS_CONTROL_REQUEST_HEADERS, ACCESS_CONTROL_REQUEST_METHOD, HeaderValue, ORIGIN, VARY,

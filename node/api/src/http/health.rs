@@ -3,10 +3,10 @@
 //! `healthz/outbound` does not depend on the app, because some SDKs open the app's port only after this endpoint has
 //! answered.
 
-use callboard_base::http::body::Body;
-use callboard_base::http::error::{ApiCode, ApiError, no_content};
-use callboard_base::http::escaping::query_unescape;
-use callboard_sidecar::app::AppView;
+use callboard_app::AppView;
+use callboard_http::body::Body;
+use callboard_http::error::{ApiCode, ApiError, no_content};
+use callboard_http::escaping::query_unescape;
 use http::Response;
 
 use crate::context::NodePhase;

@@ -1,7 +1,7 @@
 //! Distributed locks over HTTP.
 
-use callboard_base::http::body::Body;
-use callboard_base::http::error::{ApiError, json as json_answer};
+use callboard_http::body::Body;
+use callboard_http::error::{ApiError, json as json_answer};
 use callboard_proto::dapr::runtime::{TryLockRequest, UnlockRequest};
 use http::Response;
 use serde::Deserialize;

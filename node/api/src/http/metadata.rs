@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use callboard_base::http::body::Body;
-use callboard_base::http::error::{ApiCode, ApiError, json, no_content};
+use callboard_http::body::Body;
+use callboard_http::error::{ApiCode, ApiError, json, no_content};
 use http::Response;
 use parking_lot::RwLock;
 

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_app::AppView;
+use callboard_config::{AppConfig, Config, HealthCheck};
 use callboard_engine::actor::actor_config;
-use callboard_sidecar::app::AppView;
-use callboard_sidecar::config::{AppConfig, Config, HealthCheck};
-use callboard_sidecar::policy::resources::Resources;
+use callboard_resources::Resources;
 use serde_json::{Value, json};
 
 use super::*;

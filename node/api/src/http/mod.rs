@@ -29,12 +29,12 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use body::Body;
-use callboard_base::http::server::{RequestHandler, ServedAnswer};
-use callboard_base::http::sites::SiteRules;
-use callboard_base::http::{body, error};
-use callboard_base::metrics::Metrics;
 use callboard_console::ConsoleBackend;
+use callboard_http::server::{RequestHandler, ServedAnswer};
+use callboard_http::sites::SiteRules;
+use callboard_http::{body, error};
 use callboard_invoke::ServiceInvoker;
+use callboard_telemetry::metrics::Metrics;
 use error::{ApiError, no_content, text};
 use futures_util::future::{BoxFuture, Either};
 use http::header::{HeaderName, HeaderValue};

@@ -6,10 +6,10 @@
 use std::convert::Infallible;
 use std::net::IpAddr;
 
-use callboard_base::http::body::Body;
+use callboard_http::body::Body;
 use callboard_invoke::target;
-use callboard_sidecar::policy::middleware::{PipelineRun, through};
-use callboard_sidecar::policy::resources::ResourcePart;
+use callboard_resources::ResourcePart;
+use callboard_resources::middleware::{PipelineRun, through};
 use http::request::Parts;
 use http::{Request, Response};
 

@@ -1,7 +1,7 @@
 //! Publishing over HTTP. The metadata of a request is in its query, as `metadata.<name>=`.
 
-use callboard_base::http::body::Body;
-use callboard_base::http::error::{ApiCode, ApiError, json as json_answer, no_content};
+use callboard_http::body::Body;
+use callboard_http::error::{ApiCode, ApiError, json as json_answer, no_content};
 use callboard_pubsub_core::bulk;
 use callboard_pubsub_core::envelope::EventMetadata;
 use http::header::CONTENT_TYPE;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use callboard_base::http::error::ApiError;
-use callboard_base::http::escaping::query_unescape;
+use callboard_http::error::ApiError;
+use callboard_http::escaping::query_unescape;
 use serde_json::json;
 
 /// The rows of a page if the request has no `limit`.

@@ -13,7 +13,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use callboard_base::http::escaping::{UnescapeError, clean, path_unescape, query_unescape};
+use callboard_http::escaping::{UnescapeError, clean, path_unescape, query_unescape};
 use callboard_ingress_server::management::{ManagedSubject, subject_of};
 use http::Method;
 

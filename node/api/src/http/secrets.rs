@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use callboard_base::http::body::Body;
-use callboard_base::http::error::{ApiError, json};
+use callboard_http::body::Body;
+use callboard_http::error::{ApiError, json};
 use http::Response;
 use serde::Serialize;
 

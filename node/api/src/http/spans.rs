@@ -4,10 +4,10 @@
 
 use std::fmt::Display;
 
-use callboard_base::http::body::Body;
-use callboard_base::http::trace_context::TraceContext;
-use callboard_base::telemetry::span::Span;
+use callboard_http::body::Body;
+use callboard_http::trace_context::TraceContext;
 use callboard_invoke::target::{self, RequestedTarget};
+use callboard_telemetry::traces::span::Span;
 use http::{HeaderMap, Request};
 
 use super::route::{ActorRoute, ApiRoute, LockRoute, RouteError, StateCall};

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use callboard_base::http::body::Body;
-use callboard_base::http::error::{ApiCode, ApiError, json as json_answer, no_content};
 use callboard_engine::parse::json;
 use callboard_engine::work::LARGE_BODY;
+use callboard_http::body::Body;
+use callboard_http::error::{ApiCode, ApiError, json as json_answer, no_content};
 use callboard_proto::dapr::common::{Etag, StateItem};
 use http::header::{ETAG, HeaderValue, IF_MATCH};
 use http::{HeaderMap, Request, Response};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use callboard_base::http::error::{ApiCode, ApiError};
 use callboard_bindings::{BindingAnswer, BindingRequest};
+use callboard_http::error::{ApiCode, ApiError};
 use http::HeaderMap;
 use http::header::{HeaderName, HeaderValue};
 

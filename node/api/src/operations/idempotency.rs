@@ -6,9 +6,9 @@
 
 use std::time::Duration;
 
-use callboard_base::http::error::{ApiCode, ApiError};
-use callboard_base::http::internal_headers::IDEMPOTENCY_KEY;
 use callboard_engine::policy::fingerprint::fingerprint;
+use callboard_http::error::{ApiCode, ApiError};
+use callboard_http::internal_headers::IDEMPOTENCY_KEY;
 use callboard_machine::partition::idempotency::{IdempotencyKey, KeyRefusal};
 use callboard_pubsub_core::envelope::EventMetadata;
 use http::header::{AUTHORIZATION, COOKIE};

@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_base::http::error::{ApiCode, ApiError};
+use callboard_app::AppView;
+use callboard_config::{AppConfig, Config, DAPR_VERSION};
 use callboard_engine::parse::duration::format_go;
+use callboard_http::error::{ApiCode, ApiError};
 use callboard_pubsub_core::envelope::EventMetadata;
 use callboard_pubsub_core::subscription::TopicSubscription;
-use callboard_sidecar::app::AppView;
-use callboard_sidecar::config::{AppConfig, Config, DAPR_VERSION};
-use callboard_sidecar::policy::resources::{Resources, StateComponent};
+use callboard_resources::{Resources, StateComponent};
 use parking_lot::RwLock;
 use serde::Serialize;
 

@@ -1,7 +1,7 @@
 //! The operations of the Dapr API, shared by HTTP and gRPC.
 //!
 //! The HTTP and the gRPC API decode requests and encode answers. Checks, calls and errors are here, so that one cause
-//! gives the same error over both: an [`ApiError`](callboard_base::http::error::ApiError) has the codes of both.
+//! gives the same error over both: an [`ApiError`](callboard_http::error::ApiError) has the codes of both.
 
 pub mod actors;
 pub mod bindings;

@@ -1,9 +1,9 @@
 //! Secrets of the local secret stores, for apps.
 
 use callboard_base::clock;
-use callboard_base::http::error::{ApiCode, ApiError};
-use callboard_base::metrics::components::ComponentKind;
-use callboard_sidecar::policy::resources::{Resources, SecretTexts};
+use callboard_http::error::{ApiCode, ApiError};
+use callboard_resources::{Resources, SecretTexts};
+use callboard_telemetry::metrics::components::ComponentKind;
 
 use crate::context::NodeContext;
 

@@ -1,7 +1,7 @@
 //! Parts of the Dapr API that this runtime does not have. The error names the part, so that the user knows that the
 //! request was right but the part is missing.
 
-use callboard_base::http::error::{ApiCode, ApiError};
+use callboard_http::error::{ApiCode, ApiError};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UnsupportedApi {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use callboard_sidecar::os::env::ProcessEnv;
+use callboard_os::env::ProcessEnv;
 
 use super::args::TableBenchArgs;
 use super::results::{BenchFigure, RunFigures, TableResults, thousands};

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context;
-use callboard_sidecar::os::app_process::{AppCommand, AppOutput};
-use callboard_sidecar::os::env::ProcessEnv;
+use callboard_os::app_process::{AppCommand, AppOutput};
+use callboard_os::env::ProcessEnv;
 use clap::Parser;
 
 use super::args::TableBenchArgs;

@@ -5,8 +5,8 @@ use std::io;
 use std::path::Path;
 
 use anyhow::Context;
-use callboard_sidecar::os::checked::DamagedFile;
-use callboard_sidecar::os::{data_dir, disk_room};
+use callboard_os::checked::DamagedFile;
+use callboard_os::{data_dir, disk_room};
 use callboard_types::ClusterId;
 use serde::{Deserialize, Serialize};
 

@@ -5,8 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use callboard_os::checked;
 use callboard_proto::calls as wire;
-use callboard_sidecar::os::checked;
 use callboard_types::{GroupId, NodeId, PartitionId};
 use prost::Message;
 

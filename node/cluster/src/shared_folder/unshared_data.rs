@@ -5,13 +5,12 @@
 //! command that imports it, until it is imported.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use anyhow::Context;
-use callboard_sidecar::os::data_dir;
-use callboard_sidecar::os::shell::quoted;
+use callboard_os::data_dir;
+use callboard_os::shell::quoted;
 
 use crate::import_mark::imported_into;
 

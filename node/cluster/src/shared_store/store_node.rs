@@ -2,24 +2,23 @@
 //! that holds the store.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io;
 use std::path::Path;
 use std::time::Duration;
+use std::{fs, io};
 
 use anyhow::Context;
 use callboard_actors::owner::{HandoverNotice, OwnerState, StoreHandover};
 use callboard_actors::protocol::convert;
 use callboard_base::clock;
 use callboard_base::tasks::{ShutdownSignal, Tasks};
+use callboard_config::{Config, PortChoice, PortConfig};
 use callboard_engine::Instant;
 use callboard_engine::actor::drain::DrainCause;
 use callboard_network::discovery::LocalRegistration;
 use callboard_network::peer::PeerHandlers;
+use callboard_os::listeners::PeerListeners;
+use callboard_os::{checked, listeners};
 use callboard_proto::calls as wire;
-use callboard_sidecar::config::{Config, PortChoice, PortConfig};
-use callboard_sidecar::os::checked;
-use callboard_sidecar::os::listeners::{self, PeerListeners};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use prost::Message;

@@ -10,8 +10,8 @@ use std::time::Duration;
 use callboard_base::clock;
 use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 use callboard_base::tasks::Tasks;
-use callboard_base::telemetry::repeated::RepeatedLine;
-use callboard_sidecar::os::checked;
+use callboard_os::checked;
+use callboard_telemetry::traces::repeated::RepeatedLine;
 use callboard_types::Timestamp;
 use serde::{Deserialize, Serialize};
 

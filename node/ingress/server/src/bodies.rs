@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use callboard_base::held::HeldMemory;
-use callboard_base::http::body::{self, Body};
-use callboard_base::http::compression::{self, DecodeError};
 use callboard_engine::work::{OverBudget, REQUEST_STEPS};
+use callboard_http::body::Body;
+use callboard_http::compression::DecodeError;
+use callboard_http::{body, compression};
 use callboard_ingress_core::fault::FlowFault;
 use callboard_ingress_core::message::{HttpMessage, MessageContent};
 use callboard_ingress_core::outside::CallError;

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::descriptors::TO_TARGETS;
-use callboard_base::http::client::egress::is_metadata;
-use callboard_base::http::client::http1::{Http1Pool, PoolLimits};
-use callboard_base::http::client::net::{ServerAddress, TlsTarget};
-use callboard_base::http::client::tls;
 use callboard_base::tasks::{TaskKind, Tasks};
+use callboard_http::client::egress::is_metadata;
+use callboard_http::client::http1::{Http1Pool, PoolLimits};
+use callboard_http::client::net::{ServerAddress, TlsTarget};
+use callboard_http::client::tls;
 use callboard_ingress_core::outside::{CallDestination, CallError, OutboundCall, TlsChoice};
 use callboard_ingress_core::target::TargetUrl;
 use parking_lot::Mutex;
@@ -195,8 +195,8 @@ pub fn tls_target(choice: &TlsChoice, host: &str, environment: &LoadedEnvironmen
 mod tests {
     use std::task::Poll;
 
-    use callboard_base::http::body::Body;
-    use callboard_base::http::client::http1::{OPEN, SendError};
+    use callboard_http::body::Body;
+    use callboard_http::client::http1::{OPEN, SendError};
     use http::Request;
     use tokio::net::TcpListener;
 

@@ -5,13 +5,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use callboard_config::IngressConfig;
 use callboard_ingress_core::bundle::{BundleFiles, BundleKind, ProblemList};
 use callboard_ingress_core::directory::ClientDirectory;
 use callboard_ingress_core::environment::IngressEnvironment;
 use callboard_ingress_core::flow::{CompiledProxy, ProxySource, compile};
 use callboard_ingress_core::route_settings::ShortOrFull;
 use callboard_ingress_core::routing::{PathConflict, ProxyTable, compile_route};
-use callboard_sidecar::config::IngressConfig;
 
 use super::environment::LoadedEnvironment;
 use super::sources::{BundleSource, kind_name};

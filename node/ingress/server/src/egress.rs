@@ -4,11 +4,11 @@
 //! variable: this must not be in a private network, unless the environment allows it. The node checks the resolved
 //! address and connects to exactly this one, so that the name cannot change in between.
 //!
-//! What no call of a node may reach is in [`callboard_base::http::client::egress`].
+//! What no call of a node may reach is in [`callboard_http::client::egress`].
 
 use std::net::IpAddr;
 
-use callboard_base::http::client::egress::plain;
+use callboard_http::client::egress::plain;
 use callboard_ingress_core::outside::CallDestination;
 use ipnet::IpNet;
 
@@ -78,7 +78,7 @@ pub fn is_allowed_in_cluster(rules: &[String], destination: &CallDestination) ->
 
 #[cfg(test)]
 mod tests {
-    use callboard_base::http::client::egress::is_metadata;
+    use callboard_http::client::egress::is_metadata;
 
     use super::*;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use callboard_base::http::client::tls::ClientTls;
+use callboard_http::client::tls::ClientTls;
 use callboard_ingress_core::environment::{IngressEnvironment, KeyPair};
 use callboard_ingress_core::organization::Organization;
 use callboard_ingress_core::outside::TlsChoice;

@@ -6,10 +6,11 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use callboard_base::clock;
-use callboard_base::http::body::{self, Body};
-use callboard_base::http::compression::accepts_gzip;
 use callboard_base::tasks::TaskKind;
 use callboard_engine::work::REQUEST_STEPS;
+use callboard_http::body;
+use callboard_http::body::Body;
+use callboard_http::compression::accepts_gzip;
 use callboard_ingress_core::flow::{ClientRequest, FinishedFlow, run};
 use callboard_ingress_core::routing::RoutedEndpoint;
 use http::Response;

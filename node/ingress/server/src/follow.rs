@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::tasks::{TaskKind, Tasks};
+use callboard_config::IngressConfig;
 use callboard_ingress_core::bundle::BundleKind;
 use callboard_registry_core::environment::StoredEnvironment;
-use callboard_sidecar::config::IngressConfig;
 use parking_lot::RwLock;
 use tokio::sync::watch;
 

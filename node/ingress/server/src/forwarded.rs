@@ -7,8 +7,8 @@
 
 use std::net::IpAddr;
 
-use callboard_base::http::client::egress;
-use callboard_sidecar::config::IngressConfig;
+use callboard_config::IngressConfig;
+use callboard_http::client::egress;
 use http::HeaderMap;
 use http::header::{HOST, HeaderName, HeaderValue};
 

@@ -6,9 +6,10 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use callboard_base::http::body::{self, Body};
 use callboard_base::tasks::Tasks;
 use callboard_engine::work::INLINE_BYTES;
+use callboard_http::body;
+use callboard_http::body::Body;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use futures_util::stream::{BoxStream, StreamExt, try_unfold};
@@ -97,7 +98,7 @@ impl HttpBody for GzipBody {
 
 #[cfg(test)]
 mod tests {
-    use callboard_base::http::compression;
+    use callboard_http::compression;
 
     use super::*;
 

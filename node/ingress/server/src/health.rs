@@ -3,7 +3,7 @@
 //! The texts give no reasons, because an error of a parser may quote a secret. The log has the reasons.
 
 use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
-use callboard_sidecar::config::IngressConfig;
+use callboard_config::IngressConfig;
 
 use super::deployments::{ServedProxies, WantedDeployments};
 use super::sources::kind_name;

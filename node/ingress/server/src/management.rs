@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_base::clock;
-use callboard_base::http::body::Body;
-use callboard_base::http::error;
+use callboard_http::body::Body;
+use callboard_http::error;
 use callboard_ingress_core::bundle::{BundleFiles, BundleKind, XmlElement};
 use callboard_ingress_core::organization::is_of_organization;
 use callboard_ingress_core::routing::compile_route;

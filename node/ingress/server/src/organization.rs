@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_base::http::body::Body;
-use callboard_base::http::error;
+use callboard_http::body::Body;
+use callboard_http::error;
 use callboard_ingress_core::organization::{
     Organization, OrganizationAnswer, OrganizationCall, OrganizationError, WrittenEntries,
 };

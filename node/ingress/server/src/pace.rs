@@ -6,7 +6,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use callboard_base::http::body::{self, Body};
+use callboard_http::body;
+use callboard_http::body::Body;
 use callboard_ingress_core::outside::CallError;
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use parking_lot::Mutex;

@@ -3,11 +3,11 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use callboard_base::http::body::Body;
-use callboard_base::http::client::http1::{Http1Pool, OPEN, PoolLimits};
-use callboard_base::http::client::net::{ServerAddress, TlsTarget};
-use callboard_base::http::client::tls;
 use callboard_base::tasks::{TaskKind, Tasks};
+use callboard_http::body::Body;
+use callboard_http::client::http1::{Http1Pool, OPEN, PoolLimits};
+use callboard_http::client::net::{ServerAddress, TlsTarget};
+use callboard_http::client::tls;
 use callboard_ingress_core::target::{HealthMonitor, LoadBalancer, ProbeRequest};
 use http::header::{HOST, HeaderName, HeaderValue};
 use http::{Method, Request};

@@ -6,9 +6,9 @@ use std::io::Read;
 use std::path::Path;
 
 use callboard_ingress_core::secret::SecretSource;
-use callboard_sidecar::os::env::ProcessEnv;
-use callboard_sidecar::os::own_files::{IS_OWN, OwnFiles, PROCESSES};
-use callboard_sidecar::policy::resources::may_be_read;
+use callboard_os::env::ProcessEnv;
+use callboard_os::own_files::{IS_OWN, OwnFiles, PROCESSES};
+use callboard_resources::may_be_read;
 
 use super::environment::LoadedEnvironment;
 

@@ -4,11 +4,11 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use callboard_base::clock;
-use callboard_base::http::body::Body;
-use callboard_base::http::error::{ApiCode, ApiError, SOON};
-use callboard_base::http::server::{OpenCounter, RequestHandler, ServedAnswer};
-use callboard_base::http::tunnel;
 use callboard_base::shares::{RequestShares, client_network};
+use callboard_http::body::Body;
+use callboard_http::error::{ApiCode, ApiError, SOON};
+use callboard_http::server::{OpenCounter, RequestHandler, ServedAnswer};
+use callboard_http::tunnel;
 use callboard_ingress_core::fault::FlowFault;
 use callboard_ingress_core::flow::ClientRequest;
 use callboard_ingress_core::message::host::normalized_host;

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use callboard_config::IngressConfig;
 use callboard_ingress_core::bundle::{BundleFiles, BundleKind, XmlElement};
 use callboard_ingress_core::environment::IngressEnvironment;
 use callboard_ingress_core::flow::ProxySource;
 use callboard_registry_core::bundles::BundleFile;
-use callboard_sidecar::config::IngressConfig;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::deployments::{USUAL_ENVIRONMENT, WantedDeployments};

@@ -1,7 +1,7 @@
 //! The traces of requests at a collector: a span for each request of a client, and one for each call of a server.
 
-use callboard_base::http::trace_context::{TRACEPARENT, TRACESTATE};
-use callboard_base::telemetry::span::{Span, SpanKind};
+use callboard_http::trace_context::{TRACEPARENT, TRACESTATE};
+use callboard_telemetry::traces::span::{Span, SpanKind};
 use http::header::HeaderValue;
 use http::{HeaderMap, Request};
 

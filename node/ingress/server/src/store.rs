@@ -7,11 +7,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use callboard_ingress_core::bundle::{BundleFiles, BundleKind};
 use callboard_ingress_core::organization::Organization;
+use callboard_os::private_dir;
 use callboard_registry_core::bundles::{self, BundleFile, BundleName, digest};
 use callboard_registry_core::draft::LargeRow;
 use callboard_registry_core::environment::{self, StoredEnvironment};
 use callboard_registry_server::ServiceRegistry;
-use callboard_sidecar::os::private_dir;
 use futures_util::future::join_all;
 use tokio::io::AsyncWriteExt;
 

@@ -8,10 +8,10 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use callboard_base::http::client::egress;
-use callboard_base::http::client::net::ServerAddress;
 use callboard_base::sockets::{BoundUdp, UdpSocket};
 use callboard_base::tasks::TaskKind;
+use callboard_http::client::egress;
+use callboard_http::client::net::ServerAddress;
 use callboard_ingress_core::outside::message_log::{LoggedSeverity, MessageLog, SyslogServer, SyslogTransport};
 use parking_lot::Mutex;
 use prometheus::{IntCounter, IntCounterVec};

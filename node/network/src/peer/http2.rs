@@ -9,10 +9,10 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use callboard_base::http::CONNECTION_WINDOW;
-use callboard_base::http::client::http2::TaskSpawner;
 use callboard_base::sockets::TcpStream;
 use callboard_base::tasks::{TaskKind, Tasks};
+use callboard_http::CONNECTION_WINDOW;
+use callboard_http::client::http2::TaskSpawner;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::client::conn::http2::SendRequest;

@@ -8,10 +8,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_base::http::client::egress;
-use callboard_base::http::server::{ConnectionPlace, ConnectionTable, HeaderGuard};
 use callboard_base::sockets::{BoundTcp, TcpListener, TcpStream};
 use callboard_base::tasks::{self, Tasks};
+use callboard_http::client::egress;
+use callboard_http::server::{ConnectionPlace, ConnectionTable, HeaderGuard};
 use callboard_proto::peer::frame::Content;
 use callboard_proto::peer::peer_server::{Peer, PeerServer};
 use callboard_proto::peer::{Frame, Frames, Hello, Reason};

@@ -10,11 +10,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use callboard_actors::owner::{Error as OwnerError, is_success};
 use callboard_actors::{ActorTurn, Actors, Error, EventMark};
-use callboard_base::http::trace_context::{SpanContext, mark_turn};
-use callboard_base::telemetry::span;
+use callboard_app::call::AppCall;
+use callboard_app::path;
+use callboard_http::trace_context::{SpanContext, mark_turn};
 use callboard_pubsub_core::subscription::ActorTarget;
-use callboard_sidecar::app::call::AppCall;
-use callboard_sidecar::app::path;
+use callboard_telemetry::traces::span;
 use callboard_types::ErrorClass;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response};
@@ -115,7 +115,7 @@ mod tests {
         let unknown = |has_mark| outcome(Err(OwnerError::Unknown("lost".into()).into()), has_mark);
         assert!(matches!(unknown(true), ActorTurnOutcome::NotSent(_)));
         assert!(matches!(unknown(false), ActorTurnOutcome::Failed(_)));
-        let crashed = OwnerError::App(callboard_sidecar::app::Error::Lost("reset".into()));
+        let crashed = OwnerError::App(callboard_app::Error::Lost("reset".into()));
         assert!(matches!(outcome(Err(crashed.into()), true), ActorTurnOutcome::Failed(_)));
     }
 

@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use callboard_base::held;
 use callboard_machine::registry::{RegistryResponse, RowWrite};
+use callboard_os::memory_room::memory_size;
 use callboard_proto::calls as wire;
 use callboard_raft::{ProposeError, RegistryReplica};
 use callboard_registry_core::accounts::password::hashes_passwords;
 use callboard_registry_core::{
     Failure, RegistryAnswer, RegistryRequest, RegistrySettings, RunsAt, Transaction, Verb, runs_at,
 };
-use callboard_sidecar::os::memory_room::memory_size;
 use callboard_types::{GroupId, PartitionId};
 use prost::Message;
 

@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::tasks::Tasks;
+use callboard_config::AccountsConfig;
 use callboard_engine::cluster::seek;
 use callboard_machine::meta::PartitionRecord;
 use callboard_network::meta::MetaClient;
 use callboard_network::node_client::NodeClient;
+use callboard_os::disk_room::DiskRoom;
 use callboard_raft::Groups;
 use callboard_registry_core::SidecarCaller;
-use callboard_sidecar::config::AccountsConfig;
-use callboard_sidecar::os::disk_room::DiskRoom;
 use callboard_types::{NodeId, PartitionId};
 use tokio_util::sync::CancellationToken;
 

@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_network::peer::StoredBody;
+use callboard_os::disk_room::DiskRoom;
 use callboard_proto::calls as wire;
 use callboard_raft::{RegistryReplica, RegistryRow, RegistryUpdate};
 use callboard_registry_core::accounts::switch::{is_switch, settings_of};
 use callboard_registry_core::store::StoredRow;
 use callboard_registry_core::{RowChange, RowStore};
-use callboard_sidecar::os::disk_room::DiskRoom;
 use callboard_storage::Error;
 
 use crate::context::{ATTEMPT_PAUSE, RegistryContext};

@@ -1,16 +1,16 @@
 //! Calls registered instances for the registry itself. These calls are rare, so each has a connection of its own.
 //!
-//! A client has chosen the address, so the rules of [`callboard_base::http::client::egress`] apply. Redirects are not
+//! A client has chosen the address, so the rules of [`callboard_http::client::egress`] apply. Redirects are not
 //! followed. The caller limits the time.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_base::descriptors::TO_SERVICES;
-use callboard_base::http::body::Body;
-use callboard_base::http::client::http1::{Http1Pool, OPEN, PoolLimits};
-use callboard_base::http::client::net::{ServerAddress, TlsTarget};
-use callboard_base::http::client::tls;
+use callboard_http::body::Body;
+use callboard_http::client::http1::{Http1Pool, OPEN, PoolLimits};
+use callboard_http::client::net::{ServerAddress, TlsTarget};
+use callboard_http::client::tls;
 use callboard_registry_core::v4::probes::InstanceProbe;
 use http::header::{ACCEPT, CONTENT_LENGTH, HOST};
 use http::{Method, Request, StatusCode, Uri};

@@ -10,8 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use callboard_base::clock;
 use callboard_base::compute::ComputePool;
-use callboard_base::http::body::Body;
 use callboard_engine::work::{REQUEST_STEPS, WorkBudget};
+use callboard_http::body::Body;
 use callboard_registry_core::contract::{
     ContractDocument, ContractQuestion, ContractSource, LearnedContract, MAX_LEARNED,
 };

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use callboard_sidecar::config::AccountsConfig;
+use callboard_config::AccountsConfig;
 
 use crate::context::REQUEST_TIMEOUT;
 use crate::rows::LocalRows;

@@ -4,8 +4,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use callboard_base::http::body::Body;
 use callboard_base::tasks::{TaskKind, Tasks};
+use callboard_http::body::Body;
 use callboard_network::peer::PeerHandlers;
 use callboard_registry_core::accounts::guard::client_address;
 use callboard_registry_core::accounts::root_password::{RootPasswordError, reset_request, reset_result};

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_base::descriptors;
-use callboard_base::http::body::Body;
 use callboard_base::shares::FairShares;
 use callboard_base::tasks::TaskKind;
+use callboard_http::body::Body;
 use callboard_registry_core::v4::watch::{UNKNOWN_SERVICE, first_frames, is_seen};
 use callboard_registry_core::{CallerAccess, Draft, Failure, RegistryRequest, Tenant, Verb, admit};
 use futures_util::{SinkExt, StreamExt};
@@ -124,7 +124,7 @@ impl SocketServer {
         let response = match create_response_with_body(request, Body::empty) {
             Ok(response) => response,
             Err(error) => {
-                return Some(callboard_base::http::error::text(StatusCode::BAD_REQUEST, error.to_string()));
+                return Some(callboard_http::error::text(StatusCode::BAD_REQUEST, error.to_string()));
             }
         };
         let upgrade = hyper::upgrade::on(request);

@@ -1,9 +1,9 @@
 //! What a node asks of the leader after its start. Each answer makes the node more ready.
 
 use callboard_base::clock;
+use callboard_config::AccountsConfig;
 use callboard_registry_core::RegistryRequest;
 use callboard_registry_core::accounts::switch::{off_request, on_request};
-use callboard_sidecar::config::AccountsConfig;
 
 use crate::context::{ATTEMPT_PAUSE, RETRY_PAUSE};
 use crate::requests::RequestRouter;

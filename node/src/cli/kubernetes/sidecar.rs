@@ -14,12 +14,12 @@
 
 use std::collections::BTreeMap;
 
-use callboard_sidecar::os::env::ProcessEnv;
+use callboard_os::env::ProcessEnv;
+use callboard_os::program_name::ProgramName;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::annotations::{AS_FLAGS, PodAnnotations, secret_variable};
-use crate::boot::program_name::ProgramName;
 use crate::cli::flags::GivenFlags;
 use crate::cli::resolve;
 use crate::cli::usage_errors::UsageErrors;

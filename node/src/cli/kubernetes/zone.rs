@@ -9,11 +9,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use callboard_base::http::body::Body;
-use callboard_base::http::client::http1::{Http1Pool, OPEN, PoolLimits};
-use callboard_base::http::client::net::{ServerAddress, TlsTarget};
-use callboard_base::http::client::tls::{self, ClientTls};
-use callboard_sidecar::os::env::ProcessEnv;
+use callboard_http::body::Body;
+use callboard_http::client::http1::{Http1Pool, OPEN, PoolLimits};
+use callboard_http::client::net::{ServerAddress, TlsTarget};
+use callboard_http::client::tls;
+use callboard_http::client::tls::ClientTls;
+use callboard_os::env::ProcessEnv;
 use http::Request;
 use http::header::{AUTHORIZATION, HOST};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use callboard_base::tasks::ShutdownSignal;
+use callboard_commands::client::{ApiEndpoint, ApiRequest};
 use callboard_network::discovery::{NodeRegistry, RunningNode};
 use tokio_util::sync::CancellationToken;
 
 use super::{RunFileApp, print_line};
-use crate::cli::client::{ApiEndpoint, ApiRequest};
 
 /// How long to wait for the app's first answer. After that the next app is started. A first start may have to compile
 /// the app.

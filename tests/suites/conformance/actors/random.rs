@@ -1,6 +1,6 @@
 //! An odd name means the same thing over HTTP, over gRPC and at the app.
 
-use callboard_base::http::escaping::{PlusMeaning, percent_decode};
+use callboard_http::escaping::{PlusMeaning, percent_decode};
 use callboard_proto::Any;
 use callboard_tests::app::{App, Reply};
 use callboard_tests::grpc::runtime::{

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use callboard_base::http::escaping::{PlusMeaning, percent_decode};
+use callboard_http::escaping::{PlusMeaning, percent_decode};
 use callboard_proto::Any;
 use callboard_tests::app::{App, Call, MAX_STREAMS, Reply};
 use callboard_tests::grpc::common::http_extension::Verb;

@@ -1,7 +1,7 @@
 //! Reminders as JSON.
 
-use callboard_base::http::body::Body;
-use callboard_base::http::error::{ApiError, json, no_content};
+use callboard_http::body::Body;
+use callboard_http::error::{ApiError, json, no_content};
 use callboard_types::ActorKey;
 use http::{Request, Response};
 use serde_json::value::RawValue;

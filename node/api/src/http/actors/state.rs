@@ -1,8 +1,8 @@
 //! The state of an actor: a transaction, or the value of one key.
 
 use callboard_base::clock;
-use callboard_base::http::body::Body;
-use callboard_base::http::error::{ApiError, json, no_content};
+use callboard_http::body::Body;
+use callboard_http::error::{ApiError, json, no_content};
 use callboard_types::ActorKey;
 use http::header::HeaderValue;
 use http::{Request, Response};

@@ -10,8 +10,8 @@
 use std::time::Duration;
 
 use callboard_backup::source::{BackupSource, BaseScan, ChangeRange, SourceError};
-use callboard_base::http::body::Body;
-use callboard_base::http::error::{ApiCode, ApiError, json as json_answer};
+use callboard_http::body::Body;
+use callboard_http::error::{ApiCode, ApiError, json as json_answer};
 use http::{Request, Response};
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -11,9 +11,9 @@ use callboard_admin::calls::{
     ActivationPage, ActiveActor, CallCycle, CallSummary, CycleCertainty, LiveActor, LiveTimer, RunningCalls,
     RunningTurn,
 };
-use callboard_base::http::body::Body;
-use callboard_base::http::error::{ApiError, json};
 use callboard_engine::actor::deadlock::{LiveCall, LiveCallId, WaitCycle};
+use callboard_http::body::Body;
+use callboard_http::error::{ApiError, json};
 use callboard_types::NodeId;
 use http::Response;
 use serde::Serialize;

@@ -9,9 +9,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_base::http::body::Body;
-use callboard_base::http::error::{ApiCode, ApiError, json as json_answer, no_content};
 use callboard_cluster::operators::OperatorRole;
+use callboard_http::body::Body;
+use callboard_http::error::{ApiCode, ApiError, json as json_answer, no_content};
 use callboard_ingress_server::Ingress;
 use callboard_ingress_server::deployments::USUAL_ENVIRONMENT;
 use http::{Request, Response};

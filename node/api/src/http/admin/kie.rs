@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use callboard_admin::data::{SettingHistory, SettingLine, SettingPage, SettingVersion};
 use callboard_base::clock;
-use callboard_base::http::body::Body;
-use callboard_base::http::error::{ApiCode, ApiError, no_content};
+use callboard_http::body::Body;
+use callboard_http::error::{ApiCode, ApiError, no_content};
 use callboard_registry_core::kie::overview::{KieListing, KieOverview, value_id};
 use callboard_registry_core::{RegistryRequest, Tenant, Verb};
 use callboard_types::Timestamp;

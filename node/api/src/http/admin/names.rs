@@ -10,8 +10,8 @@
 //! Each name is an [`OwnedNameLine`](names::OwnedNameLine). A change without `namespace` is for that of this node.
 
 use callboard_base::clock;
-use callboard_base::http::body::Body;
-use callboard_base::http::error::{ApiCode, ApiError, json as json_answer};
+use callboard_http::body::Body;
+use callboard_http::error::{ApiCode, ApiError, json as json_answer};
 use callboard_pubsub_server::broker::TopicFilter;
 use callboard_registry_core::RegistryRequest;
 use callboard_registry_core::names::{self, OwnedKind, OwnedName, OwnerChange, OwnerEdit};

@@ -23,18 +23,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_admin::cluster::{BackupAge, ListedNodeDisk, ListedProblem, NodeMention, ReplicasAnswer};
-use callboard_base::http::body::Body;
-use callboard_base::http::error::{ApiCode, ApiError, json as json_answer, no_content};
 use callboard_cluster::continuous_backup::{self, BackupReport};
 use callboard_cluster::departure::{Error, RemainingData};
 use callboard_cluster::disk_usage::{DiskUsage, DiskUsageQuestion};
-use callboard_cluster::operators;
 use callboard_cluster::replica_count::{self, ReplicaProgress};
 use callboard_cluster::shared_store::SharedStore;
 use callboard_cluster::status::{
     ClusterProblem, ClusterSurvey, GroupLine, MoveLine, NodeLine, NodeState, ReplicaLine, ReplicaSeat, group_name,
 };
-use callboard_cluster::{SHARED_STORE, SLOW_SYNC, keyring, recovery};
+use callboard_cluster::{SHARED_STORE, SLOW_SYNC, keyring, operators, recovery};
+use callboard_http::body::Body;
+use callboard_http::error::{ApiCode, ApiError, json as json_answer, no_content};
 use callboard_machine::meta::StoredRole;
 use callboard_raft::ReplicaRole;
 use callboard_types::{GroupId, NodeId};

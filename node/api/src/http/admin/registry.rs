@@ -14,8 +14,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_admin::cluster::{CatalogueMethodRow, MethodsAnswer};
-use callboard_base::http::body::Body;
-use callboard_base::http::error::{ApiCode, ApiError, json as json_answer, no_content};
+use callboard_http::body::Body;
+use callboard_http::error::{ApiCode, ApiError, json as json_answer, no_content};
 use callboard_registry_core::answer::Failure;
 use callboard_registry_core::draft::LargeRow;
 use callboard_registry_core::listing::{ListingPage, RegistryListing, SchemaOverview};

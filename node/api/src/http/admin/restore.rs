@@ -5,9 +5,9 @@
 
 use bytes::Bytes;
 use callboard_base::clock;
-use callboard_base::http::body::Body;
-use callboard_base::http::error::{ApiError, json as json_answer, no_content};
 use callboard_engine::reminder::job;
+use callboard_http::body::Body;
+use callboard_http::error::{ApiError, json as json_answer, no_content};
 use callboard_machine::partition::topic::HEAD_KEY;
 use callboard_machine::partition::{CommandRejection, HoldScope, RestoreHold};
 use callboard_registry_core::restore_mark::{

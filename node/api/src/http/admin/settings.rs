@@ -14,14 +14,14 @@ use callboard_actors::Error;
 use callboard_actors::owner::Error as OwnerError;
 use callboard_admin::data::{SettingHistory, SettingLine, SettingPage, SettingStore, SettingStores, SettingVersion};
 use callboard_base::clock;
-use callboard_base::http::body::Body;
-use callboard_base::http::error::{ApiCode, ApiError, no_content};
 use callboard_cluster::configuration_stores::{DefinedStore, DefinedStoresQuestion};
 use callboard_cluster::operators::OperatorRole;
 use callboard_engine::parse::json::quoted;
 use callboard_engine::placement::bucket::{HISTORY_BUCKET, StateBucket};
+use callboard_http::body::Body;
+use callboard_http::error::{ApiCode, ApiError, no_content};
 use callboard_machine::partition::{ActorOp, CommandRejection, StateValue, check_actor};
-use callboard_sidecar::policy::resources::StateComponent;
+use callboard_resources::StateComponent;
 use callboard_types::ActorKey;
 use http::{Request, Response};
 

@@ -9,15 +9,15 @@ use callboard_admin::stats::{
     PastTurn, StatsPoint, TypeStats, Waterfall, WaterfallStep,
 };
 use callboard_base::clock;
-use callboard_base::http::body::Body;
-use callboard_base::http::error::{ApiCode, ApiError, json as json_answer};
-use callboard_base::stats::waterfall::{self, NodeStep};
-use callboard_base::stats::{
-    CallCounts, CalleeKind, ReportedCall, ReportedCounts, ReportedTurn, SLOT_SECONDS, SLOTS, SLOW, SeriesName,
-    TURNS_OF_ACTOR,
-};
 use callboard_cluster::statistics::{
     ASKED_TOGETHER, CalleeFilter, CountsQuestion, LastTurnsQuestion, NotableQuestion, StepsQuestion,
+};
+use callboard_http::body::Body;
+use callboard_http::error::{ApiCode, ApiError, json as json_answer};
+use callboard_telemetry::stats::waterfall::NodeStep;
+use callboard_telemetry::stats::{
+    CallCounts, CalleeKind, ReportedCall, ReportedCounts, ReportedTurn, SLOT_SECONDS, SLOTS, SLOW, SeriesName,
+    TURNS_OF_ACTOR, waterfall,
 };
 use callboard_types::{NodeId, Timestamp};
 use http::Response;

@@ -3,9 +3,9 @@
 
 use callboard_actors::Error;
 use callboard_admin::topics::{TopicChange, TopicList};
-use callboard_base::http::body::Body;
-use callboard_base::http::error::{ApiCode, ApiError, no_content};
 use callboard_cluster::upgrade;
+use callboard_http::body::Body;
+use callboard_http::error::{ApiCode, ApiError, no_content};
 use callboard_machine::meta::PROTOCOL_3;
 use callboard_pubsub_server::broker::{EventAddress, TopicEdit, TopicFilter};
 use callboard_types::TopicKey;

@@ -4,10 +4,10 @@
 use std::sync::Arc;
 
 use callboard_admin::upgrade::{NodeVersion, UpgradeProgress};
-use callboard_base::http::body::Body;
-use callboard_base::http::error::{ApiCode, ApiError, json as json_answer};
 use callboard_cluster::status::ClusterSurvey;
 use callboard_cluster::upgrade::{self, Error};
+use callboard_http::body::Body;
+use callboard_http::error::{ApiCode, ApiError, json as json_answer};
 use http::Response;
 use serde_json::json;
 

@@ -6,21 +6,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use callboard_actors::owner::Error as OwnerError;
 use callboard_actors::{ActorTurn, Error};
+use callboard_app::call::{API_CALL, AppCall, REENTRANCY_ID};
+use callboard_app::{Error as AppError, path};
 use callboard_base::clock;
-use callboard_base::http::error::{ApiCode, ApiError};
-use callboard_base::http::{grpc, internal_headers};
-use callboard_base::stats::status_of;
 use callboard_engine::actor::mailbox::ReentrancyId;
 use callboard_engine::policy::resiliency::breaker::BreakerRefusal;
 use callboard_engine::policy::resiliency::retry::FailureKind;
 use callboard_engine::policy::resiliency::spec::BreakerScope;
+use callboard_http::error::{ApiCode, ApiError};
+use callboard_http::{grpc, internal_headers};
 use callboard_invoke::identity::INGRESS_APP;
 use callboard_invoke::{callbacks, headers};
-use callboard_sidecar::app::Error as AppError;
-use callboard_sidecar::app::call::{API_CALL, AppCall, REENTRANCY_ID};
-use callboard_sidecar::app::path;
-use callboard_sidecar::policy::executor::{self, AttemptOutcome, CallFailure, PolicyExecutor};
-use callboard_sidecar::policy::resources::{ResourcePart, Resources};
+use callboard_resources::executor::{AttemptOutcome, CallFailure, PolicyExecutor};
+use callboard_resources::{ResourcePart, Resources, executor};
+use callboard_telemetry::stats::status_of;
 use callboard_types::{ActorKey, ErrorClass};
 use http::header::{CONTENT_LENGTH, HeaderName, HeaderValue};
 use http::{HeaderMap, Response, StatusCode};
@@ -207,7 +206,7 @@ fn answer(actor: &ActorKey, method: &str, mut response: Response<Bytes>) -> Resu
 }
 
 fn is_truthy(value: &HeaderValue) -> bool {
-    value.to_str().is_ok_and(callboard_sidecar::policy::resources::is_truthy)
+    value.to_str().is_ok_and(callboard_resources::is_truthy)
 }
 
 #[cfg(test)]

@@ -7,10 +7,10 @@ use std::fmt::Display;
 
 use callboard_actors::Error;
 use callboard_actors::owner::Error as OwnerError;
-use callboard_base::http::error::{ApiCode, ApiError, SOON};
+use callboard_app::CallbackRefusal;
 use callboard_engine::actor::mailbox::TurnRefusal;
+use callboard_http::error::{ApiCode, ApiError, SOON};
 use callboard_machine::partition::CommandRejection;
-use callboard_sidecar::app::CallbackRefusal;
 use http::StatusCode;
 
 use crate::operations::idempotency;

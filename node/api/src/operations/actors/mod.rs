@@ -12,11 +12,11 @@ use std::sync::Arc;
 pub use call::{ActorCall, invoke};
 use callboard_actors::owner::Error as OwnerError;
 use callboard_actors::{Error, WriteSource};
-use callboard_base::http::error::{ApiCode, ApiError};
-use callboard_base::http::trace_context::TraceContext;
 use callboard_cluster::operators::OperatorRole;
 use callboard_engine::actor::mailbox::TurnRefusal;
 use callboard_engine::parse::names;
+use callboard_http::error::{ApiCode, ApiError};
+use callboard_http::trace_context::TraceContext;
 use callboard_types::ActorKey;
 use http::{Extensions, HeaderMap};
 

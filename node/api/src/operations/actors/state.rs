@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 use callboard_actors::{Error, WriteSource};
-use callboard_base::http::error::{ApiCode, ApiError};
+use callboard_http::error::{ApiCode, ApiError};
 use callboard_machine::partition::{ActorOp, StateValue};
 use callboard_types::{ActorKey, Timestamp};
 

@@ -1,9 +1,9 @@
 //! The operations on timers. As in Dapr, they are possible only for types that this node's app hosts.
 
 use callboard_actors::WriteSource;
-use callboard_base::http::error::{ApiCode, ApiError};
 use callboard_engine::parse::names;
 use callboard_engine::reminder::timer::TimerRequest;
+use callboard_http::error::{ApiCode, ApiError};
 use callboard_types::ActorKey;
 
 use super::errors;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use callboard_machine::partition::ActorOp;
 use callboard_proto::dapr::common::StateItem;
 use callboard_proto::dapr::common::state_options::StateConcurrency;
-use callboard_sidecar::policy::resources::StateComponent;
+use callboard_resources::StateComponent;
 use callboard_types::Timestamp;
 
 use crate::http::actors::transaction::{Error as Unfit, TTL, expiry_of, revision};

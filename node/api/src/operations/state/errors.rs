@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use callboard_actors::Error;
 use callboard_actors::owner::Error as OwnerError;
-use callboard_base::http::error::{ApiCode, ApiError};
-use callboard_base::http::grpc;
-use callboard_base::http::grpc::detail::ErrorDetail;
+use callboard_http::error::{ApiCode, ApiError};
+use callboard_http::grpc;
+use callboard_http::grpc::detail::ErrorDetail;
 use callboard_machine::limits;
 use callboard_machine::partition::CommandRejection;
-use callboard_sidecar::policy::resources::StateComponent;
+use callboard_resources::StateComponent;
 use http::StatusCode;
 
 use crate::context::NodeContext;

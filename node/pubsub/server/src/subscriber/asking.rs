@@ -5,6 +5,9 @@
 
 use std::time::Duration;
 
+use callboard_app::callback_routes::routes_of;
+use callboard_app::topics::ListedSubscriptions;
+use callboard_app::{AppChannel, AppView};
 use callboard_base::clock;
 use callboard_base::problems::{Problem, ProblemKind};
 use callboard_base::tasks::Tasks;
@@ -13,9 +16,6 @@ use callboard_proto::dapr::runtime as wire;
 use callboard_pubsub_core::subscription::{
     BulkWindow, RefusedSubscription, SubscriptionKind, SubscriptionSpec, TopicSubscription, read_list,
 };
-use callboard_sidecar::app::callback_routes::routes_of;
-use callboard_sidecar::app::topics::ListedSubscriptions;
-use callboard_sidecar::app::{AppChannel, AppView};
 
 const ANSWERS_WITHIN: Duration = Duration::from_secs(30);
 /// With more routes, only those of the first list and of the last one stay closed.

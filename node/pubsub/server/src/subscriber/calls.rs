@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_actors::{Actors, EventMark};
+use callboard_app::AppChannel;
+use callboard_app::topics::{TOPICS_USER, struct_of};
 use callboard_base::compute::ComputePool;
-use callboard_base::http::grpc::{Code, GrpcStatus, frame, headers};
-use callboard_base::http::trace_context::{SpanContext, TRACEPARENT, TRACESTATE};
-use callboard_base::telemetry::repeated::RepeatedLine;
-use callboard_base::telemetry::span::Span;
 use callboard_engine::policy::resiliency::breaker::BreakerRefusal;
 use callboard_engine::policy::resiliency::retry::FailureKind;
 use callboard_engine::work::INLINE_STEPS;
+use callboard_http::grpc::{Code, GrpcStatus, frame, headers};
+use callboard_http::trace_context::{SpanContext, TRACEPARENT, TRACESTATE};
 use callboard_proto::dapr::runtime::topic_event_bulk_request_entry::Event;
 use callboard_proto::dapr::runtime::topic_event_response::TopicEventResponseStatus;
 use callboard_proto::dapr::runtime::{
@@ -25,9 +25,9 @@ use callboard_pubsub_core::delivery::{self, AppVerdict, BULK_TYPE, BatchEntry, D
 use callboard_pubsub_core::envelope::{CLOUD_EVENT, NO_TRACE, OutgoingEvent, metadata_value};
 use callboard_pubsub_core::received::ReceivedEvent;
 use callboard_pubsub_core::subscription::{ActorTarget, TopicSubscription};
-use callboard_sidecar::app::topics::{TOPICS_USER, struct_of};
-use callboard_sidecar::app::{self, AppChannel};
-use callboard_sidecar::policy::executor::{AttemptOutcome, CallTimeout, PolicyExecutor, RepeatableCall};
+use callboard_resources::executor::{AttemptOutcome, CallTimeout, PolicyExecutor, RepeatableCall};
+use callboard_telemetry::traces::repeated::RepeatedLine;
+use callboard_telemetry::traces::span::Span;
 use callboard_types::ShardKey;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
@@ -327,7 +327,7 @@ impl EventCall<'_> {
 
     fn decoded<M: Name + Default>(
         &self,
-        answer: Result<Result<Bytes, GrpcStatus>, app::Error>,
+        answer: Result<Result<Bytes, GrpcStatus>, callboard_app::Error>,
     ) -> Result<M, AppVerdict> {
         match answer.map_err(|error| self.unanswered(&error))? {
             Ok(message) => frame::decode(message)
@@ -341,17 +341,19 @@ impl EventCall<'_> {
         }
     }
 
-    fn unanswered(&self, error: &app::Error) -> AppVerdict {
+    fn unanswered(&self, error: &callboard_app::Error) -> AppVerdict {
         match error {
-            app::Error::NotInitialized | app::Error::Unhealthy | app::Error::NotSent(_) | app::Error::Forbidden => {
-                AppVerdict::Away
-            }
+            callboard_app::Error::NotInitialized
+            | callboard_app::Error::Unhealthy
+            | callboard_app::Error::NotSent(_)
+            | callboard_app::Error::Forbidden => AppVerdict::Away,
             // The app often ends at the same time as its node.
-            app::Error::Lost(_) if self.draining.is_cancelled() => AppVerdict::Away,
-            app::Error::Lost(_) | app::Error::Silent(_) | app::Error::TimedOut(_) | app::Error::TooLarge { .. } => {
-                AppVerdict::failure(error.to_string())
-            }
-            app::Error::Invalid(_) => AppVerdict::unusable(error),
+            callboard_app::Error::Lost(_) if self.draining.is_cancelled() => AppVerdict::Away,
+            callboard_app::Error::Lost(_)
+            | callboard_app::Error::Silent(_)
+            | callboard_app::Error::TimedOut(_)
+            | callboard_app::Error::TooLarge { .. } => AppVerdict::failure(error.to_string()),
+            callboard_app::Error::Invalid(_) => AppVerdict::unusable(error),
         }
     }
 }

@@ -1,3 +1,0 @@
-//! Private decoders for the fuzz tests in `tests/fuzz/bodies/node.rs`. No other code may import them from here.
-
-pub use crate::http::server::upgrade::{FRAME, FRAME_HEAD, frames, offers_h2c, opening_length};

@@ -1,0 +1,114 @@
+//! `callboard backup URL`: one backup of the running cluster.
+//!
+//! The driver runs in this process, and reads the cluster over its API. So the folder and the credentials of the bucket
+//! are those of the operator, and no node sees the key.
+
+use std::io::Write;
+use std::time::Duration;
+
+use anyhow::anyhow;
+use callboard_admin::cluster::BackupAge;
+use callboard_backup::driver::{self, DriverProgress};
+use callboard_backup::time_text;
+use clap::Args;
+use futures_util::future::join_all;
+use serde_json::Value;
+
+use super::backup_source::ApiSource;
+use super::backups::{BackupPlaceArgs, size};
+use super::progress_line::ProgressLine;
+use super::table::printable;
+use super::{ClientContext, NodeSelector};
+use crate::client::{ApiEndpoint, ApiRequest};
+
+const STATUS: &str = "/cluster/v1/status";
+/// How many nodes may take the place of the chosen one, and how long each has to name its cluster.
+const SPARE_NODES: usize = 4;
+const SPARE_ANSWERS_WITHIN: Duration = Duration::from_secs(3);
+
+#[derive(Debug, Args)]
+pub struct BackupArgs {
+    #[command(flatten)]
+    place: BackupPlaceArgs,
+    #[command(flatten)]
+    node: NodeSelector,
+}
+
+pub async fn run(context: ClientContext<'_>, args: BackupArgs, out: &mut impl Write) -> anyhow::Result<u8> {
+    let store = args.place.open(context.env)?;
+    let context = context.at(args.node);
+    let source = ApiSource::new(endpoints(&context).await?, context.token());
+    store.try_write().await.map_err(|error| anyhow!("no backup was made: {}", printable(&error.to_string())))?;
+    let mut line = ProgressLine::new();
+    let show = |progress: &DriverProgress| {
+        let base = progress.base.unwrap_or_default();
+        let waits = progress.trouble.as_ref().map(|why| format!(", waits: {}", printable(why))).unwrap_or_default();
+        line.show("Backing up", base.fraction, &format!("{} rows{waits}", base.rows));
+    };
+    let result = driver::back_up_once(&source, &store, show).await;
+    line.end();
+    let summary = result.map_err(|error| anyhow!("no backup was made: {}", printable(&error.to_string())))?;
+    writeln!(
+        out,
+        "Backed up {} rows and {} changes ({}) to {}.\nThe backup is {}. It has the cluster as it was at {}.",
+        summary.rows,
+        summary.changes,
+        size(summary.bytes),
+        store.url(),
+        summary.id,
+        time_text(summary.last_cut),
+    )?;
+    if !store.is_encrypted() {
+        writeln!(
+            out,
+            "It is not encrypted, so secrets are left out: accounts of the registry, the environment of proxies with \
+             its keys and maps, and OAuth tokens. With --key-file they are in it."
+        )?;
+    }
+    Ok(0)
+}
+
+/// The chosen node, and then a few other nodes of its cluster on this machine, in case it fails. A wrong address or
+/// token fails here at once; the driver would try again for a minute.
+async fn endpoints(context: &ClientContext<'_>) -> anyhow::Result<Vec<ApiEndpoint>> {
+    let (first, status) = (context.endpoint()?, context.read::<Value>(STATUS).await?);
+    let running = context.registry.running();
+    let others = running.iter().filter(|node| status["name"] == node.cluster);
+    let others = others.filter_map(|node| ApiEndpoint::parse(&node.http_address).ok()).filter(|other| *other != first);
+    // Several clusters may have one name, so each node must tell the id.
+    let confirmed = others.take(SPARE_NODES).map(async |other: ApiEndpoint| {
+        let asked = other.ask(ApiRequest::get(STATUS).token(context.token()));
+        let answer = tokio::time::timeout(SPARE_ANSWERS_WITHIN, asked).await.ok()?.ok()?;
+        let said: Value = serde_json::from_slice(&answer.body).ok()?;
+        (said["cluster"] == status["cluster"]).then_some(other)
+    });
+    let others = join_all(confirmed).await;
+    Ok([first].into_iter().chain(others.into_iter().flatten()).collect())
+}
+
+/// The line of `callboard status` for one `--backup-to`.
+pub fn status_line(backup: &BackupAge) -> String {
+    let age = match backup.age_seconds {
+        None => "none yet".to_owned(),
+        Some(seconds @ 0..120) => format!("{seconds} s old"),
+        Some(seconds @ 120..7_200) => format!("{} min old", seconds / 60),
+        Some(seconds) => format!("{} h old", seconds / 3_600),
+    };
+    let key = if backup.encrypted { "encrypted" } else { "not encrypted, without secrets" };
+    let base = backup.full_percent.map(|percent| format!("; a full one is {percent} % done")).unwrap_or_default();
+    printable(&format!("{age}, in {} ({key}){base}", backup.to))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_status_tells_the_age_and_whether_secrets_are_left_out() {
+        let first = BackupAge { to: "/backups".to_owned(), full_percent: Some(40), ..BackupAge::default() };
+        let line = "none yet, in /backups (not encrypted, without secrets); a full one is 40 % done";
+        assert_eq!(status_line(&first), line);
+        let later = BackupAge { age_seconds: Some(300), encrypted: true, full_percent: None, ..first };
+        assert_eq!(status_line(&later), "5 min old, in /backups (encrypted)");
+    }
+}

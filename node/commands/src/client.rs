@@ -1,0 +1,196 @@
+//! A small HTTP client for the command line: one connection per command, without TLS.
+
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use callboard_network::discovery::{UNIX_SOCKET, api_authority};
+use http_body_util::{BodyExt, Full};
+use hyper::body::Incoming;
+use hyper::client::conn::http1::SendRequest;
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpStream, UnixStream};
+use tokio::task::JoinSet;
+
+/// Longest time to open a connection.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Most bytes of an answer that is read whole. Larger answers are streamed.
+const MAX_ANSWER: usize = 256 << 20;
+
+/// The address of a node's HTTP API.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ApiEndpoint {
+    /// `host:port`, or `unix:/path`.
+    pub authority: String,
+}
+
+impl ApiEndpoint {
+    /// Takes `http://host:port`, `host:port`, a bare port, or `unix:/path`.
+    pub fn parse(text: &str) -> anyhow::Result<Self> {
+        Ok(Self { authority: api_authority(text)? })
+    }
+
+    /// As a user writes it.
+    pub fn url(&self) -> String {
+        let scheme = if self.authority.starts_with(UNIX_SOCKET) { "" } else { "http://" };
+        format!("{scheme}{}", self.authority)
+    }
+
+    /// Opens a connection for several requests, one after the other.
+    pub async fn connect(&self) -> anyhow::Result<ApiConnection> {
+        let connect = async {
+            match self.authority.strip_prefix(UNIX_SOCKET) {
+                Some(path) => ApiConnection::begin("localhost", UnixStream::connect(path).await?).await,
+                None => ApiConnection::begin(&self.authority, TcpStream::connect(&self.authority).await?).await,
+            }
+        };
+        let connected = tokio::time::timeout(CONNECT_TIMEOUT, connect).await;
+        let connected = connected.unwrap_or_else(|_| Err(anyhow::anyhow!("no answer")));
+        connected.with_context(|| format!("cannot reach {}; does a node run there?", self.url()))
+    }
+
+    /// Sends one request; the answer's body is not read yet.
+    pub async fn send(&self, request: ApiRequest) -> anyhow::Result<ApiResponse> {
+        let mut connection = self.connect().await?;
+        let response = connection.send(request).await?;
+        Ok(ApiResponse { _driver: connection.driver, response })
+    }
+
+    /// Sends one request and reads the answer.
+    pub async fn ask(&self, request: ApiRequest) -> anyhow::Result<ApiAnswer> {
+        self.connect().await?.ask(request).await
+    }
+}
+
+/// A connection to an HTTP API. It ends when this is dropped.
+#[derive(Debug)]
+pub struct ApiConnection {
+    authority: String,
+    sender: SendRequest<Full<Bytes>>,
+    driver: JoinSet<()>,
+}
+
+impl ApiConnection {
+    async fn begin<S>(host: &str, stream: S) -> anyhow::Result<Self>
+    where
+        S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    {
+        let (sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+        let mut driver = JoinSet::new();
+        // If the connection fails, the request that uses it gets the error.
+        driver.spawn(async move { drop(connection.await) });
+        Ok(Self { authority: host.to_owned(), sender, driver })
+    }
+
+    async fn send(&mut self, request: ApiRequest) -> anyhow::Result<http::Response<Incoming>> {
+        let mut builder = http::Request::builder()
+            .method(request.method.as_str())
+            .uri(&request.path)
+            .header(http::header::HOST, &self.authority)
+            .header(http::header::USER_AGENT, concat!("callboard/", env!("CARGO_PKG_VERSION")));
+        for (name, value) in &request.headers {
+            builder = builder.header(name, value);
+        }
+        let request = builder.body(Full::new(request.body)).context("not a valid HTTP request")?;
+        let closed = || format!("http://{} closed the connection", self.authority);
+        self.sender.send_request(request).await.with_context(closed)
+    }
+
+    /// Sends one request and reads the answer.
+    pub async fn ask(&mut self, request: ApiRequest) -> anyhow::Result<ApiAnswer> {
+        let mut response = self.send(request).await?;
+        let status = response.status();
+        let body = http_body_util::Limited::new(response.body_mut(), MAX_ANSWER).collect().await;
+        let body = body.map_err(|error| anyhow::anyhow!("the answer broke off: {error}"))?.to_bytes();
+        Ok(ApiAnswer { status, body })
+    }
+}
+
+/// An answer whose body is still to be read, and the connection it comes over.
+#[derive(Debug)]
+pub struct ApiResponse {
+    pub response: http::Response<Incoming>,
+    /// Ends the connection when dropped.
+    _driver: JoinSet<()>,
+}
+
+#[derive(Debug, Clone, Default)]
+pub struct ApiRequest {
+    pub method: String,
+    /// Path and query.
+    pub path: String,
+    pub headers: Vec<(String, String)>,
+    pub body: Bytes,
+}
+
+impl ApiRequest {
+    pub fn get(path: impl Into<String>) -> Self {
+        Self { method: "GET".into(), path: path.into(), ..Self::default() }
+    }
+
+    /// With `dapr-api-token`, when there is one.
+    #[must_use]
+    pub fn api_token(mut self, token: Option<&str>) -> Self {
+        self.headers.extend(token.map(|token| ("dapr-api-token".to_owned(), token.to_owned())));
+        self
+    }
+
+    /// With the token of an operator, when there is one, and with the user's name for the node's log.
+    #[must_use]
+    pub fn token(mut self, token: Option<&str>) -> Self {
+        let user = std::env::var("USER").unwrap_or_else(|_| format!("uid-{}", rustix::process::getuid().as_raw()));
+        let pair = BASE64_STANDARD.encode(format!("{user}:{}", token.unwrap_or_default()));
+        self.headers.push(("authorization".to_owned(), format!("Basic {pair}")));
+        self
+    }
+}
+
+#[derive(Debug, Clone)]
+pub struct ApiAnswer {
+    pub status: http::StatusCode,
+    pub body: Bytes,
+}
+
+impl ApiAnswer {
+    pub fn text(&self) -> String {
+        String::from_utf8_lossy(&self.body).into_owned()
+    }
+
+    /// The body of a 2xx answer.
+    pub fn ok(self) -> anyhow::Result<Bytes> {
+        if self.status.is_success() {
+            return Ok(self.body);
+        }
+        let hint = match self.status {
+            http::StatusCode::UNAUTHORIZED => {
+                " (set CALLBOARD_OPERATOR_TOKEN to what `callboard token --operator` prints at a storage node)"
+            }
+            _ => "",
+        };
+        bail!("the node answered {}: {}{hint}", self.status, self.reason());
+    }
+
+    /// The message of an error of the API. Any other body is given as it is.
+    fn reason(&self) -> String {
+        let error: serde_json::Value = serde_json::from_slice(&self.body).unwrap_or_default();
+        match (error["errorCode"].as_str(), error["message"].as_str()) {
+            (Some(code), Some(message)) => crate::table::printable(&format!("{message} ({code})")),
+            _ => self.text().trim().to_owned(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_of_the_api_is_shown_as_text() {
+        let reason = |body: &'static str| ApiAnswer { status: http::StatusCode::NOT_FOUND, body: body.into() }.reason();
+        assert_eq!(reason(r#"{"errorCode":"ERR_X","message":"no\u001bsuch reminder"}"#), "no such reminder (ERR_X)");
+        assert_eq!([reason("[1]"), reason("plain\n")], ["[1]", "plain"]);
+    }
+}

@@ -1,0 +1,270 @@
+//! `import`: copies the state and reminders of data directories into a running cluster.
+//!
+//! ```text
+//!   foreign    Redis and JSON lines. The other parts are for directories
+//!   source     a directory that no node uses, and the copy of it that is opened
+//!   rows       its content, as requests
+//!   progress   which requests an interrupted import has done
+//! ```
+//!
+//! Several directories may have copies of the same partition, if their nodes were in one cluster. Only the latest copy
+//! is read. The others lack the latest writes and still have deleted values.
+//!
+//! An import restores data: what the cluster lacks is there again, even if it was deleted or has fired. So no import
+//! must do that twice by mistake. A directory is marked when all of it is imported, and an import that was interrupted
+//! continues where it was.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::fmt::Display;
+use std::io::Write;
+use std::path::PathBuf;
+
+use anyhow::Context;
+use callboard_actors::protocol::convert::encode_ops;
+use callboard_actors::protocol::load::LoadedActor;
+use callboard_base::clock;
+use callboard_base::tasks::ShutdownSignal;
+use callboard_engine::placement::bucket;
+use callboard_os::signals;
+use callboard_raft::PartitionReader;
+use callboard_types::{ClusterId, PartitionId, Timestamp};
+use clap::Args;
+pub use foreign::importable_rows;
+use progress::{ImportProgress, RequestDigest};
+use rows::{ImportBatch, batches};
+use serde_json::Value;
+use source::{ImportSource, StoreCopy};
+
+use super::loader::{ImportClient, LoadTotals, RoundSize};
+use super::operate::object;
+use super::progress_line::ProgressLine;
+use super::{ClientContext, NodeSelector};
+use crate::client::ApiRequest;
+
+mod foreign;
+mod progress;
+mod rows;
+mod source;
+
+#[derive(Debug, Args)]
+pub struct ImportArgs {
+    /// redis://HOST:PORT/DB, a file of JSON lines (- for standard input), or the data directories of the stopped nodes
+    /// of one cluster. It is not changed
+    #[arg(id = "dir", value_name = "SOURCE", required = true)]
+    directories: Vec<PathBuf>,
+    /// Replace what the cluster has under the same names; without this it is kept
+    #[arg(long)]
+    overwrite: bool,
+    #[command(flatten)]
+    foreign: foreign::ForeignArgs,
+    #[command(flatten)]
+    node: NodeSelector,
+}
+
+/// The running cluster, and the number of imported rows.
+struct ImportTarget<'a> {
+    client: ImportClient,
+    cluster: &'a str,
+    overwrite: bool,
+    /// When the import began, before all interruptions.
+    began: Timestamp,
+    /// `None` if its file cannot be written.
+    progress: Option<ImportProgress>,
+    totals: LoadTotals,
+}
+
+/// The actors of the next request.
+#[derive(Default)]
+struct ImportRound {
+    actors: Vec<LoadedActor>,
+    /// For each of them: what the list of the progress gets, and whether it counts as one more actor.
+    notes: Vec<(RequestDigest, bool)>,
+    size: RoundSize,
+}
+
+pub async fn run(context: ClientContext<'_>, args: ImportArgs, out: &mut impl Write) -> anyhow::Result<u8> {
+    let password = context.env.get("REDISCLI_AUTH");
+    if let Some(source) = foreign::ForeignSource::named(&args.directories, &args.foreign, password)? {
+        let mode = if args.overwrite { super::loader::LoadMode::Overwrite } else { super::loader::LoadMode::Keep };
+        return foreign::run(&context.at(args.node), source, args.foreign, mode, out).await;
+    }
+    let context = context.at(args.node);
+    let endpoint = context.endpoint()?;
+    let token = context.token();
+    let status = object(&endpoint.ask(ApiRequest::get("/cluster/v1/status").token(token)).await?.ok()?)?;
+    let cluster =
+        status.get("cluster").and_then(Value::as_str).context("the node has no cluster yet: try again soon")?;
+    let mut sources: BTreeMap<PathBuf, ImportSource> = BTreeMap::new();
+    for directory in &args.directories {
+        let path = directory.canonicalize().unwrap_or_else(|_| directory.clone());
+        if let Entry::Vacant(place) = sources.entry(path) {
+            place.insert(ImportSource::take(directory)?);
+        }
+    }
+    if !args.overwrite && sources.values().all(|source| source.is_imported(cluster)) {
+        writeln!(out, "The cluster has all of it already. --overwrite brings everything back as it was there.")?;
+        return Ok(0);
+    }
+    let now = clock::wall();
+    let progress = sources.values().next().and_then(|source| open_progress(source, now));
+    let began = progress.as_ref().map_or(now, |progress| progress.began);
+    let (client, totals) = (ImportClient::new(endpoint, token), LoadTotals::default());
+    let mut target = ImportTarget { client, cluster, overwrite: args.overwrite, began, progress, totals };
+    let mut copies = Vec::new();
+    let result = read_in(&mut target, sources.values(), &mut copies).await;
+    for copy in copies {
+        copy.close().await;
+    }
+    result?;
+    for source in sources.values() {
+        if let Err(error) = source.mark(cluster) {
+            print_note(format_args!(
+                "{} cannot be marked as imported: {error}. Nodes will keep logging that it can be imported. Another import \
+                 would bring back what the cluster has deleted since",
+                source.path.display()
+            ));
+        }
+    }
+    if let Some(Err(error)) = target.progress.map(ImportProgress::remove) {
+        print_note(format_args!("The list of what is imported cannot be removed: {error}"));
+    }
+    writeln!(out, "Read {}.\n", target.totals)?;
+    target.totals.print(out)?;
+    Ok(0)
+}
+
+fn open_progress(source: &ImportSource, now: Timestamp) -> Option<ImportProgress> {
+    match ImportProgress::open(&source.path, now) {
+        Ok(progress) => {
+            if progress.continues() {
+                let path = progress.path().display();
+                print_note(format_args!("Continuing the import that was interrupted. To begin again, remove {path}"));
+            }
+            Some(progress)
+        }
+        Err(error) => {
+            let path = source.path.display();
+            print_note(format_args!("If this import is interrupted, it cannot be continued: {path}: {error}"));
+            None
+        }
+    }
+}
+
+/// Opens a copy of each directory and imports the rows, until the user interrupts it.
+async fn read_in(
+    target: &mut ImportTarget<'_>,
+    sources: impl Iterator<Item = &ImportSource>,
+    copies: &mut Vec<StoreCopy>,
+) -> anyhow::Result<()> {
+    // From now on a signal does not end the process, so that the copies can be removed.
+    let shutdown = ShutdownSignal::default();
+    let _signals = signals::watch(&shutdown)?;
+    let mut latest = LatestCopies::default();
+    for source in sources {
+        let copy = source.open().await?;
+        latest.add(&copy, target.overwrite || !source.is_imported(target.cluster));
+        copies.push(copy);
+        anyhow::ensure!(!shutdown.graceful.is_cancelled(), "interrupted");
+    }
+    latest.print_missing();
+    let imported = tokio::select! {
+        biased;
+        () = shutdown.graceful.cancelled() => Err(anyhow::anyhow!("interrupted")),
+        imported = target.import(latest.readers()) => imported,
+    };
+    imported.with_context(|| format!("stopped after {}; run the same command again to continue", target.totals))
+}
+
+/// Prints to stderr. Errors are ignored.
+fn print_note(text: impl Display) {
+    let _ = writeln!(std::io::stderr(), "{text}");
+}
+
+/// The latest copy of each partition.
+#[derive(Default)]
+struct LatestCopies {
+    copies: BTreeMap<(ClusterId, PartitionId), (CopyPosition, PartitionReader, bool)>,
+    /// The number of partitions of each cluster.
+    partitions: BTreeMap<ClusterId, u32>,
+}
+
+/// How recent a copy is: the recovery generation of its cluster, and the revision of its last entry.
+type CopyPosition = (u64, u64);
+
+impl LatestCopies {
+    /// Adds the partitions of a copy. If `is_wanted` is false, its partitions are only compared with others and not
+    /// imported.
+    fn add(&mut self, copy: &StoreCopy, is_wanted: bool) {
+        let state = copy.cluster();
+        let cluster = state.cluster.unwrap_or(ClusterId(0));
+        self.partitions.insert(cluster, state.settings.as_ref().map_or(0, |settings| settings.partitions));
+        for partition in copy.partitions() {
+            let reader = partition.reader();
+            let position = (state.recovery_generation, reader.revision().unwrap_or_default());
+            let place = (cluster, partition.id());
+            if self.copies.get(&place).is_none_or(|(known, ..)| *known < position) {
+                self.copies.insert(place, (position, reader, is_wanted));
+            }
+        }
+    }
+
+    fn print_missing(&self) {
+        for (cluster, partitions) in &self.partitions {
+            let found = self.copies.keys().filter(|(of, _)| of == cluster).count();
+            if found < *partitions as usize {
+                print_note(format_args!(
+                    "Note: {found} of the {partitions} partitions of a cluster are there; the others are in the data \
+                     directories of its other nodes."
+                ));
+            }
+        }
+    }
+
+    fn readers(self) -> Vec<PartitionReader> {
+        self.copies.into_values().filter(|(.., is_wanted)| *is_wanted).map(|(_, reader, _)| reader).collect()
+    }
+}
+
+impl ImportTarget<'_> {
+    /// Sends the rows of all partitions that no earlier run has sent.
+    async fn import(&mut self, partitions: Vec<PartitionReader>) -> anyhow::Result<()> {
+        let revisions: Result<Vec<u64>, _> = partitions.iter().map(PartitionReader::revision).collect();
+        let highest = revisions.context("read the copy of the store")?.into_iter().max();
+        self.client.raise_revisions(highest.unwrap_or_default()).await?;
+        let (mut round, mut line, count) = (ImportRound::default(), ProgressLine::new(), partitions.len());
+        for (done, reader) in partitions.into_iter().enumerate() {
+            for batch in batches(reader, self.began) {
+                let ImportBatch { actor, is_first, ops } = batch.context("read the copy of the store")?;
+                // The time must be the same in each run, since the digest covers it.
+                let request = progress::digest(self.cluster, self.overwrite, &encode_ops(&actor, self.began, &ops));
+                if self.progress.as_ref().is_some_and(|progress| progress.has(request)) {
+                    continue;
+                }
+                ops.iter().for_each(|op| round.size.add(&actor, op));
+                round.notes.push((request, is_first && !bucket::is_of_buckets(&actor.namespace)));
+                round.actors.push(LoadedActor { actor, ops });
+                if round.size.is_full() {
+                    self.send(std::mem::take(&mut round)).await?;
+                    line.show("Importing", done as f64 / count as f64, &self.totals.to_string());
+                }
+            }
+        }
+        self.send(round).await
+    }
+
+    async fn send(&mut self, ImportRound { actors, notes, .. }: ImportRound) -> anyhow::Result<()> {
+        let (progress, mut counted) = (&mut self.progress, 0);
+        let committed = |at: usize| {
+            let (request, is_counted) = notes[at];
+            counted += u64::from(is_counted);
+            if let Some(Err(error)) = progress.as_mut().map(|progress| progress.add(request)) {
+                print_note(format_args!("If this import is interrupted, parts of it will be done again: {error}"));
+                *progress = None;
+            }
+        };
+        let sent = self.client.load(&actors, self.overwrite, &mut self.totals, committed).await;
+        self.totals.actors += counted;
+        sent
+    }
+}

@@ -1,0 +1,374 @@
+//! The two formats in which Dapr stores reminders. Both keep the request apart from its progress. The result is a
+//! reminder with only the firings that remain, so that none fires twice.
+//!
+//! - Up to Dapr 1.14 the state store has lists of reminders, as JSON or as protobuf, and a *track* for each reminder
+//!   that has fired.
+//! - Since Dapr 1.15 the etcd of the scheduler has a *job* for each reminder, and a *counter*.
+//!
+//! The field numbers are those of `dapr.proto.internals.v1.Reminder`, `dapr.proto.scheduler.v1.JobMetadata`, and of
+//! `stored.Job`, `stored.Counter` and `api.Job` of the library go-etcd-cron.
+
+use anyhow::{Context, anyhow, ensure};
+use bytes::Bytes;
+use callboard_app::jobs;
+use callboard_backup::{BackupRecord, time_text};
+use callboard_engine::parse::duration::{parse_go_duration, parse_period};
+use callboard_engine::parse::names;
+use callboard_engine::placement::bucket;
+use callboard_engine::reminder::StoredSchedule;
+use callboard_engine::reminder::job::{self, JobSchedule};
+use callboard_machine::partition::{ReminderSpec, StoredReminder};
+use callboard_types::{ActorKey, FailurePolicy, Timestamp};
+use prost::Message;
+use prost_types::Any;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::Value;
+use serde_json::value::RawValue;
+
+use super::line::instant;
+
+/// A list in protobuf begins with these bytes.
+const PROTOBUF: &[u8] = b"\0pb";
+
+/// How far a reminder has come. `last` is when its last firing was due.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DaprProgress {
+    /// `left` is `None` if the number of firings has no limit.
+    Track { last: Option<Timestamp>, left: Option<u64> },
+    /// `job` is the random id of the job that was counted.
+    Counter { last: Option<Timestamp>, fired: u64, job: u64 },
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct DaprTrackJson {
+    last_fired_time: String,
+    repetition_left: i64,
+    #[serde(rename = "Etag")]
+    _etag: Option<IgnoredAny>,
+}
+
+impl DaprProgress {
+    pub fn of_track(value: &[u8]) -> Option<Self> {
+        // serde would also read an array as a struct.
+        let object = value.starts_with(b"{").then_some(value)?;
+        let track: DaprTrackJson = serde_json::from_slice(object).ok()?;
+        let last = time_of_text(Some(track.last_fired_time)).ok()?;
+        Some(Self::Track { last, left: u64::try_from(track.repetition_left).ok() })
+    }
+
+    pub fn of_counter(value: &[u8]) -> Option<Self> {
+        let DaprCounterProto { job, count, last_trigger } = DaprCounterProto::decode(value).ok()?;
+        Some(Self::Counter { last: time_of_proto(last_trigger), fired: count.into(), job })
+    }
+}
+
+/// A reminder of the older kind.
+pub struct ListedReminder {
+    actor_type: String,
+    actor_id: String,
+    name: String,
+    data: Option<Bytes>,
+    period: String,
+    /// Dapr calls this the registered time.
+    first_due: Option<Timestamp>,
+    expires_at: Option<Timestamp>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct DaprReminderJson {
+    #[serde(rename = "actorID")]
+    actor_id: String,
+    actor_type: String,
+    name: String,
+    data: Option<Box<RawValue>>,
+    /// Some versions write `{}` for none.
+    #[serde(default)]
+    period: Value,
+    registered_time: Option<String>,
+    expiration_time: Option<String>,
+}
+
+/// Whether the value is meant as a list of reminders, even if one of them cannot be read.
+pub fn is_list(value: &[u8]) -> bool {
+    let has_reminders = |list: Option<Vec<Value>>| list.iter().flatten().all(|one| one.get("actorType").is_some());
+    value.starts_with(PROTOBUF) || serde_json::from_slice(value).is_ok_and(has_reminders)
+}
+
+pub fn list(value: &[u8]) -> anyhow::Result<Vec<ListedReminder>> {
+    if let Some(bytes) = value.strip_prefix(PROTOBUF) {
+        let listed = |one: DaprReminderProto| ListedReminder {
+            actor_type: one.actor_type,
+            actor_id: one.actor_id,
+            name: one.name,
+            data: Some(Bytes::from(one.data)).filter(|data| !data.is_empty()),
+            period: one.period,
+            first_due: time_of_proto(one.registered_time),
+            expires_at: time_of_proto(one.expiration_time),
+        };
+        return Ok(DaprListProto::decode(bytes)?.reminders.into_iter().map(listed).collect());
+    }
+    let listed = |one: DaprReminderJson| -> anyhow::Result<ListedReminder> {
+        Ok(ListedReminder {
+            actor_type: one.actor_type,
+            actor_id: one.actor_id,
+            name: one.name,
+            data: one.data.map(|json| Bytes::from(json.get().to_owned())),
+            period: one.period.as_str().unwrap_or_default().to_owned(),
+            first_due: time_of_text(one.registered_time)?,
+            expires_at: time_of_text(one.expiration_time)?,
+        })
+    };
+    serde_json::from_slice::<Option<Vec<DaprReminderJson>>>(value)?.into_iter().flatten().map(listed).collect()
+}
+
+impl ListedReminder {
+    /// The key of its track.
+    pub fn key(&self) -> String {
+        format!("{}||{}||{}", self.actor_type, self.actor_id, self.name)
+    }
+
+    /// `None`: no firing remains.
+    pub fn record(self, namespace: &str, progress: Option<&DaprProgress>) -> anyhow::Result<Option<BackupRecord>> {
+        let first = self.first_due.with_context(|| format!("the reminder {} has no time", self.key()))?;
+        let period = parse_period(&self.period).with_context(|| format!("the reminder {}", self.key()))?;
+        let period = period.filter(|period| !period.interval.is_zero() && !period.interval.is_negative());
+        // An earlier track is that of a reminder which this one has replaced. Tracks have whole seconds.
+        let fired = match progress {
+            Some(&DaprProgress::Track { last: Some(last), left }) if last.as_secs() >= first.as_secs() => {
+                Some((last, left))
+            }
+            Some(DaprProgress::Track { .. } | DaprProgress::Counter { .. }) | None => None,
+        };
+        let (due, left) = match (period, fired) {
+            (period, None) => (Some(first), period.and_then(|period| period.repeats)),
+            (Some(period), Some((last, left))) => (period.interval.after(last), period.repeats.and(left)),
+            (None, Some(_)) => (None, None),
+        };
+        let period = match (period, left, self.period.split_once('/')) {
+            (None, ..) => String::new(),
+            (Some(_), Some(left), Some((_, interval))) => format!("R{left}/{interval}"),
+            (Some(_), ..) => self.period.clone(),
+        };
+        let (expires_at, policy) = (self.expires_at, FailurePolicy::default());
+        let (due_time, ttl) = (String::new(), String::new());
+        let spec = ReminderSpec { data: self.data, due_time, period, ttl, repeats: left, expires_at, policy };
+        Ok(remaining(ActorKey::new(namespace, self.actor_type, self.actor_id), self.name, spec, due))
+    }
+}
+
+/// The reminder or job that the scheduler has under `key`, which is without its folder. `None`: no firing remains.
+pub fn of_scheduler(key: &str, value: &[u8], progress: Option<&DaprProgress>) -> anyhow::Result<Option<BackupRecord>> {
+    let stored = DaprStoredJobProto::decode(value)?;
+    let request = stored.request.context("the value has no job")?;
+    let DaprJobOwnerProto { app_id, namespace, target } =
+        DaprJobOwnerProto::decode(request.metadata.context("the job has no metadata")?.value.as_slice())?;
+    // A counter with another id is that of a job which this one has replaced.
+    let (last, fired) = match progress {
+        Some(&DaprProgress::Counter { last, fired, job }) if job == stored.id => (last, fired),
+        Some(DaprProgress::Counter { .. } | DaprProgress::Track { .. }) | None => (None, 0),
+    };
+    let schedule = request.schedule.unwrap_or_default();
+    let total = if schedule.is_empty() { Some(1) } else { request.repeats.map(u64::from) };
+    let repeats = total.map(|total| total.saturating_sub(fired));
+    let due = match (last, time_of_proto(stored.due_time)) {
+        _ if repeats == Some(0) => return Ok(None),
+        (None, Some(due)) => due,
+        (last, _) => {
+            let from = last.or(time_of_proto(stored.start)).context("the job has no time")?;
+            JobSchedule::new("", &schedule, None, "", from)?.plan().due
+        }
+    };
+    let name_after = |owner: String| key.strip_prefix(owner.as_str()).context("the key is not that of its job");
+    let (actor, name, period, data) = match target.and_then(|target| target.actor) {
+        Some(DaprActorProto { id, actor_type }) => {
+            let name = name_after(format!("actorreminder||{namespace}||{actor_type}||{id}||"))?;
+            let data = request.payload.map(reminder_data).transpose()?.filter(|data| !data.is_empty());
+            (ActorKey::new(namespace, actor_type, id), name, period_of(&schedule, repeats)?, data)
+        }
+        None => {
+            let name = name_after(format!("app||{namespace}||{app_id}||"))?;
+            (job::key_of(&namespace, &app_id, name), name, schedule, request.payload.as_ref().map(jobs::store))
+        }
+    };
+    let (expires_at, policy) = (time_of_proto(stored.expiration), policy_of(request.failure_policy));
+    let spec = ReminderSpec { data, due_time: String::new(), period, ttl: String::new(), repeats, expires_at, policy };
+    Ok(remaining(actor, name.to_owned(), spec, Some(due)))
+}
+
+/// The period of a reminder whose schedule is `@every 1m30s`.
+fn period_of(schedule: &str, repeats: Option<u64>) -> anyhow::Result<String> {
+    let length = schedule.strip_prefix("@every ").unwrap_or(schedule);
+    let Some(repeats) = repeats.filter(|_| !length.is_empty()) else { return Ok(length.to_owned()) };
+    let length = parse_go_duration(length)?;
+    Ok(match length.subsec_micros() {
+        0 => format!("R{repeats}/PT{}S", length.as_secs()),
+        micros => format!("R{repeats}/PT{}.{micros:06}S", length.as_secs()),
+    })
+}
+
+/// The JSON text of a reminder is in a `BytesValue`.
+fn reminder_data(payload: Any) -> anyhow::Result<Bytes> {
+    let is_bytes = payload.type_url.ends_with("/google.protobuf.BytesValue") || payload.value.is_empty();
+    ensure!(is_bytes, "the data of the reminder is a {}", payload.type_url);
+    Ok(Vec::<u8>::decode(payload.value.as_slice())?.into())
+}
+
+fn policy_of(policy: Option<DaprPolicyProto>) -> FailurePolicy {
+    match policy {
+        Some(DaprPolicyProto { constant: Some(DaprRetriesProto { interval, max_retries }), .. }) => {
+            let micros = interval.map_or(0, |interval| micros_of(interval.seconds, interval.nanos));
+            FailurePolicy::Constant { interval_micros: u64::try_from(micros).unwrap_or(0), max_retries }
+        }
+        Some(DaprPolicyProto { one_attempt: Some(_), .. }) => FailurePolicy::Drop,
+        Some(DaprPolicyProto { .. }) | None => FailurePolicy::default(),
+    }
+}
+
+/// The record of a reminder whose next firing is at `due`. `None`: no firing remains.
+fn remaining(actor: ActorKey, name: String, spec: ReminderSpec, due: Option<Timestamp>) -> Option<BackupRecord> {
+    let due = due.filter(|due| spec.repeats != Some(0) && spec.expires_at.is_none_or(|end| *due <= end))?;
+    // A reminder that fires once may have no end.
+    let spec = ReminderSpec { expires_at: spec.expires_at.filter(|_| !spec.period.is_empty()), ..spec };
+    let reminder =
+        StoredReminder { spec, reminder_version: 0, occurrence: 1, due, registered: due, dropped: 0, skipped: 0 };
+    Some(BackupRecord::Reminder { actor, name, reminder })
+}
+
+/// Checks that an owner can fire the reminder, and sets the number of its firings from its period.
+pub fn complete(actor: &ActorKey, name: &str, reminder: &mut StoredReminder) -> anyhow::Result<()> {
+    ensure!(!bucket::is_of_buckets(&actor.namespace), "a state store has no reminders");
+    names::check_reminder_name(name)?;
+    let spec = &mut reminder.spec;
+    ensure!(spec.ttl.is_empty() || spec.expires_at.is_some(), "give the end of the reminder as expiresAt");
+    let is_json = |data: &Bytes| serde_json::from_slice::<IgnoredAny>(data).is_ok();
+    ensure!(spec.data.as_ref().is_none_or(is_json), "the data of the reminder {name} is not JSON");
+    let (due, end) = (time_text(reminder.due), spec.expires_at.map(time_text).unwrap_or_default());
+    let texts = (due.as_str(), spec.period.as_str(), end.as_str());
+    let schedule = StoredSchedule::read(&actor.actor_type, texts, spec.repeats, reminder.due);
+    let repeats = schedule.map_err(|why| anyhow!("the reminder {name}: {why}"))?.plan().repeats;
+    ensure!(spec.repeats.is_none() || spec.repeats == repeats, "give the number of firings in the period: R3/PT1H");
+    spec.repeats = repeats;
+    Ok(())
+}
+
+/// Go writes a missing time as the year 1.
+fn time_of_text(text: Option<String>) -> anyhow::Result<Option<Timestamp>> {
+    let at = text.as_deref().filter(|text| !text.is_empty()).map(instant).transpose()?;
+    Ok(at.filter(|at| at.as_micros() >= 0))
+}
+
+fn time_of_proto(at: Option<prost_types::Timestamp>) -> Option<Timestamp> {
+    at.filter(|at| at.seconds >= 0).map(|at| Timestamp::from_micros(micros_of(at.seconds, at.nanos)))
+}
+
+fn micros_of(seconds: i64, nanos: i32) -> i64 {
+    seconds.saturating_mul(1_000_000).saturating_add(i64::from(nanos / 1_000))
+}
+
+#[derive(Message)]
+struct DaprListProto {
+    #[prost(message, repeated, tag = "1")]
+    reminders: Vec<DaprReminderProto>,
+}
+
+#[derive(Message)]
+struct DaprReminderProto {
+    #[prost(string, tag = "1")]
+    actor_id: String,
+    #[prost(string, tag = "2")]
+    actor_type: String,
+    #[prost(string, tag = "3")]
+    name: String,
+    #[prost(bytes = "vec", tag = "4")]
+    data: Vec<u8>,
+    #[prost(string, tag = "5")]
+    period: String,
+    #[prost(message, optional, tag = "6")]
+    registered_time: Option<prost_types::Timestamp>,
+    #[prost(message, optional, tag = "8")]
+    expiration_time: Option<prost_types::Timestamp>,
+}
+
+#[derive(Message)]
+struct DaprStoredJobProto {
+    #[prost(uint64, tag = "1")]
+    id: u64,
+    /// The job does not fire at this time, but one period later.
+    #[prost(message, optional, tag = "2")]
+    start: Option<prost_types::Timestamp>,
+    #[prost(message, optional, tag = "3")]
+    due_time: Option<prost_types::Timestamp>,
+    #[prost(message, optional, tag = "4")]
+    expiration: Option<prost_types::Timestamp>,
+    #[prost(message, optional, tag = "5")]
+    request: Option<DaprJobProto>,
+}
+
+#[derive(Message)]
+struct DaprJobProto {
+    #[prost(string, optional, tag = "1")]
+    schedule: Option<String>,
+    #[prost(uint32, optional, tag = "4")]
+    repeats: Option<u32>,
+    #[prost(message, optional, tag = "5")]
+    metadata: Option<Any>,
+    #[prost(message, optional, tag = "6")]
+    payload: Option<Any>,
+    #[prost(message, optional, tag = "7")]
+    failure_policy: Option<DaprPolicyProto>,
+}
+
+#[derive(Message)]
+struct DaprPolicyProto {
+    /// An empty message.
+    #[prost(bytes = "vec", optional, tag = "1")]
+    one_attempt: Option<Vec<u8>>,
+    #[prost(message, optional, tag = "2")]
+    constant: Option<DaprRetriesProto>,
+}
+
+#[derive(Message)]
+struct DaprRetriesProto {
+    #[prost(message, optional, tag = "1")]
+    interval: Option<prost_types::Duration>,
+    #[prost(uint32, optional, tag = "2")]
+    max_retries: Option<u32>,
+}
+
+#[derive(Message)]
+struct DaprJobOwnerProto {
+    #[prost(string, tag = "1")]
+    app_id: String,
+    #[prost(string, tag = "2")]
+    namespace: String,
+    #[prost(message, optional, tag = "3")]
+    target: Option<DaprTargetProto>,
+}
+
+#[derive(Message)]
+struct DaprTargetProto {
+    /// `None` for a job of an app.
+    #[prost(message, optional, tag = "2")]
+    actor: Option<DaprActorProto>,
+}
+
+#[derive(Message)]
+struct DaprActorProto {
+    #[prost(string, tag = "1")]
+    id: String,
+    #[prost(string, tag = "2")]
+    actor_type: String,
+}
+
+#[derive(Message)]
+struct DaprCounterProto {
+    #[prost(uint64, tag = "1")]
+    job: u64,
+    #[prost(uint32, tag = "2")]
+    count: u32,
+    #[prost(message, optional, tag = "3")]
+    last_trigger: Option<prost_types::Timestamp>,
+}

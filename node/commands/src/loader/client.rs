@@ -1,0 +1,123 @@
+//! Sends rows to a node, and repeats each request until the cluster has taken it.
+
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use bytes::Bytes;
+use callboard_actors::protocol::ImportedRows;
+use callboard_actors::protocol::load::{BatchOutcome, LoadedActor, encode_actors};
+use callboard_base::clock;
+use futures_util::{StreamExt, stream};
+use http::StatusCode;
+use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
+
+use super::totals::LoadTotals;
+use crate::client::{ApiAnswer, ApiConnection, ApiEndpoint, ApiRequest};
+
+/// Requests for single actors at a time.
+const AT_ONCE: usize = 8;
+/// How long a request is repeated. Its actor may be in a turn, or its partition may have no owner at the moment.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+/// How long one answer may take. A node gives up before that.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// The cluster API of one node.
+pub struct ImportClient {
+    endpoint: ApiEndpoint,
+    token: Option<String>,
+    /// The run of the restore that sends the rows. `None`: an import does.
+    pub run: Option<u64>,
+    /// At most [`AT_ONCE`].
+    idle: Mutex<Vec<ApiConnection>>,
+}
+
+impl ImportClient {
+    pub fn new(endpoint: ApiEndpoint, token: Option<&str>) -> Self {
+        Self { endpoint, token: token.map(str::to_owned), run: None, idle: Mutex::default() }
+    }
+
+    /// Sends all actors in one request, and then each alone that the node has left out. `committed` gets the position
+    /// of an actor as soon as the cluster has its rows.
+    pub async fn load(
+        &self,
+        actors: &[LoadedActor],
+        overwrite: bool,
+        totals: &mut LoadTotals,
+        mut committed: impl FnMut(usize),
+    ) -> anyhow::Result<()> {
+        if actors.is_empty() {
+            return Ok(());
+        }
+        let answer =
+            self.ask("POST", &format!("import/batch?{}", self.terms(overwrite)), encode_actors(actors)).await?;
+        // A node of version 0.1 takes no batches.
+        let is_old = answer.status == StatusCode::NOT_FOUND;
+        let mut outcome = if is_old { BatchOutcome::leaving(actors.len()) } else { parsed(answer)? };
+        totals.of_actors += outcome.of_actors;
+        totals.of_stores += outcome.of_stores;
+        outcome.left.sort_unstable();
+        let (left, done): (Vec<_>, Vec<_>) = (0..actors.len()).partition(|at| outcome.left.binary_search(at).is_ok());
+        done.into_iter().for_each(&mut committed);
+        let alone = left.into_iter().map(|at| async move { (at, self.load_one(&actors[at], overwrite).await) });
+        let mut answers = stream::iter(alone).buffer_unordered(AT_ONCE);
+        while let Some((at, rows)) = answers.next().await {
+            let actor = &actors[at].actor;
+            totals.count(actor, rows.with_context(|| format!("import {actor}"))?);
+            committed(at);
+        }
+        Ok(())
+    }
+
+    /// Makes all later ETags and tokens higher than those of a source whose highest known revision is `known`.
+    pub async fn raise_revisions(&self, known: u64) -> anyhow::Result<()> {
+        let answer = self.ask("PUT", "import/floor", known.to_string().into()).await?;
+        answer.ok().map(drop).context("raise the revisions")
+    }
+
+    async fn load_one(&self, one: &LoadedActor, overwrite: bool) -> anyhow::Result<ImportedRows> {
+        parsed(self.ask("POST", &format!("import?{}", self.terms(overwrite)), one.encode()).await?)
+    }
+
+    fn terms(&self, overwrite: bool) -> String {
+        let run = self.run.map(|run| format!("&run={run}")).unwrap_or_default();
+        format!("overwrite={overwrite}{run}")
+    }
+
+    /// Sends a request to `path` below `/cluster/v1/`, and repeats it while it may succeed in a moment.
+    pub async fn ask(&self, method: &str, path: &str, body: Bytes) -> anyhow::Result<ApiAnswer> {
+        let give_up = clock::monotonic().saturating_add(RETRY_TIMEOUT);
+        let path = format!("/cluster/v1/{path}");
+        let request = ApiRequest { method: method.to_owned(), body, ..ApiRequest::get(path) };
+        let request = request.token(self.token.as_deref());
+        loop {
+            let idle = self.idle.lock().pop();
+            let mut connection = match idle {
+                Some(open) => open,
+                None => self.endpoint.connect().await?,
+            };
+            let answer = tokio::time::timeout(ANSWER_TIMEOUT, connection.ask(request.clone())).await;
+            let answer = answer.unwrap_or_else(|_| Err(anyhow!("{} does not answer", self.endpoint.url())));
+            // An error may succeed, too: the node may have closed an idle connection.
+            let is_final = answer.as_ref().is_ok_and(|answer| !may_succeed_later(answer.status));
+            if is_final {
+                self.idle.lock().push(connection);
+            }
+            if is_final || clock::monotonic() >= give_up {
+                return answer;
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+}
+
+/// The JSON of a successful answer.
+pub fn parsed<T: DeserializeOwned>(answer: ApiAnswer) -> anyhow::Result<T> {
+    serde_json::from_slice(&answer.ok()?).context("the node's answer is not understood")
+}
+
+/// Whether the same request may succeed in a moment.
+fn may_succeed_later(status: StatusCode) -> bool {
+    status == StatusCode::CONFLICT || status == StatusCode::TOO_MANY_REQUESTS || status.is_server_error()
+}

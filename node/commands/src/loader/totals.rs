@@ -1,0 +1,60 @@
+//! Counts the rows that a cluster has taken, and shows them to the user.
+
+use std::fmt::{self, Display};
+use std::io::{self, Write};
+
+use callboard_actors::protocol::{ImportCounts, ImportedRows};
+use callboard_engine::placement::bucket;
+use callboard_types::ActorKey;
+
+use crate::table;
+
+#[derive(Debug, Default, Clone, Copy)]
+pub struct LoadTotals {
+    /// An actor counts several times if its rows were not adjacent.
+    pub actors: u64,
+    pub of_actors: ImportedRows,
+    pub of_stores: ImportedRows,
+    /// Rows of the registry group.
+    pub registry: u64,
+}
+
+impl LoadTotals {
+    /// Counts the rows of an actor or bucket.
+    pub fn count(&mut self, actor: &ActorKey, rows: ImportedRows) {
+        if bucket::is_of_buckets(&actor.namespace) {
+            self.of_stores += rows;
+        } else {
+            self.of_actors += rows;
+        }
+    }
+
+    /// Prints a table of what has become of the rows.
+    pub fn print(&self, out: &mut impl Write) -> io::Result<()> {
+        let row = |name: &str, fates: ImportCounts| {
+            let numbers = [fates.written, fates.same, fates.kept].map(|number| number.to_string());
+            std::iter::once(name.to_owned()).chain(numbers).collect()
+        };
+        let (actors, stores) = (self.of_actors, self.of_stores);
+        let rows = [
+            row("keys of actors", actors.state),
+            row("reminders", actors.reminders),
+            row("keys of stores", stores.state),
+        ];
+        table::print(out, &["", "BROUGHT IN", "THERE ALREADY", "KEPT"], &rows)?;
+        if actors.state.kept + actors.reminders.kept + stores.state.kept > 0 {
+            writeln!(
+                out,
+                "\nThe cluster has something else under the names of those it kept. --overwrite replaces it."
+            )?;
+        }
+        Ok(())
+    }
+}
+
+impl Display for LoadTotals {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ImportCounts { written, kept, same } = self.of_stores.state;
+        write!(f, "{} actors and {} keys of state stores", self.actors, written + kept + same)
+    }
+}

@@ -1,0 +1,237 @@
+//! `list`, `logs` and `stop`: commands that use the registry of this machine's nodes.
+
+use std::fs::File;
+use std::io::Write;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail};
+use callboard_network::discovery::RunningNode;
+use callboard_os::port_holder;
+use callboard_os::program_name::ProgramName;
+use chrono::{DateTime, Local};
+use clap::error::ErrorKind;
+use clap::{Args, ValueEnum};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
+
+use super::{ClientContext, known, table};
+
+/// How long `stop` waits for a node to drain. The node continues to drain after that.
+const STOP_WAIT: Duration = Duration::from_secs(30);
+/// How often `stop` checks whether the node has ended.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+#[derive(Debug, Args)]
+pub struct StopArgs {
+    /// Id of the app; repeatable
+    #[arg(long = "app-id", short, value_name = "ID")]
+    app_ids: Vec<String>,
+    /// Ids of the apps to stop, as with --app-id
+    #[arg(value_name = "ID")]
+    ids: Vec<String>,
+    /// All apps of a multi-app run file
+    #[arg(long, short = 'f', value_name = "FILE")]
+    run_file: Option<String>,
+}
+
+impl StopArgs {
+    /// Adds the apps of the other two arguments to `app_ids`.
+    pub fn collect_app_ids(
+        &mut self,
+        app_ids_of: impl Fn(&std::path::Path) -> anyhow::Result<Vec<String>>,
+    ) -> Result<(), clap::Error> {
+        self.app_ids.append(&mut self.ids);
+        if let Some(file) = self.run_file.take() {
+            let unread = |error| clap::Error::raw(ErrorKind::Io, format!("--run-file {file}: {error:#}\n"));
+            self.app_ids.extend(app_ids_of(file.as_ref()).map_err(unread)?);
+        }
+        if self.app_ids.is_empty() {
+            let missing = "--app-id: missing: say which app to stop\n";
+            return Err(clap::Error::raw(ErrorKind::MissingRequiredArgument, missing));
+        }
+        Ok(())
+    }
+}
+
+#[derive(Debug, Args)]
+pub struct ListArgs {
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    #[arg(long, short, value_name = "FORM", default_value = "table", hide = true)]
+    output: ListForm,
+}
+
+/// How `list` prints the nodes. These are the forms of `dapr list`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum ListForm {
+    Table,
+    Json,
+    Yaml,
+}
+
+/// The columns of `callboard list`: their titles and fields.
+const COLUMNS: &[(&str, &str)] = &[
+    ("APP ID", "appId"),
+    ("HTTP PORT", "httpPort"),
+    ("GRPC PORT", "grpcPort"),
+    ("APP PORT", "appPort"),
+    ("COMMAND", "command"),
+    ("AGE", "age"),
+    ("PID", "daprdPid"),
+    ("NODE", "nodeName"),
+    ("CLUSTER", "cluster"),
+];
+/// The columns of `dapr list`, in Dapr's order. Scripts read them.
+const DAPR_COLUMNS: &[(&str, &str)] = &[
+    ("APP ID", "appId"),
+    ("HTTP PORT", "httpPort"),
+    ("GRPC PORT", "grpcPort"),
+    ("APP PORT", "appPort"),
+    ("COMMAND", "command"),
+    ("AGE", "age"),
+    ("CREATED", "created"),
+    ("DAPRD PID", "daprdPid"),
+    ("CLI PID", "cliPid"),
+    ("APP PID", "appPid"),
+    ("RUN TEMPLATE PATH", "runTemplatePath"),
+    ("APP LOG PATH", "appLogPath"),
+    ("DAPRD LOG PATH", "daprdLogPath"),
+];
+
+pub fn list(context: &ClientContext<'_>, args: &ListArgs, out: &mut impl Write) -> anyhow::Result<u8> {
+    let rows: Vec<_> = context.registry.running().iter().map(as_json).collect();
+    let (columns, none) = match context.program {
+        ProgramName::Callboard => (COLUMNS, "No nodes run here."),
+        ProgramName::Dapr | ProgramName::Daprd => (DAPR_COLUMNS, "No Dapr instances found."),
+    };
+    let form = if args.json && args.output == ListForm::Table { ListForm::Json } else { args.output };
+    match form {
+        ListForm::Json => writeln!(out, "{}", serde_json::to_string_pretty(&rows)?)?,
+        ListForm::Yaml => write!(out, "{}", serde_yaml_ng::to_string(&rows)?)?,
+        ListForm::Table if rows.is_empty() => writeln!(out, "{none}")?,
+        ListForm::Table => {
+            let titles: Vec<_> = columns.iter().map(|(title, _)| *title).collect();
+            let cells = |row: &Value| -> Vec<String> {
+                columns.iter().map(|(_, field)| table::cell(row.get(*field))).collect()
+            };
+            let rows: Vec<_> = rows.iter().map(cells).collect();
+            table::print(out, &titles, &rows)?;
+        }
+    }
+    Ok(0)
+}
+
+/// The fields of `dapr list -o json`, and some more.
+fn as_json(entry: &RunningNode) -> Value {
+    let shown = |path: Option<&PathBuf>| path.map(|path| path.display().to_string()).unwrap_or_default();
+    // Between a program and the one that has started it, there is a supervisor.
+    let app = port_holder::children(entry.pid).flat_map(port_holder::children).next();
+    let launcher = entry.template.as_ref().and_then(|_| port_holder::parent(port_holder::parent(entry.pid)?));
+    json!({
+        "appId": entry.app_id,
+        "httpPort": entry.http_port,
+        "grpcPort": entry.grpc_port,
+        "appPort": entry.app_port.unwrap_or(0),
+        "metricsEnabled": entry.metrics_port.is_some(),
+        "command": entry.command,
+        "age": age(entry.created),
+        "created": local_time(entry.created),
+        "daprdPid": entry.pid,
+        "cliPid": launcher.unwrap_or(entry.pid),
+        "appPid": app.unwrap_or(0),
+        "maxRequestBodySize": entry.max_body,
+        "httpReadBufferSize": entry.read_buffer,
+        "runTemplatePath": shown(entry.template.as_ref().map(|template| &template.path)),
+        "appLogPath": shown(entry.app_log.as_ref()),
+        "daprdLogPath": shown(entry.node_log.as_ref()),
+        "runTemplateName": entry.template.as_ref().map(|template| &*template.name).unwrap_or_default(),
+        "metricsPort": entry.metrics_port,
+        "internalGrpcPort": entry.peer_port,
+        "nodeName": entry.node_name,
+        "namespace": entry.namespace,
+        "cluster": entry.cluster,
+        "dataDir": entry.data_dir,
+    })
+}
+
+/// A time of this machine's clock, in the unusual form that Dapr's launcher prints.
+fn local_time(seconds: u64) -> String {
+    let at = i64::try_from(seconds).ok().and_then(|seconds| DateTime::from_timestamp(seconds, 0)).unwrap_or_default();
+    at.with_timezone(&Local).format("%Y-%m-%d %H:%M.%S").to_string()
+}
+
+/// `45s`, `12m`, `3h`, `2d`.
+fn age(created: u64) -> String {
+    let seconds = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().saturating_sub(created);
+    match seconds {
+        0..60 => format!("{seconds}s"),
+        60..3_600 => format!("{}m", seconds / 60),
+        3_600..86_400 => format!("{}h", seconds / 3_600),
+        86_400.. => format!("{}d", seconds / 86_400),
+    }
+}
+
+/// Prints the log file of a running app. If there is none, the error says where its output goes.
+pub fn logs(context: &ClientContext<'_>, app_id: &str, out: &mut impl Write) -> anyhow::Result<u8> {
+    let running = context.registry.running();
+    let Some(entry) = running.iter().rev().find(|entry| entry.app_id == app_id) else {
+        let known = known(&running);
+        bail!("no node of app {app_id} runs here{known}; `run -f` keeps logs in .dapr/logs of each app's folder");
+    };
+    let Some(path) = &entry.app_log else {
+        let pid = entry.pid;
+        let output = std::fs::read_link(format!("/proc/{pid}/fd/1"));
+        let output = output.map_or_else(|_| "where it was started".to_owned(), |path| format!("to {}", path.display()));
+        bail!("app {app_id} has no log file: its output goes {output} (process {pid}); `run -f` keeps log files");
+    };
+    let mut file = File::open(path).with_context(|| format!("the log {}", path.display()))?;
+    std::io::copy(&mut file, out)?;
+    Ok(0)
+}
+
+/// Stops the nodes and waits until they have ended. Returns 1 if one of them does not end, or none runs.
+pub async fn stop(context: &ClientContext<'_>, args: &StopArgs, out: &mut impl Write) -> anyhow::Result<u8> {
+    let running = context.registry.running();
+    let (mut failed, mut found) = (0, 0);
+    for app_id in &args.app_ids {
+        let mut stopped = 0;
+        for entry in running.iter().filter(|entry| entry.app_id == *app_id) {
+            match stop_one(entry).await {
+                Ok(()) => stopped += 1,
+                Err(error) => {
+                    writeln!(out, "failed to stop app id {app_id}: {error}")?;
+                    failed = 1;
+                }
+            }
+        }
+        found += stopped;
+        if stopped > 0 {
+            writeln!(out, "✅  app stopped successfully: {app_id}")?;
+        } else if failed == 0 {
+            writeln!(out, "failed to stop app id {app_id}: couldn't find app id {app_id}{}", known(&running))?;
+        }
+    }
+    // Of several apps, some may have ended by themselves.
+    Ok(if found == 0 { 1 } else { failed })
+}
+
+/// Whether the node's process still runs. Its pid may belong to another process by now.
+fn is_running(entry: &RunningNode) -> bool {
+    port_holder::started(entry.pid) == Some(entry.started_ticks)
+}
+
+async fn stop_one(entry: &RunningNode) -> anyhow::Result<()> {
+    let pid = i32::try_from(entry.pid).ok().and_then(Pid::from_raw);
+    let Some(pid) = pid.filter(|_| is_running(entry)) else { return Ok(()) };
+    kill_process(pid, Signal::TERM)?;
+    let asked = Instant::now();
+    while is_running(entry) {
+        if asked.elapsed() > STOP_WAIT {
+            bail!("process {} still drains after {} s", entry.pid, STOP_WAIT.as_secs());
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}

@@ -1,0 +1,323 @@
+//! `proxies`: deploys API proxies, and shows what they do.
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+use std::sync::Arc;
+
+use anyhow::{anyhow, bail};
+use callboard_ingress_core::bundle::{BundleKind, ProblemList};
+use callboard_ingress_core::flow::compile;
+use callboard_ingress_core::routing::ProxyTable;
+use callboard_ingress_server::deployments::{USUAL_ENVIRONMENT, caller_of, shared_flows};
+use callboard_ingress_server::sources::{BundleSource, bundles_below, read_bundle, read_environment};
+use clap::{Args, Subcommand};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::Value;
+
+use super::{ClientContext, NodeSelector, OutputForm, ReportArgs, table};
+use crate::client::{ApiAnswer, ApiRequest};
+
+#[derive(Debug, Subcommand)]
+pub enum ProxyCommand {
+    /// List what a node serves
+    List(ReportArgs),
+    /// Deploy a bundle of a proxy or a shared flow on all nodes
+    Deploy {
+        /// Its folder, or a zip; with --revision its name
+        #[arg(value_name = "PATH", value_parser = PathBuf::from_str)]
+        bundle: PathBuf,
+        /// Deploy this earlier revision again
+        #[arg(long, value_name = "N")]
+        revision: Option<u32>,
+        #[command(flatten)]
+        to: DeploymentArgs,
+    },
+    /// Serve a proxy no longer
+    Undeploy {
+        /// Name of the proxy
+        name: String,
+        #[command(flatten)]
+        from: DeploymentArgs,
+    },
+    /// Look for mistakes in bundles, without a node
+    Check {
+        /// Bundles as folders or zips, or folders that have bundles below them
+        #[arg(value_name = "PATH", required = true, value_parser = PathBuf::from_str)]
+        bundles: Vec<PathBuf>,
+        /// The environment file to use
+        #[arg(long, value_name = "FILE", value_parser = PathBuf::from_str)]
+        environment: Option<PathBuf>,
+    },
+    /// Show the steps of the next request that a node gets for a proxy
+    Trace {
+        /// Name of the proxy
+        name: String,
+        /// How long to wait for a request
+        #[arg(long, value_name = "SECONDS", default_value_t = 30)]
+        wait: u64,
+        #[command(flatten)]
+        report: ReportArgs,
+    },
+    /// Replace the cluster's environment file: target servers, keys, maps
+    Environment {
+        #[arg(value_parser = PathBuf::from_str)]
+        file: PathBuf,
+        #[command(flatten)]
+        node: NodeSelector,
+    },
+}
+
+/// Where a bundle is deployed.
+#[derive(Debug, Args)]
+pub struct DeploymentArgs {
+    /// The environment in which it is deployed [default: that of the node]
+    #[arg(long, short, value_name = "NAME")]
+    env: Option<String>,
+    #[command(flatten)]
+    node: NodeSelector,
+}
+
+pub async fn run(context: ClientContext<'_>, command: ProxyCommand, out: &mut impl Write) -> anyhow::Result<u8> {
+    match command {
+        ProxyCommand::List(report) => list(&context.at(report.node), report.form, out).await,
+        ProxyCommand::Deploy { bundle, revision, to } => {
+            let context = &context.at(to.node);
+            let place = place_of(context, to.env).await?;
+            match revision {
+                Some(revision) => {
+                    let name = bundle.display().to_string();
+                    let deployed = deploy_revision(context, "apis", (&name, revision), &place).await;
+                    if deployed.is_err() {
+                        deploy_revision(context, "sharedflows", (&name, revision), &place).await.or(deployed)?;
+                    }
+                    writeln!(out, "Revision {revision} of {name} is deployed in {place}")?;
+                    Ok(0)
+                }
+                None => deploy(context, &bundle, &place, out).await,
+            }
+        }
+        ProxyCommand::Undeploy { name, from } => {
+            let context = &context.at(from.node);
+            let place = place_of(context, from.env).await?;
+            let path = |kind| format!("/v1/o/callboard/e/{}/{kind}/{}/deployments", encode(&place), encode(&name));
+            if ask(context, "DELETE", path("apis"), Vec::new()).await.is_err() {
+                ask(context, "DELETE", path("sharedflows"), Vec::new()).await?;
+            }
+            writeln!(out, "{name} is not served any more")?;
+            Ok(0)
+        }
+        ProxyCommand::Check { bundles, environment } => check(&bundles, environment.as_deref(), out),
+        ProxyCommand::Trace { name, wait, report } => {
+            trace(&context.at(report.node), &name, wait, report.form, out).await
+        }
+        ProxyCommand::Environment { file, node } => {
+            // The cluster gets the texts of certificates and keys, not the names of files on this machine.
+            // `{file: PATH}` and `{env: NAME}` stay as they are: each ingress reads them itself.
+            let environment = read_environment(Some(&file)).map_err(anyhow::Error::msg)?;
+            let text = serde_json::to_vec_pretty(&environment.settings)?;
+            ask(&context.at(node), "PUT", "/cluster/v1/environment".to_owned(), text).await?;
+            writeln!(out, "The cluster has the environment of {}", file.display())?;
+            Ok(0)
+        }
+    }
+}
+
+fn shown(value: &Value) -> String {
+    table::cell(Some(value))
+}
+
+fn encode(text: &str) -> String {
+    utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
+}
+
+async fn ask(context: &ClientContext<'_>, method: &str, path: String, body: Vec<u8>) -> anyhow::Result<ApiAnswer> {
+    let request = ApiRequest { method: method.to_owned(), path, headers: Vec::new(), body: body.into() };
+    let answer = context.endpoint()?.ask(request.token(context.token())).await?;
+    if answer.status.is_success() {
+        return Ok(answer);
+    }
+    let message = serde_json::from_slice::<Value>(&answer.body).ok();
+    let message = message.and_then(|body| body.get("message")?.as_str().map(str::to_owned));
+    Err(anyhow!(message.unwrap_or_else(|| answer.text().trim().to_owned())))
+}
+
+async fn list(context: &ClientContext<'_>, form: OutputForm, out: &mut impl Write) -> anyhow::Result<u8> {
+    let answer = ask(context, "GET", "/cluster/v1/proxies".to_owned(), Vec::new()).await?;
+    let answer: Value = serde_json::from_slice(&answer.body)?;
+    if form == OutputForm::Json {
+        writeln!(out, "{}", serde_json::to_string_pretty(&answer)?)?;
+        return Ok(0);
+    }
+    if answer["port"].is_null() {
+        writeln!(
+            out,
+            "This node serves no proxies: it has no --ingress-port. --app-id or --address asks another one."
+        )?;
+        return Ok(0);
+    }
+    let rows = answer["proxies"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let row = |proxy: &Value| -> Vec<String> {
+        let paths = proxy["paths"].as_array().map(Vec::as_slice).unwrap_or_default();
+        let paths: Vec<&str> = paths.iter().filter_map(Value::as_str).collect();
+        let state = proxy["error"].as_str().map_or("served", |error| error);
+        let field = |name: &str| shown(&proxy[name]);
+        vec![field("name"), field("kind"), field("revision"), field("environment"), paths.join(" "), state.to_owned()]
+    };
+    let rows: Vec<_> = rows.iter().map(row).collect();
+    table::print(out, &["NAME", "KIND", "REVISION", "ENVIRONMENT", "PATHS", "STATE"], &rows)?;
+    Ok(0)
+}
+
+/// The environment that the user names, or that the node serves.
+async fn place_of(context: &ClientContext<'_>, given: Option<String>) -> anyhow::Result<String> {
+    if let Some(place) = given {
+        return Ok(place);
+    }
+    let answer = ask(context, "GET", "/cluster/v1/proxies".to_owned(), Vec::new()).await?;
+    let served: Value = serde_json::from_slice(&answer.body)?;
+    Ok(served["environment"].as_str().unwrap_or(USUAL_ENVIRONMENT).to_owned())
+}
+
+async fn deploy(context: &ClientContext<'_>, path: &Path, place: &str, out: &mut impl Write) -> anyhow::Result<u8> {
+    let BundleSource { kind, name, files, .. } = read_bundle(path).map_err(anyhow::Error::msg)?;
+    let kind = match kind {
+        BundleKind::Proxy => "apis",
+        BundleKind::SharedFlow => "sharedflows",
+    };
+    let import = format!("/v1/o/callboard/{kind}?action=import&name={}", encode(&name));
+    let imported = ask(context, "POST", import, files.to_zip()?).await?;
+    let imported: Value = serde_json::from_slice(&imported.body)?;
+    let revision = imported["revision"].as_str().and_then(|number| number.parse().ok()).unwrap_or_default();
+    let warnings = match deploy_revision(context, kind, (&name, revision), place).await {
+        Ok(warnings) => warnings,
+        Err(refused) => {
+            // Removes what this command has imported. The node keeps a revision that is deployed.
+            let path = format!("/v1/o/callboard/{kind}/{}/revisions/{revision}", encode(&name));
+            let _ = ask(context, "DELETE", path, Vec::new()).await;
+            return Err(refused);
+        }
+    };
+    for warning in warnings {
+        writeln!(out, "note: {warning}")?;
+    }
+    writeln!(out, "Revision {revision} of {name} is deployed in {place}")?;
+    Ok(0)
+}
+
+async fn deploy_revision(
+    context: &ClientContext<'_>,
+    kind: &str,
+    (name, revision): (&str, u32),
+    place: &str,
+) -> anyhow::Result<Vec<String>> {
+    let (place, name) = (encode(place), encode(name));
+    let path = format!("/v1/o/callboard/e/{place}/{kind}/{name}/revisions/{revision}/deployments");
+    let answer: Value = serde_json::from_slice(&ask(context, "POST", path, Vec::new()).await?.body)?;
+    Ok(serde_json::from_value(answer["warnings"].clone()).unwrap_or_default())
+}
+
+/// Prints a line for each bundle, with its errors and warnings, and then the counts.
+///
+/// Bundles that the user names must be able to run together. Those that are found in a folder are checked one by one,
+/// because unrelated bundles often have the same path.
+fn check(paths: &[PathBuf], environment: Option<&Path>, out: &mut impl Write) -> anyhow::Result<u8> {
+    let environment = read_environment(environment).map_err(anyhow::Error::msg)?;
+    let with_found = paths.iter().flat_map(|path| match bundles_below(path) {
+        found if found.is_empty() => vec![path.clone()],
+        found => found,
+    });
+    let read: Vec<_> = with_found.map(|path| (path.clone(), read_bundle(&path))).collect();
+    let known: Vec<BundleSource> = read.iter().filter_map(|(_, bundle)| bundle.as_ref().ok().cloned()).collect();
+    let (all_shared, mut proxies, mut broken) = (shared_flows(&known), Vec::new(), 0);
+    // A shared flow with mistakes is not deployed, so a proxy that calls it can be.
+    let mut shared = all_shared.clone();
+    for flow in known.iter().filter(|bundle| bundle.kind == BundleKind::SharedFlow) {
+        if compile(caller_of(flow).source(&all_shared, &environment.settings), &mut ProblemList::default()).is_none() {
+            shared.remove(&flow.name);
+        }
+    }
+    for (path, bundle) in &read {
+        let mut problems = ProblemList::default();
+        let failure = match bundle {
+            Err(error) => Some(error.clone()),
+            Ok(bundle) if bundle.kind == BundleKind::SharedFlow => {
+                let mut shared = shared.clone();
+                shared.insert(bundle.name.clone(), bundle.files.clone());
+                let called = compile(caller_of(bundle).source(&shared, &environment.settings), &mut problems);
+                called.is_none().then(|| problems.to_string())
+            }
+            Ok(bundle) => match compile(bundle.source(&shared, &environment.settings), &mut problems) {
+                Some(proxy) if !paths.contains(path) => {
+                    ProxyTable::new([Arc::new(proxy)]).err().map(|conflict| conflict.to_string())
+                }
+                Some(proxy) => {
+                    proxies.push(Arc::new(proxy));
+                    let conflict = ProxyTable::new(proxies.iter().cloned()).err();
+                    conflict.map(|conflict| {
+                        proxies.pop();
+                        conflict.to_string()
+                    })
+                }
+                None => Some(problems.to_string()),
+            },
+        };
+        match (failure, bundle) {
+            (None, Ok(bundle)) => writeln!(out, "ok      {} ({})", bundle.name, path.display())?,
+            (failure, _) => {
+                broken += 1;
+                let failure = failure.unwrap_or_default().replace('\n', "\n    ");
+                writeln!(out, "broken  {}\n    {failure}", path.display())?;
+            }
+        }
+        for warning in &problems.warnings {
+            writeln!(out, "    note: {warning}")?;
+        }
+    }
+    if read.len() > 1 {
+        writeln!(out, "{} bundles: {} can be deployed, {broken} cannot", read.len(), read.len() - broken)?;
+    }
+    if broken > 0 {
+        bail!("{broken} of {} bundles cannot be deployed", read.len());
+    }
+    Ok(0)
+}
+
+async fn trace(
+    context: &ClientContext<'_>,
+    name: &str,
+    wait: u64,
+    form: OutputForm,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
+    let path = format!("/cluster/v1/proxies/{}/trace?wait={wait}", encode(name));
+    let answer: Value = serde_json::from_slice(&ask(context, "GET", path, Vec::new()).await?.body)?;
+    if form == OutputForm::Json {
+        writeln!(out, "{}", serde_json::to_string_pretty(&answer)?)?;
+        return Ok(0);
+    }
+    let field = |name: &str| shown(&answer[name]);
+    writeln!(out, "{}: {} in {} ms", field("request"), field("status"), field("took"))?;
+    for step in answer["steps"].as_array().into_iter().flatten() {
+        let skipped = if step["skipped"] == true { " (skipped)" } else { "" };
+        let (begun, took) = (shown(&step["begun"]), shown(&step["took"]));
+        writeln!(out, "{begun:>6} ms  {} / {}{skipped}, {took} ms", shown(&step["flow"]), shown(&step["step"]))?;
+        for (kind, sign) in [("read", "<"), ("written", ">")] {
+            for variable in step[kind].as_array().into_iter().flatten() {
+                let value = variable["value"].as_str().map_or("(unset)".to_owned(), shortened);
+                writeln!(out, "             {sign} {} = {value}", shown(&variable["name"]))?;
+            }
+        }
+        if let Some(fault) = step["fault"].as_str() {
+            writeln!(out, "             ! {fault}")?;
+        }
+    }
+    Ok(0)
+}
+
+/// A value as one short line.
+fn shortened(value: &str) -> String {
+    const LENGTH: usize = 100;
+    let line = value.replace(['\n', '\r'], " ");
+    if line.chars().count() <= LENGTH { line } else { format!("{}…", line.chars().take(LENGTH).collect::<String>()) }
+}

@@ -1,0 +1,126 @@
+//! `recover`: makes the cluster work again after nodes were lost for good.
+//!
+//! Without its flag it only prints what would be lost. With the flag the remaining nodes restart, and the command waits
+//! until they serve.
+
+use std::io::Write;
+use std::time::Duration;
+
+use anyhow::bail;
+use clap::Args;
+use serde_json::{Map, Value};
+
+use super::operate::{get, json, object};
+use super::table::{cell, rows_of};
+use super::{ClientContext, OutputForm, ReportArgs};
+use crate::client::ApiRequest;
+
+type RecoveryReport = Map<String, Value>;
+
+/// Pause between two checks of the restarting cluster.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Number of checks before the command stops waiting.
+const MAX_POLLS: u32 = 240;
+
+#[derive(Debug, Args)]
+pub struct RecoverArgs {
+    /// Do it: give up the nodes that do not answer, and what only they had
+    #[arg(long)]
+    accept_data_loss: bool,
+    #[command(flatten)]
+    report: ReportArgs,
+}
+
+pub async fn run(context: ClientContext<'_>, args: RecoverArgs, out: &mut impl Write) -> anyhow::Result<u8> {
+    let (context, form) = (&context.at(args.report.node), args.report.form);
+    let path = if args.accept_data_loss { "/cluster/v1/recover?accept=data-loss" } else { "/cluster/v1/recover" };
+    let request = ApiRequest { method: "POST".into(), path: path.to_owned(), ..ApiRequest::default() };
+    let answer = object(&context.endpoint()?.ask(request.token(context.token())).await?.ok()?)?;
+    match form {
+        OutputForm::Json => drop(json(&answer, out)?),
+        OutputForm::Table => lines(&answer).iter().try_for_each(|line| writeln!(out, "{line}"))?,
+    }
+    if !args.accept_data_loss {
+        if form == OutputForm::Table {
+            let at = match (&context.selector.address, &context.selector.app_id) {
+                (Some(address), _) => format!(" --address {address}"),
+                (None, Some(app_id)) => format!(" --app-id {app_id}"),
+                (None, None) => String::new(),
+            };
+            writeln!(
+                out,
+                "\nNothing has been changed. To continue without them: callboard recover --accept-data-loss{at}"
+            )?;
+        }
+        return Ok(0);
+    }
+    served(context, answer.get("generation")).await?;
+    if form == OutputForm::Table {
+        writeln!(out, "\nThe cluster works again: every partition has an owner.")?;
+    }
+    Ok(0)
+}
+
+/// Waits until the cluster has this recovery generation and every partition has an owner.
+async fn served(context: &ClientContext<'_>, generation: Option<&Value>) -> anyhow::Result<()> {
+    for _ in 0..MAX_POLLS {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        // The node does not answer while it restarts.
+        let Ok(status) = get(context, "/cluster/v1/status").await else { continue };
+        let unowned = status.get("partitions").and_then(|partitions| partitions.get("unowned")?.as_array());
+        if status.get("generation") == generation && unowned.is_some_and(Vec::is_empty) {
+            return Ok(());
+        }
+    }
+    bail!("the recovery has begun, and not every partition has an owner yet: `callboard status` says what is missing")
+}
+
+fn lines(answer: &RecoveryReport) -> Vec<String> {
+    let node = |node: &RecoveryReport| format!("  {} ({})", cell(node.get("name")), cell(node.get("address")));
+    let mut lines = vec!["These nodes do not answer, and are given up for good:".to_owned()];
+    lines.extend(rows_of(answer, "lost").iter().map(node));
+    let restored = rows_of(answer, "alone");
+    if !restored.is_empty() {
+        lines.push("Groups that have lost their majority continue with the latest copy that is left:".to_owned());
+        let mut by_node: Vec<(String, Vec<String>)> = Vec::new();
+        for row in &restored {
+            let (name, group) = (cell(row.get("node").and_then(|node| node.get("name"))), cell(row.get("partition")));
+            match by_node.iter_mut().find(|(known, _)| *known == name) {
+                Some((_, groups)) => groups.push(group),
+                None => by_node.push((name, vec![group])),
+            }
+        }
+        lines.extend(by_node.iter().map(|(name, groups)| format!("  on {name}: {}", groups.join(", "))));
+    }
+    let gone = cell(answer.get("gone"));
+    if !gone.is_empty() {
+        lines.push(format!("Nothing is left of these partitions, and they begin empty: {gone}"));
+    }
+    lines.extend(
+        [
+            "What was acknowledged and had not reached those copies is lost: mostly the last moments before the failure.",
+            "The lost nodes are refused from then on, with all that they hold; they join again with an empty data directory and --join.",
+            "If enough of them can still come back, start them instead: then nothing is lost.",
+        ]
+        .map(str::to_owned),
+    );
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lost_nodes_and_partitions_are_named() {
+        let answer = object(
+            br#"{"lost":[{"name":"n2","address":"10.0.0.2:50002"}],"gone":[3,7],
+                "alone":[{"partition":"meta","node":{"name":"n1"}},{"partition":0,"node":{"name":"n1"}}]}"#,
+        );
+        let lines = lines(&answer.unwrap());
+        for line in ["  n2 (10.0.0.2:50002)", "  on n1: meta, 0"] {
+            assert!(lines.iter().any(|printed| printed == line), "{lines:#?}");
+        }
+        assert!(lines.iter().any(|line| line.contains("begin empty: 3, 7")), "{lines:#?}");
+    }
+}

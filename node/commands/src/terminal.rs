@@ -1,0 +1,44 @@
+//! What the standard output can show: how many columns and rows, and whether it takes styles.
+
+use std::io::IsTerminal;
+use std::os::fd::AsFd;
+use std::process::{Command, Stdio};
+
+use callboard_os::env::ProcessEnv;
+
+/// Columns and rows of a terminal that does not tell its size.
+const USUAL_SIZE: (usize, usize) = (80, 24);
+
+/// The terminal at the standard output.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TerminalScreen {
+    pub columns: usize,
+    pub rows: usize,
+    /// The user has not set `NO_COLOR`.
+    pub has_styles: bool,
+}
+
+impl TerminalScreen {
+    /// `None`: the output is a pipe, a file, or a terminal that knows no escape sequences.
+    pub fn of_stdout(env: &ProcessEnv) -> Option<Self> {
+        if !std::io::stdout().is_terminal() || env.get("TERM") == Some("dumb") {
+            return None;
+        }
+        let (columns, rows) = measure().unwrap_or(USUAL_SIZE);
+        let given = |name: &str| env.get(name)?.parse::<usize>().ok().filter(|size| *size > 0);
+        Some(Self {
+            columns: given("COLUMNS").unwrap_or(columns),
+            rows: given("LINES").unwrap_or(rows),
+            has_styles: env.get("NO_COLOR").is_none(),
+        })
+    }
+}
+
+/// Asks `stty` for the columns and rows.
+fn measure() -> Option<(usize, usize)> {
+    let terminal = std::io::stdout().as_fd().try_clone_to_owned().ok()?;
+    let output = Command::new("stty").arg("size").stdin(terminal).stderr(Stdio::null()).output().ok()?;
+    let (rows, columns) = std::str::from_utf8(&output.stdout).ok()?.trim().split_once(' ')?;
+    let (columns, rows): (usize, usize) = (columns.parse().ok()?, rows.parse().ok()?);
+    (columns > 0 && rows > 0).then_some((columns, rows))
+}

@@ -1,0 +1,226 @@
+//! `top`: rates, errors and latencies of the cluster, and its longest turns.
+//!
+//! A terminal gets one frame after another, and a pipe gets one. The command changes no mode of the terminal, so any
+//! signal may end it.
+
+use std::io::{self, Write};
+use std::time::Duration;
+
+use anyhow::Context;
+use callboard_admin::calls::RunningCalls;
+use callboard_admin::cluster::{ListedNodeState, NodesAnswer};
+use callboard_admin::stats::{CallFigures, ClusterStats};
+use clap::Args;
+
+use super::calls::{self, duration, in_namespace};
+use super::cluster::with_query;
+use super::{ClientContext, OutputForm, ReportArgs, operate, table};
+use crate::error_text::describe_error;
+use crate::terminal::TerminalScreen;
+
+const FRAME_PAUSE: Duration = Duration::from_secs(1);
+/// The longest wait for the answers of one frame.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// The most rows of each table.
+const MAX_ROWS: usize = 50;
+
+#[derive(Debug, Args)]
+pub struct TopArgs {
+    /// Only this namespace; without it all
+    #[arg(long, value_name = "NAME")]
+    namespace: Option<String>,
+    /// Only actors of this type
+    #[arg(long = "type", value_name = "TYPE")]
+    actor_type: Option<String>,
+    /// The period that the figures cover; without it 10 on a terminal, and 60 in a pipe
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(10..=300))]
+    seconds: Option<u64>,
+    #[command(flatten)]
+    report: ReportArgs,
+}
+
+pub async fn run(context: ClientContext<'_>, args: TopArgs, out: &mut impl Write) -> anyhow::Result<u8> {
+    let TopArgs { namespace, actor_type, seconds, report: ReportArgs { form, node } } = args;
+    let context = &context.at(node);
+    let is_live = form == OutputForm::Table && TerminalScreen::of_stdout(context.env).is_some();
+    let seconds = seconds.unwrap_or(if is_live { 10 } else { 60 }).to_string();
+    let filter = [("namespace", namespace.as_deref()), ("type", actor_type.as_deref())];
+    let stats = with_query("/cluster/v1/stats", &[filter[0], filter[1], ("seconds", Some(seconds.as_str()))]);
+    let calls = with_query("/cluster/v1/calls", &filter);
+    if form == OutputForm::Json {
+        return operate::json(&operate::get(context, &stats).await?, out);
+    }
+    let first = TopFrame::ask(context, &stats, &calls).await?;
+    if !is_live {
+        out.write_all(first.text(MAX_ROWS)?.as_bytes())?;
+        return Ok(0);
+    }
+    write!(out, "\x1b[2J")?;
+    let mut frame: anyhow::Result<TopFrame> = Ok(first);
+    // The user may resize the window.
+    while let Some(screen) = TerminalScreen::of_stdout(context.env) {
+        let text = match &frame {
+            Ok(frame) => frame.fitted(screen.rows)?,
+            Err(error) => table::printable(&format!("Asking again: {}", describe_error(error))),
+        };
+        out.write_all(painted(&text, screen).as_bytes())?;
+        out.flush()?;
+        tokio::time::sleep(FRAME_PAUSE).await;
+        frame = TopFrame::ask(context, &stats, &calls).await;
+    }
+    Ok(0)
+}
+
+/// Writes over the last frame. The last row and the last column stay empty, so the terminal does not scroll.
+fn painted(text: &str, screen: TerminalScreen) -> String {
+    let mut painted = "\x1b[H".to_owned();
+    for line in text.lines().take(screen.rows.saturating_sub(1)) {
+        painted.extend(line.chars().take(screen.columns.saturating_sub(1)));
+        painted.push_str("\x1b[K\n");
+    }
+    painted + "\x1b[J"
+}
+
+/// The answers that one frame shows.
+#[derive(Default)]
+struct TopFrame {
+    stats: ClusterStats,
+    calls: RunningCalls,
+    nodes: NodesAnswer,
+}
+
+impl TopFrame {
+    async fn ask(context: &ClientContext<'_>, stats: &str, calls: &str) -> anyhow::Result<Self> {
+        let nodes = context.read::<NodesAnswer>("/cluster/v1/nodes");
+        let (stats, calls) = (context.read::<ClusterStats>(stats), context.read::<RunningCalls>(calls));
+        let answers = tokio::time::timeout(ANSWER_TIMEOUT, futures_util::future::try_join3(stats, calls, nodes));
+        let (stats, calls, nodes) = answers.await.context("the node does not answer")??;
+        Ok(Self { stats, calls, nodes })
+    }
+
+    /// The text with the longest tables that leave one row of the screen empty.
+    fn fitted(&self, rows: usize) -> io::Result<String> {
+        for limit in (2..=MAX_ROWS.min(rows)).rev() {
+            let text = self.text(limit)?;
+            if text.lines().count() < rows {
+                return Ok(text);
+            }
+        }
+        self.text(1)
+    }
+
+    /// `limit`: the most rows of each table.
+    fn text(&self, limit: usize) -> io::Result<String> {
+        let mut out = Vec::new();
+        for line in self.heading(limit) {
+            writeln!(out, "{}", table::printable(&line))?;
+        }
+        let stats = &self.stats;
+        let methods = stats.methods.iter().map(|row| {
+            figure_row(in_namespace(&row.namespace, &format!("{}.{}", row.actor_type, row.method)), &row.figures)
+        });
+        let apps = stats.apps.iter().map(|row| figure_row(in_namespace(&row.namespace, &row.app), &row.figures));
+        let nodes = stats.nodes.iter().map(|row| figure_row(row.node.clone(), &row.figures));
+        let titles = |first: &'static str| [first, "CALLS", "CALLS/S", "ERRORS", "P50", "P99"];
+        let tables: [(_, Vec<Vec<String>>); 4] = [
+            (titles("METHOD"), methods.collect()),
+            (titles("APP"), apps.collect()),
+            (titles("NODE"), nodes.collect()),
+            (calls::TURN_TITLES, calls::turn_rows(&self.calls, &self.nodes)),
+        ];
+        for (titles, rows) in tables.iter().filter(|(_, rows)| !rows.is_empty()) {
+            writeln!(out)?;
+            table::print(&mut out, titles, &rows[..rows.len().min(limit)])?;
+            if rows.len() > limit {
+                writeln!(out, "and {} more", rows.len() - limit)?;
+            }
+        }
+        Ok(String::from_utf8_lossy(&out).into_owned())
+    }
+
+    fn heading(&self, limit: usize) -> Vec<String> {
+        let CallFigures { calls, errors, calls_per_second, p50_ms, p99_ms, .. } = &self.stats.total;
+        let figures = match calls {
+            0 => "no calls".to_owned(),
+            _ => {
+                let (p50, p99) = (duration(*p50_ms), duration(*p99_ms));
+                format!("{calls_per_second:.1} calls a second, {errors} of {calls} failed, p50 {p50}, p99 {p99}")
+            }
+        };
+        let mut lines = vec![
+            format!("{}. {}", nodes_tally(&self.nodes), calls::tally(&self.calls)),
+            format!("Last {} s: {figures}.", self.stats.seconds),
+        ];
+        lines.extend(self.calls.cycles.iter().take(limit).map(calls::cycle_line));
+        lines.extend(calls::silent_line(&self.stats.silent, &self.nodes));
+        lines
+    }
+}
+
+fn nodes_tally(nodes: &NodesAnswer) -> String {
+    let down = nodes.nodes.iter().filter(|node| node.state == ListedNodeState::Down).count();
+    let up = table::counted(nodes.nodes.len() - down, "node runs", "nodes run");
+    if down == 0 { up } else { format!("{up}, and {}", table::counted(down, "is down", "are down")) }
+}
+
+fn figure_row(name: String, figures: &CallFigures) -> Vec<String> {
+    let CallFigures { calls, errors, calls_per_second, p50_ms, p99_ms, .. } = figures;
+    vec![
+        name,
+        calls.to_string(),
+        format!("{calls_per_second:.1}"),
+        errors.to_string(),
+        duration(*p50_ms),
+        duration(*p99_ms),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use callboard_admin::stats::MethodStats;
+
+    use super::*;
+
+    fn with_methods(count: usize) -> TopFrame {
+        let total = CallFigures {
+            calls: 20,
+            errors: 1,
+            calls_per_second: 2.0,
+            p50_ms: 1.5,
+            p99_ms: 30.0,
+            ..Default::default()
+        };
+        let method = |number| MethodStats {
+            actor_type: "Cat".into(),
+            method: format!("m{number}"),
+            figures: total.clone(),
+            ..MethodStats::default()
+        };
+        let methods = (0..count).map(method).collect();
+        TopFrame {
+            stats: ClusterStats { seconds: 10, total, methods, ..ClusterStats::default() },
+            ..TopFrame::default()
+        }
+    }
+
+    #[test]
+    fn a_frame_has_the_totals_and_the_tables_that_are_not_empty() {
+        let text = with_methods(1).text(MAX_ROWS).unwrap();
+        let expected = [
+            "0 nodes run. 0 turns run, and 0 calls wait.",
+            "Last 10 s: 2.0 calls a second, 1 of 20 failed, p50 1.5 ms, p99 30 ms.",
+            "",
+            "METHOD  CALLS  CALLS/S  ERRORS  P50     P99",
+            "Cat.m0  20     2.0      1       1.5 ms  30 ms",
+        ];
+        assert_eq!(text.lines().collect::<Vec<_>>(), expected);
+    }
+
+    #[test]
+    fn a_frame_never_scrolls_the_terminal() {
+        let text = with_methods(100).fitted(10).unwrap();
+        assert_eq!((text.lines().count(), text.lines().last()), (9, Some("and 96 more")));
+        let screen = TerminalScreen { columns: 3, rows: 3, has_styles: false };
+        assert_eq!(painted("abc\nd\ne\n", screen), "\x1b[Hab\x1b[K\nd\x1b[K\n\x1b[J");
+    }
+}

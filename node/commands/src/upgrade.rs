@@ -1,0 +1,74 @@
+//! `upgrade`: shows the version of each node and the next step of an upgrade, or finishes it.
+
+use std::io::Write;
+
+use anyhow::Context;
+use callboard_admin::upgrade::{NodeVersion, UpgradeProgress};
+use clap::Args;
+
+use super::{ClientContext, OutputForm, ReportArgs, table};
+use crate::client::ApiRequest;
+
+#[derive(Debug, Args)]
+pub struct UpgradeArgs {
+    /// Switch the new protocol on. All nodes must run the new version, and none can go back afterwards
+    #[arg(long)]
+    finish: bool,
+    #[command(flatten)]
+    report: ReportArgs,
+}
+
+pub async fn run(context: ClientContext<'_>, args: UpgradeArgs, out: &mut impl Write) -> anyhow::Result<u8> {
+    let context = context.at(args.report.node);
+    let method = if args.finish { "POST" } else { "GET" };
+    let request = ApiRequest { method: method.to_owned(), ..ApiRequest::get("/cluster/v1/upgrade") };
+    let answer = context.endpoint()?.ask(request.token(context.token())).await?;
+    anyhow::ensure!(
+        answer.status != http::StatusCode::NOT_FOUND,
+        "this node has version 0.1, which knows nothing of upgrades: ask a node with a later version"
+    );
+    let progress: UpgradeProgress =
+        serde_json::from_slice(&answer.ok()?).context("the node's answer cannot be read")?;
+    if args.report.form == OutputForm::Json {
+        writeln!(out, "{}", serde_json::to_string(&progress)?)?;
+        return Ok(0);
+    }
+    let row = |node: &NodeVersion| {
+        let (version, protocol) = (node.version.as_deref().unwrap_or("no answer"), node.protocol.to_string());
+        let cells: [&str; 5] = [&node.name, &node.id, &node.address, version, &protocol];
+        cells.map(table::printable).to_vec()
+    };
+    let rows: Vec<_> = progress.nodes.iter().map(row).collect();
+    table::print(out, &["NAME", "ID", "ADDRESS", "VERSION", "PROTOCOL"], &rows)?;
+    writeln!(out, "\nThe cluster uses protocol {}. {}", progress.protocol, next_step(&progress))?;
+    Ok(0)
+}
+
+fn next_step(progress: &UpgradeProgress) -> String {
+    let latest = progress.nodes.iter().map(|node| node.protocol).max().unwrap_or(progress.protocol);
+    match progress.nodes.iter().filter(|node| node.protocol < latest).count() {
+        _ if latest <= progress.protocol => "No upgrade is left to finish.".to_owned(),
+        0 => format!("All nodes have {latest}: `callboard upgrade --finish` switches it on, with no way back."),
+        older => format!("Nodes that still need a version with protocol {latest}: {older}."),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_line_names_the_next_step() {
+        let node = |protocol| NodeVersion {
+            id: String::new(),
+            name: String::new(),
+            address: String::new(),
+            version: None,
+            protocol,
+        };
+        for (protocol, nodes, said) in [(1, [1, 2, 1], "2: 2."), (1, [2; 3], "--finish"), (2, [2; 3], "No upgrade")] {
+            let step = next_step(&UpgradeProgress { protocol, nodes: nodes.map(node).to_vec() });
+            assert!(step.contains(said), "{step}");
+        }
+    }
+}

@@ -1,0 +1,712 @@
+//! The resolved settings of one node: flags, environment and defaults are merged, and all mistakes were reported.
+//!
+//! Every value can be used as it is: units have types, names are checked, and paths are absolute or relative to the
+//! working directory, as the user wrote them. In the binary only `cli::resolve` makes a [`Config`]. [`Config::new`] has
+//! all defaults; `cli::resolve` and the tests start from it. The settings do not include the origin of a value, log
+//! settings and the app's command line. Only the command line needs those.
+//!
+//! Source: flags that Dapr also has follow its page "Dapr arguments and annotations for daprd, CLI, and Kubernetes".
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use callboard_engine::policy::registry_quotas::RegistryQuotas;
+use callboard_http::server::tls::ServerCertificate;
+use callboard_machine::meta::ClusterSecret;
+use callboard_network::mtls::files::CertificateFiles;
+use callboard_telemetry::metrics::spec::MetricsSpec;
+use ipnet::IpNet;
+
+/// All settings of a node.
+#[derive(Debug, Clone)]
+pub struct Config {
+    /// The app id: not empty, without dots.
+    pub app_id: String,
+    /// `NAMESPACE`, default `default`.
+    pub namespace: String,
+    /// `--cluster`.
+    pub cluster: String,
+    /// `--node-name`: the node's name for people. Default: the app id.
+    pub node_name: String,
+    /// `--zone`: nodes of one zone may fail together. Empty: none.
+    pub zone: String,
+    /// The folder with the token by which the node has asked Kubernetes for its zone.
+    pub kubernetes_credentials: Option<PathBuf>,
+    /// `--weight`: the node's share of the data, compared with other nodes.
+    pub weight: u32,
+    /// Where the node keeps its data.
+    pub data: DataDir,
+    /// `None` without `--app-port`: this node is not the sidecar of an app.
+    pub app: Option<AppConfig>,
+    /// The addresses and limits of the APIs for clients.
+    pub http: HttpConfig,
+    /// The ports that the node asks for. It may bind others, if these are only defaults.
+    pub ports: PortConfig,
+    /// The settings of a cluster that this node forms.
+    pub bootstrap: BootstrapConfig,
+    /// How long the end of the node may take.
+    pub shutdown: ShutdownConfig,
+    /// The limits of queues, waits and retries.
+    pub limits: NodeLimits,
+    /// How an owner checks its ownership before a read. Default: by its lease.
+    pub reads: ReadMode,
+    /// `--missed-firings`: rules for the app's reminders and jobs, with commas between them. They were checked.
+    pub missed_firings: String,
+    /// `--commit-at-turn-end`: the actor types of the app whose writes commit together at the end of a turn.
+    pub commit_at_turn_end: Vec<String>,
+    /// `--resources-path`: folders of YAML resources.
+    pub resources: Vec<PathBuf>,
+    /// There is a state store with the default name beside those of `resources`, since the user has not named these.
+    pub default_store: bool,
+    /// `--config`: Configuration files. For each top-level key of the spec the last file counts.
+    pub configurations: Vec<PathBuf>,
+    /// The user has given `--config`. Otherwise `configurations` has at most the file in the home directory.
+    pub names_configuration: bool,
+    /// `--ignore-middleware`: the handlers of pipelines that do not run, by name or type.
+    pub ignored_middleware: Vec<String>,
+    /// The `dapr-api-token` that clients must send, from `DAPR_API_TOKEN`.
+    pub api_token: Option<String>,
+    /// At the start, `spec.httpPipeline` asks clients for a bearer token.
+    pub asks_for_bearer: bool,
+    /// The `dapr-api-token` that the node sends to its app, from `APP_API_TOKEN`.
+    pub app_token: Option<String>,
+    /// `--enable-api-logging`. `None`: the Configuration files decide.
+    pub api_logging: Option<bool>,
+    /// Only turned off to show in tests that durability depends on it.
+    pub sync_log: bool,
+    /// `--name-owners`. Names also have owners if another node of the cluster has this flag.
+    pub wants_name_owners: bool,
+    /// `--data-check-interval`: how often the node checks its data on disk. Zero: only after a read has found damage.
+    pub data_check: Duration,
+    /// `--dapr-internal-grpc-listen-address`: the addresses for other nodes.
+    pub peer_listen: Vec<IpAddr>,
+    /// `--metrics-listen-address`.
+    pub metrics_listen: Vec<IpAddr>,
+    /// `--console-listen-address`. Empty: as the APIs.
+    pub console_listen: Vec<IpAddr>,
+    /// `spec.metrics` of the Configuration files.
+    pub metrics: MetricsSpec,
+    /// `--join`: nodes of the cluster to join, as `host:port`. A host name may stand for several nodes.
+    pub join: Vec<String>,
+    /// `--standalone`: do not look for other nodes on this machine.
+    pub standalone: bool,
+    /// `--role`. `None`: the node decides, for example by whether its app hosts actors.
+    pub role: Option<NodeRole>,
+    /// `--advertise` or `DAPR_HOST_IP`: the address or name at which other nodes reach this one. `None`: the node
+    /// detects it.
+    pub advertise: Option<String>,
+    /// Whether and how the links between nodes are encrypted.
+    pub mtls: MtlsConfig,
+    /// The `--registry-*` flags.
+    pub registry: RegistryConfig,
+    /// The `--ingress-*` flags.
+    pub ingress: IngressConfig,
+    /// The `--backup-*` flags. `None`: the node makes no backups.
+    pub backup: Option<BackupConfig>,
+}
+
+impl Config {
+    /// Whether clients of the registry can call the node's app on a separate port. They are not authenticated. So if
+    /// other machines can reach the node, the user must ask for this port.
+    pub fn opens_app_endpoint(&self) -> bool {
+        let is_asked_for = self.registry.app_port.is_some() || !self.registry.ports.is_empty();
+        self.app.is_some() && (is_asked_for || self.peer_listen.iter().all(IpAddr::is_loopback))
+    }
+
+    /// The addresses on which the ports with this purpose listen. Empty: the node has no such port.
+    pub fn listen_addresses(&self, purpose: PortPurpose) -> Vec<IpAddr> {
+        let or_of_apis = |own: &Vec<IpAddr>| if own.is_empty() { self.http.listen.clone() } else { own.clone() };
+        let has_registry = !self.registry.ports.is_empty();
+        let (is_open, addresses) = match purpose {
+            // As in Dapr, sockets take the place of these two ports.
+            PortPurpose::Api => (self.http.unix_dir.is_none(), self.http.listen.clone()),
+            PortPurpose::Peer => (true, self.peer_listen.clone()),
+            PortPurpose::Metrics => (self.ports.metrics.is_some(), self.metrics_listen.clone()),
+            PortPurpose::Console => (self.ports.console.is_some(), or_of_apis(&self.console_listen)),
+            PortPurpose::Public => (true, self.http.public.iter().map(SocketAddr::ip).collect()),
+            PortPurpose::Registry => (has_registry, or_of_apis(&self.registry.listen)),
+            // Clients that reach the registry must reach the app that they find there.
+            PortPurpose::AppEndpoint if has_registry && !self.is_reachable(PortPurpose::Peer) => {
+                (self.opens_app_endpoint(), or_of_apis(&self.registry.listen))
+            }
+            PortPurpose::AppEndpoint => (self.opens_app_endpoint(), self.peer_listen.clone()),
+            PortPurpose::Ingress => (self.ingress.port.is_some(), or_of_apis(&self.ingress.listen)),
+        };
+        if is_open { addresses } else { Vec::new() }
+    }
+
+    /// Whether other machines can reach the ports with this purpose.
+    pub fn is_reachable(&self, purpose: PortPurpose) -> bool {
+        !self.listen_addresses(purpose).iter().all(IpAddr::is_loopback)
+    }
+
+    /// Whether the node runs beside an app. A gateway may serve an app that has no port.
+    pub fn is_sidecar(&self) -> bool {
+        self.app.is_some() || self.role == Some(NodeRole::Gateway)
+    }
+
+    /// Whether operators must show a token because of this node: other machines can reach it, or its user has set a
+    /// token or mTLS.
+    pub fn wants_operator_token(&self) -> bool {
+        PortPurpose::ALL.into_iter().any(|purpose| self.is_reachable(purpose))
+            || self.api_token.is_some()
+            || self.asks_for_bearer
+            || self.mtls != MtlsConfig::default()
+    }
+
+    /// The settings of `callboard run --app-id <app_id>` without other flags, and with an ephemeral data directory.
+    pub fn new(app_id: &str) -> Self {
+        Self {
+            app_id: app_id.to_owned(),
+            namespace: DEFAULT_NAMESPACE.to_owned(),
+            cluster: DEFAULT_CLUSTER.to_owned(),
+            node_name: app_id.to_owned(),
+            zone: String::new(),
+            kubernetes_credentials: None,
+            weight: 1,
+            data: DataDir::Ephemeral,
+            app: None,
+            http: HttpConfig::default(),
+            ports: PortConfig::default(),
+            bootstrap: BootstrapConfig::default(),
+            shutdown: ShutdownConfig::default(),
+            limits: NodeLimits::default(),
+            reads: ReadMode::Lease,
+            missed_firings: String::new(),
+            commit_at_turn_end: Vec::new(),
+            resources: Vec::new(),
+            default_store: false,
+            configurations: Vec::new(),
+            names_configuration: false,
+            ignored_middleware: Vec::new(),
+            api_token: None,
+            asks_for_bearer: false,
+            app_token: None,
+            api_logging: None,
+            sync_log: true,
+            wants_name_owners: false,
+            data_check: Duration::from_secs(24 * 60 * 60),
+            peer_listen: loopback(),
+            metrics_listen: loopback(),
+            console_listen: Vec::new(),
+            metrics: MetricsSpec::default(),
+            join: Vec::new(),
+            standalone: false,
+            role: None,
+            advertise: None,
+            mtls: MtlsConfig::default(),
+            registry: RegistryConfig::default(),
+            ingress: IngressConfig::default(),
+            backup: None,
+        }
+    }
+}
+
+/// What a port of a node is for. Ports with one purpose listen on the same addresses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PortPurpose {
+    /// The Dapr API over HTTP and gRPC, and the cluster API.
+    Api,
+    /// Links and gossip of other nodes.
+    Peer,
+    /// Metrics for Prometheus.
+    Metrics,
+    /// `--dapr-public-port`: health and metadata.
+    Public,
+    /// `--registry-port`.
+    Registry,
+    /// Where clients of the registry call the node's app.
+    AppEndpoint,
+    /// `--ingress-port`.
+    Ingress,
+    /// `--console-port`.
+    Console,
+}
+
+impl PortPurpose {
+    /// In the order in which the log names them.
+    pub const ALL: [Self; 8] = [
+        Self::Api,
+        Self::Peer,
+        Self::Registry,
+        Self::AppEndpoint,
+        Self::Ingress,
+        Self::Metrics,
+        Self::Public,
+        Self::Console,
+    ];
+}
+
+/// The namespace of a node whose environment has no `NAMESPACE`.
+pub const DEFAULT_NAMESPACE: &str = "default";
+/// The version of Dapr whose interface a node has. Its SDKs, launchers and editors ask for it.
+pub const DAPR_VERSION: &str = "1.16.0";
+/// The cluster's name without `--cluster`.
+pub const DEFAULT_CLUSTER: &str = "default";
+
+/// Both loopback addresses. A machine without IPv6 only uses the first.
+pub fn loopback() -> Vec<IpAddr> {
+    vec![IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)]
+}
+
+/// All interfaces, with one address for each family.
+pub fn all_interfaces() -> Vec<IpAddr> {
+    vec![IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V6(Ipv6Addr::UNSPECIFIED)]
+}
+
+/// The settings for encrypted links. A cluster with encrypted links keeps them, even if they are off here.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct MtlsConfig {
+    /// `--enable-mtls`: if this node forms a cluster, its links are encrypted.
+    pub wanted: bool,
+    /// `--join-token` or `CALLBOARD_JOIN_TOKEN`.
+    pub token: Option<ClusterSecret>,
+    /// `--tls-cert`, `--tls-key` and `--tls-ca`.
+    pub files: Option<CertificateFiles>,
+    /// `--mtls-permissive`: until the cluster has keys, this node also talks to nodes that do not encrypt.
+    pub permissive: bool,
+}
+
+/// The settings of continuous backups.
+#[derive(Clone, PartialEq, Eq)]
+pub struct BackupConfig {
+    /// `--backup-to`, as the user wrote it. It was checked, and may have a secret.
+    pub url: String,
+    /// The folder that `url` names. `None`: it names a bucket.
+    pub folder: Option<PathBuf>,
+    /// The names of the variables that are set, and that the client of the bucket reads.
+    pub variables: Vec<String>,
+    /// `--backup-every`: the time from one full backup to the next.
+    pub every: Duration,
+    /// `--backup-keep`: how long old backups stay.
+    pub keep: Duration,
+    /// `--backup-key-file`.
+    pub key_file: Option<PathBuf>,
+    /// `CALLBOARD_BACKUP_KEY`. The file counts more.
+    pub key: Option<String>,
+}
+
+impl std::fmt::Debug for BackupConfig {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.debug_struct("BackupConfig").field("every", &self.every).field("keep", &self.keep).finish_non_exhaustive()
+    }
+}
+
+/// `--role`: whether a node stores data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NodeRole {
+    /// Stores replicas of partitions.
+    Storage,
+    /// Stores none and only routes requests.
+    Gateway,
+}
+
+/// The place of a node's data.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum DataDir {
+    /// A directory that outlives the process.
+    Path(PathBuf),
+    /// A temporary directory that is removed at exit. Acknowledged writes are lost with the process.
+    Ephemeral,
+}
+
+/// The app this node is the sidecar of.
+#[derive(Debug, Clone)]
+pub struct AppConfig {
+    /// `--app-port`.
+    pub port: u16,
+    /// `--app-channel-address`, default 127.0.0.1.
+    pub address: String,
+    /// `--app-protocol`, default `http`.
+    pub protocol: AppProtocol,
+    /// `--app-max-concurrency`. `None` if it is not positive.
+    pub max_concurrency: Option<usize>,
+    /// `--enable-app-health-check`.
+    pub health: Option<HealthCheck>,
+    /// `--disable-init-endpoints config`.
+    pub read_config: bool,
+    /// `--disable-init-endpoints subscribe`.
+    pub read_subscriptions: bool,
+}
+
+impl AppConfig {
+    /// The app's address, if it is on the loopback interface. `localhost` counts as 127.0.0.1.
+    pub fn loopback_address(&self) -> Option<std::net::SocketAddr> {
+        let ip: IpAddr = if self.address == "localhost" { loopback()[0] } else { self.address.parse().ok()? };
+        ip.is_loopback().then_some((ip, self.port).into())
+    }
+
+    /// An HTTP app on the loopback address with default settings.
+    pub fn new(port: u16) -> Self {
+        Self {
+            port,
+            address: "127.0.0.1".to_owned(),
+            protocol: AppProtocol::Http,
+            max_concurrency: None,
+            health: None,
+            read_config: true,
+            read_subscriptions: true,
+        }
+    }
+}
+
+/// How the node calls its app. With TLS, the app's certificate is not verified.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AppProtocol {
+    /// HTTP/1.1.
+    Http,
+    /// HTTP/1.1 over TLS.
+    Https,
+    /// HTTP/2 without TLS.
+    H2c,
+    /// Dapr's service `AppCallback`.
+    Grpc,
+    /// The same over TLS.
+    Grpcs,
+}
+
+impl AppProtocol {
+    /// The value of `--app-protocol`, which the app also gets in `APP_PROTOCOL`.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Http => "http",
+            Self::Https => "https",
+            Self::H2c => "h2c",
+            Self::Grpc => "grpc",
+            Self::Grpcs => "grpcs",
+        }
+    }
+
+    /// Whether the app uses gRPC. The node does not ask such an app for its actor types: the app sends them over a
+    /// stream.
+    pub const fn is_grpc(self) -> bool {
+        match self {
+            Self::Http | Self::Https | Self::H2c => false,
+            Self::Grpc | Self::Grpcs => true,
+        }
+    }
+}
+
+/// How the node probes its app. See Dapr's page "App health checks".
+#[derive(Debug, Clone)]
+pub struct HealthCheck {
+    /// `--app-health-check-path`, default `/healthz`. Not used over gRPC.
+    pub path: String,
+    /// `--app-health-probe-interval`, default 5 s.
+    pub interval: Duration,
+    /// `--app-health-probe-timeout`, default 500 ms.
+    pub timeout: Duration,
+    /// `--app-health-threshold`: after so many failures in a row the app is unhealthy. Default 3.
+    pub threshold: u32,
+}
+
+impl Default for HealthCheck {
+    fn default() -> Self {
+        Self {
+            path: "/healthz".to_owned(),
+            interval: Duration::from_secs(5),
+            timeout: Duration::from_millis(500),
+            threshold: 3,
+        }
+    }
+}
+
+/// The addresses and limits of the HTTP API and the gRPC API.
+#[derive(Debug, Clone)]
+pub struct HttpConfig {
+    /// `--dapr-listen-addresses`.
+    pub listen: Vec<IpAddr>,
+    /// `--dapr-public-port` on `--dapr-public-listen-address`.
+    pub public: Vec<SocketAddr>,
+    /// `--allowed-origins`. Empty: no CORS headers. `*`: all origins.
+    pub allowed_origins: Vec<String>,
+    /// `--allowed-hosts`: further host names that requests to the API may have.
+    pub allowed_hosts: Vec<String>,
+    /// `--unix-domain-socket`: where the HTTP and gRPC APIs have sockets, in place of ports.
+    pub unix_dir: Option<PathBuf>,
+    /// Off with `DAPR_HTTP_DISABLE_H2C`.
+    pub h2c: bool,
+    /// `--max-body-memory`: for all bodies together that the node reads whole, in bytes.
+    pub body_memory: u64,
+    /// `--max-body-size`, in bytes.
+    pub max_body: u64,
+    /// `--read-buffer-size`, in bytes: the largest header block of a request.
+    pub read_buffer: usize,
+}
+
+/// The service registry on this node.
+#[derive(Debug, Clone, Default)]
+pub struct RegistryConfig {
+    /// `--registry-port`: separate ports. Each serves the whole registry, like the port of the HTTP API.
+    pub ports: Vec<PortChoice>,
+    /// `--registry-listen-addresses`. Empty: those of the HTTP API.
+    pub listen: Vec<IpAddr>,
+    /// `--registry-tls-cert` and `--registry-tls-key`: its ports speak TLS.
+    pub tls: Option<ServerCertificate>,
+    /// `--app-contract`: an OpenAPI document of the app, for clients and for the catalogue.
+    pub contract: Option<PathBuf>,
+    /// `--registry-app-port`: where clients of the registry reach the node's app.
+    pub app_port: Option<PortChoice>,
+    /// `--registry-proxies`: how many proxies are before the node. Each adds the address of its client to a header.
+    pub proxies: usize,
+    /// `--registry-accounts`.
+    pub accounts: AccountsConfig,
+    /// `--registry-quota`. Only the value on the node that leads the registry counts.
+    pub quotas: RegistryQuotas,
+    /// `--registry-scope`.
+    pub scope: RegistryScope,
+    /// `--registry-editable-schemas`: contracts of services in production may be changed.
+    pub schemas_editable: bool,
+    /// `--registry-call-instances`: the node asks registered instances for their contracts, and checks their health.
+    pub calls_instances: bool,
+    /// `--registry-open-configuration`: clients read the values of the domain `default` without an account.
+    pub is_configuration_open: bool,
+    /// `--registry-double-encoding`: in the catalogue, types and paths of methods are JSON lists inside a string.
+    pub methods_double_encoded: bool,
+    /// `--registry-shared-services`: consumers of every tenant find them.
+    pub shared_services: BTreeSet<String>,
+    /// `--registry-instance-properties`: every instance has them.
+    pub instance_properties: BTreeMap<String, String>,
+}
+
+/// The HTTP ingress on this node.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct IngressConfig {
+    /// `--ingress-port`. `None`: this node serves no proxies.
+    pub port: Option<PortChoice>,
+    /// The second port of `--ingress-port`, for TLS.
+    pub tls_port: Option<PortChoice>,
+    /// `--ingress-listen-addresses`. Empty: those of the HTTP API.
+    pub listen: Vec<IpAddr>,
+    /// `--ingress-trusted-proxies`: the ingress believes the headers `X-Forwarded-*` of peers in these networks.
+    pub trusted_proxies: Vec<IpNet>,
+    /// `--ingress-route`: path and target, such as `/shop` and `app:shop`.
+    pub routes: Vec<(String, String)>,
+    /// `--proxies-path`: a folder with bundles.
+    pub proxies: Option<PathBuf>,
+    /// `--ingress-environment`: an environment file, in place of the cluster's.
+    pub environment: Option<PathBuf>,
+}
+
+/// `--registry-scope`: where the node's app is registered, and where the services that it calls are looked for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RegistryScope {
+    /// With `project`, the tenant. Not empty.
+    pub domain: String,
+    /// A part of the domain. Not empty.
+    pub project: String,
+    /// The application that the service belongs to. Default: `default`.
+    pub application: String,
+    /// Empty: none.
+    pub environment: String,
+}
+
+impl RegistryScope {
+    /// Whether the domain is that of this namespace, or the default one.
+    pub fn is_within(&self, namespace: &str) -> bool {
+        self.domain == namespace || self.domain == Self::default().domain
+    }
+}
+
+impl Default for RegistryScope {
+    fn default() -> Self {
+        let name = || "default".to_owned();
+        Self { domain: name(), project: name(), application: name(), environment: String::new() }
+    }
+}
+
+/// `--registry-accounts`: whether callers of the registry need an account.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum AccountsConfig {
+    /// The cluster's setting does not change.
+    #[default]
+    AsBefore,
+    /// On, for the whole cluster. The account `root` gets this password when it is created.
+    On {
+        /// In plain text. It does not change the password of an existing account.
+        root_password: String,
+    },
+    /// Off, for the whole cluster.
+    Off,
+}
+
+/// Upper limit for gRPC metadata. Links between nodes can carry twice as much.
+const MOST_METADATA: usize = 8 << 20;
+
+impl HttpConfig {
+    /// The largest metadata of one gRPC call, in bytes. As in Dapr, much larger than the header block of an HTTP
+    /// request.
+    pub fn metadata(&self) -> usize {
+        self.read_buffer.saturating_mul(1 << 10).min(MOST_METADATA)
+    }
+}
+
+impl Default for HttpConfig {
+    fn default() -> Self {
+        Self {
+            listen: loopback(),
+            public: Vec::new(),
+            allowed_origins: Vec::new(),
+            allowed_hosts: Vec::new(),
+            unix_dir: None,
+            h2c: true,
+            body_memory: 1 << 30,
+            max_body: 4 << 20,
+            read_buffer: 4 << 10,
+        }
+    }
+}
+
+/// A port, and whether another one may be used instead.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PortChoice {
+    /// 0 means any free port.
+    pub number: u16,
+    /// The user has given the port, so it is an error if it is taken. Otherwise a free one is used instead.
+    pub explicit: bool,
+}
+
+impl PortChoice {
+    /// A port that is replaced by a free one if it is taken. 0 means any free port.
+    pub const fn preferred(number: u16) -> Self {
+        Self { number, explicit: false }
+    }
+
+    /// A port that is never replaced.
+    pub const fn fixed(number: u16) -> Self {
+        Self { number, explicit: true }
+    }
+}
+
+/// The ports of Dapr's flags.
+#[derive(Debug, Clone)]
+pub struct PortConfig {
+    /// `--dapr-http-port`, default 3500.
+    pub http: PortChoice,
+    /// `--dapr-grpc-port`, default 50001.
+    pub grpc: PortChoice,
+    /// `--dapr-internal-grpc-port`, default 50002: TCP for links, and UDP for gossip.
+    pub peer: PortChoice,
+    /// `None` with `--enable-metrics=false`.
+    pub metrics: Option<PortChoice>,
+    /// `--console-port`, default 9640: no usual port of apps. `None`: the node has no console.
+    pub console: Option<PortChoice>,
+}
+
+impl Default for PortConfig {
+    fn default() -> Self {
+        Self {
+            http: PortChoice::preferred(3500),
+            grpc: PortChoice::preferred(50001),
+            peer: PortChoice::preferred(50002),
+            metrics: Some(PortChoice::preferred(9090)),
+            console: Some(PortChoice::preferred(9640)),
+        }
+    }
+}
+
+/// The settings of a cluster that is being formed. A node that joins a cluster takes that cluster's.
+#[derive(Debug, Clone)]
+pub struct BootstrapConfig {
+    /// `--partitions`, 1..=128, default 16.
+    pub partitions: u32,
+    /// `--replicas`, default 3.
+    pub replicas: u32,
+    /// `--bootstrap-expect`: the number of nodes that form the cluster together. With 1, this node can form it by
+    /// itself.
+    pub expect: u32,
+}
+
+impl Default for BootstrapConfig {
+    fn default() -> Self {
+        Self { partitions: 16, replicas: 3, expect: 1 }
+    }
+}
+
+/// The times of a graceful end.
+#[derive(Debug, Clone)]
+pub struct ShutdownConfig {
+    /// `--dapr-graceful-shutdown-seconds`: after this time the node exits with code 1.
+    pub grace: Duration,
+    /// `--dapr-block-shutdown-duration`.
+    pub block: Option<Duration>,
+}
+
+impl Default for ShutdownConfig {
+    fn default() -> Self {
+        Self { grace: Duration::from_secs(5), block: None }
+    }
+}
+
+/// The limits of a node, apart from those of the protocols. When a limit is reached, the caller gets an error and never
+/// waits without end.
+#[derive(Debug, Clone)]
+pub struct NodeLimits {
+    /// Most calls that wait for the turn of one activation.
+    pub mailbox: usize,
+    /// Most activations per partition.
+    pub activations: usize,
+    /// Most running and waiting turns per partition. Further turns are refused, except calls from inside a turn.
+    pub turns: usize,
+    /// Most requests in progress on the HTTP API. Further ones get 503 with `Retry-After`.
+    pub requests: usize,
+    /// Most timers on this node.
+    pub timers: usize,
+    /// Most reminders of one actor.
+    pub reminders_per_actor: usize,
+    /// Most deactivations that this node begins by itself at a time. Each actor type has a few more.
+    pub deactivations: usize,
+    /// Most reminder turns that begin at the same time on this node.
+    pub reminder_turns: usize,
+    /// Most further reminder turns, which have waited or run for some seconds. Both limits together leave connections
+    /// to the app free for other calls.
+    pub late_reminder_turns: usize,
+    /// How long the router retries a call that certainly did not start.
+    pub retry_for: Duration,
+    /// How long a call waits for a host of its actor type.
+    pub host_wait: Duration,
+    /// How long a turn waits for the app's answer.
+    pub turn: Duration,
+    /// A turn or a wait that lasts this long is logged. Zero: never.
+    pub slow_call: Duration,
+    /// How long an idempotency key lasts that has come in at this node.
+    pub idempotency_window: Duration,
+    /// When a cycle of calls has lasted this long, one of them fails. Zero: never.
+    pub deadlock: Duration,
+    /// How long a handler may still run after the node has lost its request. Its actor stays away from the app so long.
+    pub orphan_timeout: Duration,
+}
+
+impl Default for NodeLimits {
+    fn default() -> Self {
+        Self {
+            mailbox: 1_024,
+            activations: 2_000_000,
+            turns: 8_192,
+            requests: 8_192,
+            timers: 100_000,
+            reminders_per_actor: 10_000,
+            deactivations: 256,
+            reminder_turns: 256,
+            late_reminder_turns: 512,
+            retry_for: Duration::from_secs(15),
+            host_wait: Duration::from_secs(5),
+            turn: Duration::from_secs(30 * 60),
+            slow_call: Duration::from_secs(5),
+            idempotency_window: Duration::from_secs(24 * 3_600),
+            deadlock: Duration::from_secs(5),
+            orphan_timeout: Duration::from_secs(30),
+        }
+    }
+}
+
+/// How an owner checks that it still owns the partition before it answers a read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReadMode {
+    /// By the leader lease, without a round trip.
+    Lease,
+    /// By asking a majority for each read.
+    Index,
+}

@@ -1,0 +1,456 @@
+//! The body type of all requests and answers.
+//!
+//! A small body is just [`Bytes`]. The body of a request streams from its connection, up to the node's size limit.
+//! Other streams are boxed once. Dropping a body stops its sender. A streaming body holds one chunk in memory at a
+//! time; only [`Body::collect`], which has a limit, holds more.
+//!
+//! If a request's body is too large, the rest of it is read for a moment and dropped. Most clients read the answer only
+//! after they have sent everything.
+//!
+//! A body that is collected must arrive fast enough. A client that stops sending, or sends very slowly, gets an error.
+//! Otherwise its request would count against the node's limits for ever.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use callboard_base::held::{BodyMemoryFull, HeldMemory};
+use http::{HeaderMap, StatusCode, Version};
+use http_body::{Body as HttpBody, Frame, SizeHint};
+use hyper::body::Incoming;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+/// Why a body could not be read to its end.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The body is larger than the limit for requests or the limit of [`Body::collect`].
+    #[error("stream too large: --max-body-size sets the limit")]
+    TooLarge,
+    /// No data arrived for [`SILENCE`].
+    #[error("the body stopped coming")]
+    Silent,
+    /// The body arrived more slowly than [`COLLECT_TIME`] and [`COLLECT_RATE`] allow.
+    #[error("the body came too slowly")]
+    Slow,
+    /// The connection failed, or the data broke the rules of HTTP.
+    #[error("{0}")]
+    Read(#[from] hyper::Error),
+    /// The bodies that the node holds have reached their common limit.
+    #[error(transparent)]
+    NoMemory(#[from] BodyMemoryFull),
+    /// The sender of the body has failed.
+    #[error("{0}")]
+    Aborted(String),
+}
+
+impl Error {
+    /// The status for the sender of the body.
+    pub const fn status(&self) -> StatusCode {
+        match self {
+            Error::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+            Error::Silent | Error::Slow => StatusCode::REQUEST_TIMEOUT,
+            Error::NoMemory(_) => StatusCode::SERVICE_UNAVAILABLE,
+            Error::Read(_) | Error::Aborted(_) => StatusCode::BAD_REQUEST,
+        }
+    }
+}
+
+/// The longest pause inside a body that is collected.
+pub const SILENCE: Duration = Duration::from_secs(30);
+/// How long a collected body of any size may take.
+pub const COLLECT_TIME: Duration = Duration::from_secs(60);
+/// A body may take longer than [`COLLECT_TIME`] if it arrives at this rate, in bytes per second.
+pub const COLLECT_RATE: u64 = 16 << 10;
+/// How much is read of a body that is too large, and for how long.
+const DISCARD_BYTES: u64 = 64 << 20;
+const DISCARD_TIME: Duration = Duration::from_secs(2);
+
+/// The next frame of a body from the network. Returns an error if the body ends before its declared length, or, in
+/// HTTP/2 without a length, before the end of its stream: hyper reports a reset with `NO_ERROR` as a normal end.
+pub(crate) fn poll_incoming(
+    incoming: &mut Incoming,
+    version: Version,
+    cx: &mut Context<'_>,
+) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
+    let frame = std::task::ready!(Pin::new(&mut *incoming).poll_frame(cx));
+    if frame.is_some() || incoming.is_end_stream() {
+        return Poll::Ready(frame.map(|frame| frame.map_err(Error::from)));
+    }
+    let why = match incoming.size_hint().exact() {
+        Some(missing) => (missing > 0).then_some("the body is shorter than its content-length"),
+        // In HTTP/1, hyper itself reports a missing last chunk.
+        None => (version == Version::HTTP_2).then_some("the stream was reset before the end of the body"),
+    };
+    Poll::Ready(why.map(|why| Err(Error::Aborted(why.to_owned()))))
+}
+
+/// A boxed stream of frames.
+pub type BoxBody = Pin<Box<dyn HttpBody<Data = Bytes, Error = Error> + Send>>;
+
+/// The body of a request or an answer.
+pub struct Body {
+    kind: BodyKind,
+    /// See [`Body::counted`].
+    memory: Option<Arc<HeldMemory>>,
+}
+
+enum BodyKind {
+    Empty,
+    Full(Bytes),
+    Incoming {
+        incoming: Incoming,
+        version: Version,
+        /// How many more bytes are allowed. `None` if the body was too large.
+        left: Option<u64>,
+    },
+    Channel(mpsc::Receiver<Result<Bytes, Error>>),
+    /// The rest of a body in memory that ends with trailers.
+    Ending(Bytes, Box<HeaderMap>),
+    Stream(BoxBody),
+}
+
+impl Body {
+    const fn of(kind: BodyKind) -> Self {
+        Self { kind, memory: None }
+    }
+
+    /// Counts the data that the node collects from this body as `memory`. Data that it only forwards does not count.
+    #[must_use]
+    pub fn counted(self, memory: Arc<HeldMemory>) -> Self {
+        Self { memory: Some(memory), ..self }
+    }
+
+    /// The memory of [`Body::counted`].
+    pub fn memory(&self) -> Option<Arc<HeldMemory>> {
+        self.memory.clone()
+    }
+
+    /// A body without data, whose length is known to be 0.
+    pub const fn empty() -> Self {
+        Self::of(BodyKind::Empty)
+    }
+
+    /// A body in memory. Its length is known, and it is sent as one chunk.
+    pub fn full(bytes: impl Into<Bytes>) -> Self {
+        let bytes = bytes.into();
+        if bytes.is_empty() { Self::of(BodyKind::Empty) } else { Self::of(BodyKind::Full(bytes)) }
+    }
+
+    /// A body in memory that ends with trailers.
+    pub fn ending(bytes: Bytes, trailers: HeaderMap) -> Self {
+        Self::of(BodyKind::Ending(bytes, Box::new(trailers)))
+    }
+
+    /// The body of a request, of which at most `limit` bytes are read. `version` is that of the request.
+    pub fn incoming(incoming: Incoming, version: Version, limit: u64) -> Self {
+        if incoming.is_end_stream() {
+            Self::of(BodyKind::Empty)
+        } else {
+            Self::of(BodyKind::Incoming { incoming, version, left: Some(limit) })
+        }
+    }
+
+    /// Like [`Body::incoming`], with [`Body::counted`] memory. It counts until the second value is dropped, which
+    /// should be when the request has its answer.
+    pub fn received(incoming: Incoming, version: Version, limit: u64) -> (Self, Arc<HeldMemory>) {
+        let memory = HeldMemory::unread();
+        (Self::incoming(incoming, version, limit).counted(memory.clone()), memory)
+    }
+
+    /// A body fed by the returned sender, `capacity` chunks ahead of its reader.
+    pub fn channel(capacity: usize) -> (mpsc::Sender<Result<Bytes, Error>>, Self) {
+        let (sender, receiver) = mpsc::channel(capacity);
+        (sender, Self::of(BodyKind::Channel(receiver)))
+    }
+
+    /// A body whose reader gets this error.
+    pub fn failed(error: Error) -> Self {
+        let (sender, body) = Self::channel(1);
+        // The channel is open and empty.
+        let _ = sender.try_send(Err(error));
+        body
+    }
+
+    /// A body that `body` produces frame by frame, with its trailers and its size hint.
+    pub fn stream(body: impl HttpBody<Data = Bytes, Error = Error> + Send + 'static) -> Self {
+        Self::of(BodyKind::Stream(Box::pin(body)))
+    }
+
+    /// The length, if it is known in advance.
+    pub fn known_length(&self) -> Option<u64> {
+        match &self.kind {
+            BodyKind::Empty => Some(0),
+            BodyKind::Full(bytes) => Some(bytes.len() as u64),
+            BodyKind::Incoming { incoming, .. } => incoming.size_hint().exact(),
+            BodyKind::Channel(_) | BodyKind::Ending(..) => None,
+            BodyKind::Stream(body) => body.size_hint().exact(),
+        }
+    }
+
+    /// The length of the data, if it is in memory.
+    pub fn length_in_memory(&self) -> Option<u64> {
+        match &self.kind {
+            BodyKind::Empty => Some(0),
+            BodyKind::Full(bytes) | BodyKind::Ending(bytes, _) => Some(bytes.len() as u64),
+            BodyKind::Incoming { .. } | BodyKind::Channel(_) | BodyKind::Stream(_) => None,
+        }
+    }
+
+    /// Whether the declared length is over the limit, so that reading will fail with [`Error::TooLarge`].
+    pub fn is_declared_too_large(&self) -> bool {
+        match &self.kind {
+            BodyKind::Incoming { incoming, left, .. } => left.is_none_or(|left| incoming.size_hint().lower() > left),
+            BodyKind::Empty | BodyKind::Full(_) | BodyKind::Channel(_) | BodyKind::Ending(..) | BodyKind::Stream(_) => {
+                false
+            }
+        }
+    }
+
+    fn exceed(&mut self) {
+        if let BodyKind::Incoming { left, .. } = &mut self.kind {
+            *left = None;
+        }
+    }
+
+    /// The whole body, if it is already in memory.
+    pub fn as_full(&self) -> Option<Bytes> {
+        match &self.kind {
+            BodyKind::Empty => Some(Bytes::new()),
+            BodyKind::Full(bytes) => Some(bytes.clone()),
+            BodyKind::Incoming { .. } | BodyKind::Channel(_) | BodyKind::Ending(..) | BodyKind::Stream(_) => None,
+        }
+    }
+
+    /// Reads the whole body, of at most `limit` bytes. A body of one chunk is not copied.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::TooLarge`] above `limit` or above the body's own limit, and otherwise as [`Body::chunk_in_time`].
+    pub async fn collect(mut self, limit: u64) -> Result<Bytes, Error> {
+        match self.kind {
+            BodyKind::Empty => return Ok(Bytes::new()),
+            BodyKind::Full(bytes) if bytes.len() as u64 <= limit => return Ok(bytes),
+            BodyKind::Full(_) => return Err(Error::TooLarge),
+            BodyKind::Incoming { .. } | BodyKind::Channel(_) | BodyKind::Ending(..) | BodyKind::Stream(_) => {}
+        }
+        let collected = if self.is_declared_too_large() || self.size_hint().lower() > limit {
+            Err(Error::TooLarge)
+        } else {
+            self.gather(limit).await
+        };
+        if matches!(collected, Err(Error::TooLarge | Error::NoMemory(_))) {
+            self.discard().await;
+        }
+        collected
+    }
+
+    /// Records that the node holds this many bytes of the body.
+    fn count(&self, bytes: u64) -> Result<(), Error> {
+        self.memory.as_ref().map_or(Ok(()), |memory| memory.grow_to(bytes).map_err(Error::from))
+    }
+
+    async fn gather(&mut self, limit: u64) -> Result<Bytes, Error> {
+        let mut pace = CollectPace::default();
+        let Some(first) = self.chunk_in_time(&mut pace).await? else { return Ok(Bytes::new()) };
+        if first.len() as u64 > limit {
+            return Err(Error::TooLarge);
+        }
+        if self.is_end_stream() {
+            return Ok(first);
+        }
+        // Reserve memory for the rest at once. Otherwise, bodies that arrive together could all run out of it.
+        self.count(first.len() as u64 + self.size_hint().lower())?;
+        let Some(mut next) = self.chunk_in_time(&mut pace).await? else { return Ok(first) };
+        let expected = self.size_hint().lower().min(limit).min(MAX_RESERVE);
+        let mut whole = BytesMut::with_capacity(first.len() + next.len() + expected as usize);
+        whole.extend_from_slice(&first);
+        loop {
+            if (whole.len() + next.len()) as u64 > limit {
+                return Err(Error::TooLarge);
+            }
+            whole.extend_from_slice(&next);
+            match self.chunk_in_time(&mut pace).await? {
+                Some(chunk) => next = chunk,
+                None => return Ok(whole.freeze()),
+            }
+        }
+    }
+
+    /// The next chunk of data. Ignores trailers.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::TooLarge`] if a request's body passes its limit. [`Error::Read`] or [`Error::Aborted`] if its sender
+    /// fails.
+    pub async fn next_chunk(&mut self) -> Result<Option<Bytes>, Error> {
+        std::future::poll_fn(|cx| self.poll_chunk(cx)).await
+    }
+
+    /// Like [`next_chunk`](Self::next_chunk), for a reader that keeps the chunks. Fails if the body arrives too slowly,
+    /// or if there is no memory for it.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Silent`] or [`Error::Slow`] if the chunk is late, [`Error::NoMemory`] if the node cannot hold it, and
+    /// otherwise as [`Body::next_chunk`].
+    pub async fn chunk_in_time(&mut self, pace: &mut CollectPace) -> Result<Option<Bytes>, Error> {
+        // Usually the chunk has already arrived, and no timer is needed.
+        let ready = std::future::poll_fn(|cx| Poll::Ready(self.poll_chunk(cx))).await;
+        let chunk = match ready {
+            Poll::Ready(chunk) => chunk,
+            Poll::Pending => {
+                let (until, late) = pace.deadline();
+                tokio::time::timeout_at(until, self.next_chunk()).await.unwrap_or(Err(late))
+            }
+        };
+        if let Ok(Some(chunk)) = &chunk {
+            pace.received += chunk.len() as u64;
+            self.count(pace.received)?;
+        }
+        chunk
+    }
+
+    fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Error>> {
+        loop {
+            let frame = std::task::ready!(Pin::new(&mut *self).poll_frame(cx));
+            match frame.transpose()?.map(Frame::into_data) {
+                Some(Ok(data)) => return Poll::Ready(Ok(Some(data))),
+                Some(Err(_trailers)) => {}
+                None => return Poll::Ready(Ok(None)),
+            }
+        }
+    }
+
+    /// Reads and drops the rest of the body, within limits, so that a client that is still sending can read the answer.
+    pub async fn discard(&mut self) {
+        let BodyKind::Incoming { incoming, .. } = &mut self.kind else { return };
+        let mut left = DISCARD_BYTES;
+        let reading = async {
+            while let Some(Ok(frame)) = std::future::poll_fn(|cx| Pin::new(&mut *incoming).poll_frame(cx)).await {
+                left = left.saturating_sub(frame.data_ref().map_or(0, Bytes::len) as u64);
+                if left == 0 {
+                    return;
+                }
+            }
+        };
+        // Whether it was read to its end does not matter.
+        let _ = tokio::time::timeout(DISCARD_TIME, reading).await;
+    }
+}
+
+/// Measures how fast a collected body arrives.
+#[derive(Debug, Default)]
+pub struct CollectPace {
+    /// When the reader had to wait for the first time. Data that arrived before that does not count.
+    since: Option<Instant>,
+    received: u64,
+}
+
+impl CollectPace {
+    /// Until when the next chunk must arrive, and the error if it does not.
+    fn deadline(&mut self) -> (Instant, Error) {
+        let now = callboard_base::clock::runtime();
+        let since = *self.since.get_or_insert(now);
+        let (silent, slow) = (now + SILENCE, since + COLLECT_TIME + Duration::from_secs(self.received / COLLECT_RATE));
+        if silent < slow { (silent, Error::Silent) } else { (slow, Error::Slow) }
+    }
+}
+
+/// The most memory that is reserved because of a declared length, which may be false.
+const MAX_RESERVE: u64 = 1 << 20;
+
+impl HttpBody for Body {
+    type Data = Bytes;
+    type Error = Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
+        match &mut self.kind {
+            BodyKind::Empty => Poll::Ready(None),
+            BodyKind::Full(bytes) => {
+                let bytes = std::mem::take(bytes);
+                self.kind = BodyKind::Empty;
+                Poll::Ready(Some(Ok(Frame::data(bytes))))
+            }
+            BodyKind::Incoming { incoming, version, left: Some(left) } => {
+                let frame = match std::task::ready!(poll_incoming(incoming, *version, cx)) {
+                    Some(Ok(frame)) => frame,
+                    end => return Poll::Ready(end),
+                };
+                let length = frame.data_ref().map_or(0, Bytes::len) as u64;
+                match left.checked_sub(length) {
+                    Some(rest) => *left = rest,
+                    None => {
+                        self.exceed();
+                        return Poll::Ready(Some(Err(Error::TooLarge)));
+                    }
+                }
+                Poll::Ready(Some(Ok(frame)))
+            }
+            BodyKind::Incoming { left: None, .. } => Poll::Ready(None),
+            BodyKind::Channel(receiver) => {
+                receiver.poll_recv(cx).map(|chunk| chunk.map(|chunk| chunk.map(Frame::data)))
+            }
+            BodyKind::Ending(bytes, _) if !bytes.is_empty() => {
+                Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes)))))
+            }
+            BodyKind::Ending(_, trailers) => {
+                let trailers = std::mem::take(&mut **trailers);
+                self.kind = BodyKind::Empty;
+                Poll::Ready(Some(Ok(Frame::trailers(trailers))))
+            }
+            BodyKind::Stream(body) => body.as_mut().poll_frame(cx),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match &self.kind {
+            BodyKind::Empty => true,
+            BodyKind::Full(_) | BodyKind::Channel(_) | BodyKind::Ending(..) => false,
+            BodyKind::Incoming { incoming, .. } => incoming.is_end_stream(),
+            BodyKind::Stream(body) => body.is_end_stream(),
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match &self.kind {
+            BodyKind::Empty => SizeHint::with_exact(0),
+            BodyKind::Full(bytes) => SizeHint::with_exact(bytes.len() as u64),
+            BodyKind::Incoming { incoming, .. } => incoming.size_hint(),
+            BodyKind::Channel(_) | BodyKind::Ending(..) => SizeHint::default(),
+            BodyKind::Stream(body) => body.size_hint(),
+        }
+    }
+}
+
+impl Default for Body {
+    fn default() -> Self {
+        Self::empty()
+    }
+}
+
+impl From<Bytes> for Body {
+    fn from(bytes: Bytes) -> Self {
+        Self::full(bytes)
+    }
+}
+
+impl std::fmt::Debug for Body {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let kind = match &self.kind {
+            BodyKind::Empty => "Empty",
+            BodyKind::Full(_) => "Full",
+            BodyKind::Incoming { .. } => "Incoming",
+            BodyKind::Channel(_) => "Channel",
+            BodyKind::Ending(..) => "Ending",
+            BodyKind::Stream(_) => "Stream",
+        };
+        write!(f, "Body::{kind}")
+    }
+}
+
+#[cfg(test)]
+#[path = "body_test.rs"]
+mod tests;

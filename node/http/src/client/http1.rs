@@ -1,0 +1,547 @@
+//! A pool of HTTP/1.1 connections to one address.
+//!
+//! A connection has no task of its own. The task that sends a request polls the connection, so a call needs no spawn,
+//! no channel and no wake-up of another thread. Idle connections are not polled. When one is used again, the first poll
+//! shows whether the server has closed it, before any byte of the request is written. Dropping an exchange closes its
+//! connection, so the app can notice that the caller has left.
+//!
+//! The connection that was used last is reused first. Idle connections are closed before the server does it (after 5 s
+//! in the servers of the SDKs). A request is sent again only if no byte of it was written. At most
+//! [`PoolLimits::connections`] are in use at a time, and further callers wait ([`Http1Pool::with_queue`]). A new
+//! connection is opened only if none is idle.
+//!
+//! Source: RFC 9112, section 9.3, on persistent connections and on requests that may be sent again.
+
+use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use callboard_base::clock;
+use callboard_base::shares::{FairPlace, FairShares};
+use callboard_engine::Instant;
+use http::header::{HeaderValue, TRANSFER_ENCODING};
+use http::{Method, Request, Response};
+use http_body::Body as _;
+use hyper::body::Incoming;
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::egress;
+use super::forward_proxy::ServerRoute;
+use super::net::{ByteMeter, ClientStream, DialError, ServerAddress, describe};
+use crate::body::Body;
+use crate::server::OpenCounter;
+use crate::{MAX_HEADERS, body};
+
+/// How long a request waits for a free connection. The limit is needed because the requests that use the connections
+/// may themselves wait for this one.
+pub const CONNECTION_WAIT: Duration = Duration::from_secs(30);
+
+/// The limits of a pool.
+#[derive(Debug, Clone, Copy)]
+pub struct PoolLimits {
+    /// How many connections may be in use at a time.
+    pub connections: usize,
+    /// How many idle connections are kept.
+    pub idle: usize,
+    /// How long an idle connection is kept.
+    pub idle_for: Duration,
+    /// The largest head of an answer in bytes.
+    pub head: usize,
+}
+
+/// Called right before the first byte of a request is written. Returns whether the request is still allowed, which may
+/// have changed while it waited for a connection.
+pub type WriteGate<'a> = &'a (dyn Fn() -> bool + Send + Sync);
+
+/// A gate that is always open.
+pub const OPEN: WriteGate<'static> = &|| true;
+
+/// Why an exchange failed.
+#[derive(Debug, thiserror::Error)]
+pub enum SendError {
+    /// No connection could be opened.
+    #[error(transparent)]
+    Dial(#[from] DialError),
+    /// The connection ended before a byte of the request was written.
+    #[error("{0}")]
+    NotSent(String),
+    /// All connections to the server are in use. This says nothing about the server.
+    #[error("{0}")]
+    Busy(String),
+    /// The gate was closed. Nothing was written.
+    #[error("the request is not allowed any more")]
+    Forbidden,
+    /// At least one byte was written, and no complete head came back.
+    #[error("{0}")]
+    Lost(String),
+    /// What came back is not HTTP.
+    #[error("{0}")]
+    Malformed(String),
+    /// The body of the request failed.
+    #[error("{0}")]
+    Body(String),
+}
+
+impl SendError {
+    /// Whether the server has certainly not seen the request.
+    pub const fn is_unsent(&self) -> bool {
+        match self {
+            Self::Dial(_) | Self::NotSent(_) | Self::Busy(_) | Self::Forbidden => true,
+            Self::Lost(_) | Self::Malformed(_) | Self::Body(_) => false,
+        }
+    }
+}
+
+/// The connections to one server. Its owner calls [`Http1Pool::sweep`] from time to time.
+pub struct Http1Pool {
+    route: ServerRoute,
+    limits: PoolLimits,
+    idle: Mutex<Vec<IdleConnection>>,
+    uses: Arc<Semaphore>,
+    /// Requests that wait for a free connection, and how long they do.
+    waiting: Arc<OpenCounter>,
+    longest_wait: Duration,
+    /// See [`Http1Pool::within`].
+    common: OnceLock<Arc<FairShares>>,
+}
+
+struct IdleConnection {
+    /// Boxed, because it is large and is moved with every request.
+    connection: Box<Http1Connection>,
+    since: Instant,
+}
+
+struct Http1Connection {
+    sender: http1::SendRequest<Body>,
+    driver: ConnectionDriver,
+    meter: Arc<ByteMeter>,
+    /// How many answers it has carried, up to [`KEPT_ALIVE`].
+    answers: u8,
+    /// It is kept alive, and its last answer came a moment ago: the kernel is not asked whether it is still open.
+    is_warm: bool,
+    _place: Option<FairPlace>,
+}
+
+/// The connection's future. It must not be polled after its end.
+struct ConnectionDriver {
+    future: Option<http1::Connection<TokioIo<ClientStream>, Body>>,
+}
+
+impl ConnectionDriver {
+    /// Polls the connection. Returns whether it has ended.
+    fn drive(&mut self, cx: &mut Context<'_>) -> bool {
+        let Some(future) = &mut self.future else { return true };
+        match Pin::new(future).poll(cx) {
+            Poll::Ready(_) => {
+                self.future = None;
+                true
+            }
+            Poll::Pending => false,
+        }
+    }
+}
+
+impl Http1Pool {
+    /// A pool in which any number of requests may wait for a free connection, each for 30 s. Opens no connection yet.
+    pub fn new(route: impl Into<ServerRoute>, limits: PoolLimits) -> Arc<Self> {
+        Self::with_queue(route, limits, usize::MAX, CONNECTION_WAIT)
+    }
+
+    /// `waiting`: how many requests may wait for a free connection. Further ones fail at once.
+    pub fn with_queue(
+        route: impl Into<ServerRoute>,
+        limits: PoolLimits,
+        waiting: usize,
+        longest_wait: Duration,
+    ) -> Arc<Self> {
+        let (uses, waiting) = (Arc::new(Semaphore::new(limits.connections)), OpenCounter::new(waiting));
+        let (idle, common) = (Mutex::new(Vec::new()), OnceLock::new());
+        Arc::new(Self { route: route.into(), limits, idle, uses, waiting, longest_wait, common })
+    }
+
+    /// Counts the connections of a new pool against a limit that it shares with other pools. Above the server's share
+    /// of it, requests fail with [`SendError::Busy`].
+    #[must_use]
+    pub fn within(self: Arc<Self>, common: &Arc<FairShares>) -> Arc<Self> {
+        self.common.get_or_init(|| common.clone());
+        self
+    }
+
+    /// The address of the server, also if a proxy is in between.
+    pub fn address(&self) -> &ServerAddress {
+        &self.route.address
+    }
+
+    /// The server and its proxy.
+    pub fn route(&self) -> &ServerRoute {
+        &self.route
+    }
+
+    /// Whether no request uses the pool.
+    pub fn is_unused(&self) -> bool {
+        self.uses.available_permits() == self.limits.connections
+    }
+
+    /// Whether it has no connections at all.
+    pub fn is_empty(&self) -> bool {
+        self.is_unused() && self.idle.lock().is_empty()
+    }
+
+    /// Sends a request, and returns the head of the answer. The request must have a `Host`. Its URI must be in origin
+    /// form, unless a proxy must be told all of it ([`ServerRoute::told_proxy`]).
+    ///
+    /// # Errors
+    ///
+    /// Any [`SendError`]. [`SendError::is_unsent`] says whether the request may be sent again.
+    pub async fn send(
+        self: &Arc<Self>,
+        mut request: Request<Body>,
+        gate: WriteGate<'_>,
+    ) -> Result<Response<HttpExchange>, SendError> {
+        // With the version of the original request, hyper might not send a body of unknown length.
+        *request.version_mut() = http::Version::HTTP_11;
+        if self.address().is_external {
+            egress::mark(request.headers_mut());
+        }
+        if request.method() == Method::GET && request.body().known_length().is_none() {
+            // Otherwise hyper leaves the body out.
+            request.headers_mut().insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+        }
+        let permit = self.permit().await?;
+        loop {
+            let idle = self.take_idle();
+            let is_new = idle.is_none();
+            let mut connection = match idle {
+                Some(connection) => connection,
+                // Boxed, because dialling is rare and would make the future of each call larger.
+                None => Box::pin(self.connect()).await?,
+            };
+            match exchange(&mut connection, request, gate).await {
+                Ok(response) => return Ok(self.answered(response, connection, permit)),
+                Err(ExchangeFailure { error: SendError::NotSent(_), unsent: Some(unsent) }) if !is_new => {
+                    request = *unsent;
+                }
+                Err(ExchangeFailure { error, .. }) => return Err(error),
+            }
+        }
+    }
+
+    /// Waits until one more connection may be in use.
+    async fn permit(&self) -> Result<OwnedSemaphorePermit, SendError> {
+        if let Ok(permit) = self.uses.clone().try_acquire_owned() {
+            return Ok(permit);
+        }
+        let _place = self.waiting.take().ok_or_else(|| self.in_use())?;
+        match tokio::time::timeout(self.longest_wait, self.uses.clone().acquire_owned()).await {
+            Ok(Ok(permit)) => Ok(permit),
+            Ok(Err(_closed)) => Err(SendError::NotSent("the pool is closed".to_owned())),
+            Err(_elapsed) => Err(self.in_use()),
+        }
+    }
+
+    fn in_use(&self) -> SendError {
+        SendError::Busy(format!("all connections to {} are in use", self.address().authority()))
+    }
+
+    /// Opens a connection, unless there is an idle one that the server has not closed. Sends no request.
+    ///
+    /// # Errors
+    ///
+    /// [`SendError::Busy`] if no connection becomes free in time. [`SendError::Dial`] or [`SendError::NotSent`] if none
+    /// can be opened.
+    pub async fn reach(&self) -> Result<(), SendError> {
+        let _permit = self.permit().await?;
+        let open = std::future::poll_fn(|cx| {
+            Poll::Ready(loop {
+                let Some(mut connection) = self.take_idle() else { break None };
+                if !connection.driver.drive(cx) {
+                    break Some(connection);
+                }
+            })
+        });
+        let connection = match open.await {
+            Some(connection) => connection,
+            None => Box::pin(self.connect()).await?,
+        };
+        self.idle.lock().push(IdleConnection { connection, since: clock::monotonic() });
+        Ok(())
+    }
+
+    /// Closes the connections that have been idle for too long.
+    pub fn sweep(&self) {
+        let now = clock::monotonic();
+        // The oldest ones are first.
+        let stale: Vec<IdleConnection> = {
+            let mut idle = self.idle.lock();
+            let fresh = idle.partition_point(|one| now.saturating_since(one.since) > self.limits.idle_for);
+            idle.drain(..fresh).collect()
+        };
+        drop(stale);
+    }
+
+    fn take_idle(&self) -> Option<Box<Http1Connection>> {
+        let now = clock::monotonic();
+        let mut idle = self.idle.lock();
+        let mut last = idle.pop()?;
+        let idle_for = now.saturating_since(last.since);
+        if idle_for <= self.limits.idle_for {
+            last.connection.is_warm = last.connection.answers >= KEPT_ALIVE && idle_for < WARM_FOR;
+            return Some(last.connection);
+        }
+        // The newest connection is too old, so all are.
+        let stale = std::mem::take(&mut *idle);
+        drop(idle);
+        drop(stale);
+        None
+    }
+
+    fn return_idle(&self, connection: Box<Http1Connection>) {
+        // Idle connections must not take the last places from other servers.
+        if self.common.get().is_some_and(|common| common.is_crowded()) {
+            return;
+        }
+        let since = clock::monotonic();
+        let mut idle = self.idle.lock();
+        if idle.len() < self.limits.idle {
+            idle.push(IdleConnection { connection, since });
+        }
+    }
+
+    async fn connect(&self) -> Result<Box<Http1Connection>, SendError> {
+        let server = (&self.address().host, self.address().port);
+        let place = self.common.get().map(|common| common.take(server).ok_or_else(|| self.in_use())).transpose()?;
+        let (stream, meter) = self.route.dial().await?;
+        let (sender, future) = http1::Builder::new()
+            .max_headers(MAX_HEADERS)
+            .max_header_size(self.limits.head)
+            .max_buf_size(READ_BUFFER.max(self.limits.head))
+            .handshake(TokioIo::new(stream))
+            .await
+            .map_err(|error| SendError::NotSent(error.to_string()))?;
+        let driver = ConnectionDriver { future: Some(future) };
+        Ok(Box::new(Http1Connection { sender, driver, meter, answers: 0, is_warm: false, _place: place }))
+    }
+
+    fn answered(
+        self: &Arc<Self>,
+        response: Response<Incoming>,
+        connection: Box<Http1Connection>,
+        permit: OwnedSemaphorePermit,
+    ) -> Response<HttpExchange> {
+        response.map(|incoming| HttpExchange {
+            incoming,
+            connection: Some(connection),
+            pool: self.clone(),
+            _permit: permit,
+        })
+    }
+}
+
+/// After this many answers on one connection, the server is known to keep connections alive.
+const KEPT_ALIVE: u8 = 8;
+/// Such a server closes a connection within this time after an answer only if it ends. That may also happen a moment
+/// after any check.
+const WARM_FOR: Duration = Duration::from_millis(1);
+
+/// How many bytes a connection reads ahead.
+const READ_BUFFER: usize = 64 * 1024;
+
+struct ExchangeFailure {
+    error: SendError,
+    /// The request, if certainly nothing of it was sent and it is still complete.
+    unsent: Option<Box<Request<Body>>>,
+}
+
+/// Sends one request on a connection, and waits for the head of the answer.
+fn exchange(
+    connection: &mut Http1Connection,
+    request: Request<Body>,
+    gate: WriteGate<'_>,
+) -> impl Future<Output = Result<Response<Incoming>, ExchangeFailure>> {
+    let Http1Connection { sender, driver, meter, answers, is_warm, .. } = connection;
+    // If the server has closed the idle connection, this poll notices it before anything is written. With the waker of
+    // the task, the request would wake that task, which runs already.
+    meter.ask_kernel(!*is_warm);
+    let closed = driver.drive(&mut Context::from_waker(Waker::noop()));
+    meter.ask_kernel(false);
+    let before = meter.written();
+    let answer = if closed || !sender.is_ready() {
+        let error = SendError::NotSent("the connection was closed".to_owned());
+        Err(ExchangeFailure { error, unsent: Some(Box::new(request)) })
+    } else if gate() {
+        Ok(sender.try_send_request(request))
+    } else {
+        Err(ExchangeFailure { error: SendError::Forbidden, unsent: None })
+    };
+    async move {
+        // Without a waker, it must not wait because the task has used up its budget.
+        let mut answer = std::pin::pin!(tokio::task::unconstrained(answer?));
+        let sent = std::future::poll_fn(|cx| {
+            let ended = driver.drive(cx);
+            // The answer can only arrive through `drive`, so it needs no waker of its own.
+            match answer.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+                Poll::Pending if ended => Poll::Ready(None),
+                Poll::Pending => Poll::Pending,
+                Poll::Ready(result) => Poll::Ready(Some(result)),
+            }
+        });
+        let (sent, written) = (sent.await, meter.written() > before);
+        match sent {
+            Some(Ok(response)) => {
+                *answers = KEPT_ALIVE.min(*answers + 1);
+                Ok(response)
+            }
+            Some(Err(mut failed)) => {
+                let unsent = failed.take_message().filter(|_| !written).map(Box::new);
+                Err(ExchangeFailure { error: classify(&failed.into_error(), written), unsent })
+            }
+            None => {
+                let text = "the connection ended without an answer".to_owned();
+                let error = if written { SendError::Lost(text) } else { SendError::NotSent(text) };
+                Err(ExchangeFailure { error, unsent: None })
+            }
+        }
+    }
+}
+
+fn classify(error: &hyper::Error, written: bool) -> SendError {
+    let mut source = std::error::Error::source(error);
+    while let Some(inner) = source {
+        if let Some(body) = inner.downcast_ref::<body::Error>() {
+            return SendError::Body(body.to_string());
+        }
+        source = inner.source();
+    }
+    let text = describe(error);
+    if written && error.is_parse() {
+        return SendError::Malformed(text);
+    }
+    if written { SendError::Lost(text) } else { SendError::NotSent(text) }
+}
+
+/// The body of an answer, and the connection it arrives on.
+pub struct HttpExchange {
+    incoming: Incoming,
+    /// `None` after the connection has been returned to the pool.
+    connection: Option<Box<Http1Connection>>,
+    pool: Arc<Http1Pool>,
+    _permit: OwnedSemaphorePermit,
+}
+
+/// Why the body of an answer could not be read to its end.
+#[derive(Debug, thiserror::Error)]
+pub enum ReadError {
+    /// The server closed the connection properly, but before the declared length was reached.
+    #[error("unexpected EOF")]
+    Short,
+    /// The connection failed, or the body is malformed. The text says how.
+    #[error("{0}")]
+    Broken(String),
+}
+
+impl HttpExchange {
+    /// The declared length of the rest of the body.
+    pub fn declared_length(&self) -> Option<u64> {
+        self.incoming.size_hint().exact()
+    }
+
+    /// Whether the body is known to have no more data.
+    pub fn is_end(&self) -> bool {
+        self.incoming.is_end_stream()
+    }
+
+    /// The next chunk of the body. At the end, the connection returns to the pool if it can be used again.
+    pub fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, ReadError>>> {
+        let mut no_waker = Context::from_waker(Waker::noop());
+        loop {
+            // A small body has come with the head.
+            let mut frame = Pin::new(&mut self.incoming).poll_frame(&mut no_waker);
+            if frame.is_pending() {
+                let ended = self.connection.as_mut().is_none_or(|connection| connection.driver.drive(cx));
+                frame = Pin::new(&mut self.incoming).poll_frame(&mut no_waker);
+                if frame.is_pending() && ended {
+                    return Poll::Ready(Some(Err(ReadError::Broken("connection closed".to_owned()))));
+                }
+            }
+            let frame = std::task::ready!(frame);
+            match frame {
+                None => {
+                    self.finish(cx);
+                    return Poll::Ready(None);
+                }
+                Some(Ok(frame)) => {
+                    if let Ok(data) = frame.into_data() {
+                        if self.incoming.is_end_stream() {
+                            self.finish(cx);
+                        }
+                        return Poll::Ready(Some(Ok(data)));
+                    }
+                }
+                Some(Err(error)) => {
+                    self.connection = None;
+                    return Poll::Ready(Some(Err(read_error(&error))));
+                }
+            }
+        }
+    }
+
+    /// Reads the whole body. Returns `None` if it is larger than `limit`.
+    ///
+    /// # Errors
+    ///
+    /// The body ends before it is complete.
+    pub async fn collect(mut self, limit: u64) -> Result<Option<Bytes>, ReadError> {
+        let Some(first) = std::future::poll_fn(|cx| self.poll_chunk(cx)).await.transpose()? else {
+            return Ok(Some(Bytes::new()));
+        };
+        if first.len() as u64 > limit {
+            return Ok(None);
+        }
+        if self.is_end() {
+            return Ok(Some(first));
+        }
+        let mut read = BytesMut::from(&*first);
+        while let Some(chunk) = std::future::poll_fn(|cx| self.poll_chunk(cx)).await.transpose()? {
+            if (read.len() + chunk.len()) as u64 > limit {
+                return Ok(None);
+            }
+            read.extend_from_slice(&chunk);
+        }
+        Ok(Some(read.freeze()))
+    }
+
+    /// Returns the connection to the pool, if it can be used again.
+    fn finish(&mut self, cx: &mut Context<'_>) {
+        let Some(mut connection) = self.connection.take() else { return };
+        if !connection.driver.drive(cx) && connection.sender.is_ready() {
+            self.pool.return_idle(connection);
+        }
+    }
+}
+
+impl Drop for HttpExchange {
+    fn drop(&mut self) {
+        // The caller does not read the body of an answer that has none, so return the connection here.
+        if self.connection.is_some() && self.incoming.is_end_stream() {
+            self.finish(&mut Context::from_waker(Waker::noop()));
+        }
+    }
+}
+
+fn read_error(error: &hyper::Error) -> ReadError {
+    let mut source = std::error::Error::source(error);
+    while let Some(inner) = source {
+        if let Some(io) = inner.downcast_ref::<std::io::Error>()
+            && io.kind() == std::io::ErrorKind::UnexpectedEof
+        {
+            return ReadError::Short;
+        }
+        source = inner.source();
+    }
+    ReadError::Broken(describe(error))
+}

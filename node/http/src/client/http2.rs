@@ -1,0 +1,520 @@
+//! A pool of HTTP/2 connections to one address, with or without TLS. Many calls share each connection.
+//!
+//! Another connection is opened only if each one has [`CALLS_PER_CONNECTION`] calls. If the server allows fewer
+//! streams, calls wait on the connection. A call that never left this process, or that the server refused without
+//! processing it, counts as not sent. All other failed calls may have had an effect. Idle connections are closed after
+//! a while, before the server closes them.
+//!
+//! Fewer calls share a connection to another node. There, data waits for apps and for slow clients, and it uses up the
+//! window that all calls of the connection share.
+//!
+//! Sources: RFC 9113, section 5.2 (flow control) and section 8.7 (which requests the server has not processed).
+
+use std::pin::Pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use callboard_base::clock;
+use callboard_base::sockets::TcpStream;
+use callboard_base::tasks::{TaskKind, Tasks};
+use callboard_engine::Instant;
+use futures_util::future::BoxFuture;
+use http::{Request, Response, Uri, uri};
+use http_body::{Body as _, Frame, SizeHint};
+use hyper::body::Incoming;
+use hyper::client::conn::http2;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use parking_lot::{Mutex, MutexGuard};
+
+use super::http1::{ReadError, SendError, WriteGate};
+use super::net::{DialError, ServerAddress, describe};
+use crate::body::Body;
+use crate::{CONNECTION_WINDOW, body, tunnel};
+
+/// How many calls share a connection before another one is opened.
+const CALLS_PER_CONNECTION: usize = 2_048;
+/// The most connections of a pool.
+const CONNECTIONS: usize = 8;
+/// The same for another node. A node accepts 4,096 connections of all others together, also those of its groups. More
+/// would not help: 1,024 unread uploads use up these windows, and an app takes no more calls at a time.
+const CONNECTIONS_TO_NODE: usize = 16;
+/// As how many calls one counts that goes to another node: 128 of them, or 32 with a large body, share a connection.
+/// Even if none of their data is read, half of the window is left.
+const CALL_TO_NODE: usize = CALLS_PER_CONNECTION / 128;
+const UPLOAD_TO_NODE: usize = CALLS_PER_CONNECTION / 32;
+/// A body is large if it is longer than this, in bytes, or if its length is unknown.
+const SMALL_BODY: u64 = 64 * 1024;
+/// The flow-control window of a call, in bytes.
+const STREAM_WINDOW: u32 = 256 * 1024;
+/// How often a silent node is pinged, and how long it may take to answer.
+const PING_EVERY: Duration = Duration::from_secs(10);
+const PING_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Opens a connection to a server, without TLS.
+pub type ConnectionOpener =
+    Box<dyn Fn(ServerAddress) -> BoxFuture<'static, Result<TcpStream, DialError>> + Send + Sync>;
+
+/// The connections to one server. Its owner calls [`Http2Pool::sweep`] from time to time.
+pub struct Http2Pool {
+    address: ServerAddress,
+    authority: uri::Authority,
+    /// The largest header list of an answer in bytes.
+    head: usize,
+    /// How long a connection without calls is kept.
+    idle_for: Duration,
+    /// Whether the server is another node. Only nodes are pinged, because the servers of apps may close the connection.
+    to_node: bool,
+    opener: OnceLock<ConnectionOpener>,
+    tasks: Tasks,
+    connections: Mutex<Vec<Arc<Http2Connection>>>,
+    /// Held while a connection is opened. Contains when and why the last attempt failed.
+    dialling: tokio::sync::Mutex<Option<(Instant, String)>>,
+}
+
+struct Http2Connection {
+    sender: http2::SendRequest<Body>,
+    calls: AtomicUsize,
+    /// When the last call ended, or when the connection was opened.
+    idle_since: Mutex<Instant>,
+}
+
+impl Http2Connection {
+    fn is_stale(&self, idle_for: Duration) -> bool {
+        self.calls.load(Ordering::Acquire) == 0
+            && clock::monotonic().saturating_since(*self.idle_since.lock()) > idle_for
+    }
+}
+
+/// Counts a call on a connection until it is dropped. The second field says as how many.
+struct ConnectionUse(Arc<Http2Connection>, usize);
+
+impl ConnectionUse {
+    fn on(shared: &Arc<Http2Connection>, calls: usize) -> Self {
+        shared.calls.fetch_add(calls, Ordering::Relaxed);
+        Self(shared.clone(), calls)
+    }
+}
+
+impl Drop for ConnectionUse {
+    fn drop(&mut self) {
+        *self.0.idle_since.lock() = clock::monotonic();
+        self.0.calls.fetch_sub(self.1, Ordering::Release);
+    }
+}
+
+impl Http2Pool {
+    /// Opens no connection yet. `head` is the largest header list of an answer in bytes. A connection without calls is
+    /// closed after `idle_for`.
+    ///
+    /// # Errors
+    ///
+    /// The host of `address` is not valid in a URI.
+    pub fn new(
+        address: ServerAddress,
+        head: usize,
+        idle_for: Duration,
+        tasks: Tasks,
+    ) -> Result<Arc<Self>, uri::InvalidUri> {
+        Self::open(address, head, (idle_for, false), tasks)
+    }
+
+    /// For another node of the cluster. Its connections stay open until pings show that the node is gone.
+    ///
+    /// # Errors
+    ///
+    /// As [`Http2Pool::new`].
+    pub fn to_node(address: ServerAddress, head: usize, tasks: Tasks) -> Result<Arc<Self>, uri::InvalidUri> {
+        Self::open(address, head, (Duration::MAX, true), tasks)
+    }
+
+    fn open(
+        address: ServerAddress,
+        head: usize,
+        (idle_for, to_node): (Duration, bool),
+        tasks: Tasks,
+    ) -> Result<Arc<Self>, uri::InvalidUri> {
+        let authority = address.authority().parse()?;
+        let (connections, dialling) = (Mutex::default(), tokio::sync::Mutex::default());
+        let opener = OnceLock::new();
+        Ok(Arc::new(Self { address, authority, head, idle_for, to_node, opener, tasks, connections, dialling }))
+    }
+
+    /// Uses `opener` instead of [`ServerAddress::connect`]. Only the first call has an effect.
+    pub fn open_with(&self, opener: ConnectionOpener) {
+        self.opener.get_or_init(|| opener);
+    }
+
+    /// The address of the server.
+    pub fn address(&self) -> &ServerAddress {
+        &self.address
+    }
+
+    /// Opens a connection if there is none. Sends no request.
+    ///
+    /// # Errors
+    ///
+    /// [`SendError::Dial`] or [`SendError::NotSent`] if no connection can be opened.
+    pub async fn reach(&self) -> Result<(), SendError> {
+        // With room for any call: one whose body can be sent only once must not fail because it needs a new connection.
+        let calls = if self.to_node { UPLOAD_TO_NODE } else { 1 };
+        self.connection(calls).await.map(drop)
+    }
+
+    /// Sends a request whose URI is in origin form.
+    ///
+    /// # Errors
+    ///
+    /// A [`SendError`] other than `Busy` and `Malformed`. [`SendError::is_unsent`] says whether the request may be sent
+    /// again.
+    pub async fn send(&self, request: Request<Body>, gate: WriteGate<'_>) -> Result<Response<Http2Answer>, SendError> {
+        let calls = self.calls_of(&request);
+        let (mut request, failure) = notice_failure(self.absolute(request));
+        // A connection may have ended since it was last used. Nothing was sent then, and the second try opens another
+        // one.
+        for _ in 0..2 {
+            // A websocket has its own connection: its unread data could use up the window that all calls share.
+            let used = match tunnel::is_tunnel(&request) {
+                true => ConnectionUse::on(&self.connect().await?, calls),
+                false => self.connection(calls).await?,
+            };
+            let mut sender = used.0.sender.clone();
+            if let Err(error) = sender.ready().await {
+                self.forget(&used.0);
+                tracing::trace!(%error, "an HTTP/2 connection to the app has ended");
+                continue;
+            }
+            if !gate() {
+                return Err(SendError::Forbidden);
+            }
+            match sender.try_send_request(request).await {
+                Ok(response) => return Ok(response.map(|incoming| Http2Answer { incoming, _used: used })),
+                Err(mut failed) => match failed.take_message() {
+                    Some(unsent) => {
+                        self.forget(&used.0);
+                        request = unsent;
+                    }
+                    None => {
+                        let error = failed.into_error();
+                        let why = failure.as_ref().and_then(|failure| failure.get());
+                        return Err(why.map_or_else(|| classify(&error), |why| SendError::Body(why.clone())));
+                    }
+                },
+            }
+        }
+        Err(SendError::NotSent("the connection was closed".to_owned()))
+    }
+
+    fn absolute(&self, mut request: Request<Body>) -> Request<Body> {
+        request.headers_mut().remove(http::header::HOST);
+        let mut parts = std::mem::take(request.uri_mut()).into_parts();
+        parts.scheme = Some(if self.address.tls.is_some() { uri::Scheme::HTTPS } else { uri::Scheme::HTTP });
+        parts.authority = Some(self.authority.clone());
+        if parts.path_and_query.is_none() {
+            parts.path_and_query = Some(uri::PathAndQuery::from_static("/"));
+        }
+        // This cannot fail, because scheme, authority and path are all set.
+        *request.uri_mut() = Uri::from_parts(parts).unwrap_or_default();
+        *request.version_mut() = http::Version::HTTP_2;
+        request
+    }
+
+    /// As how many calls this one counts.
+    fn calls_of(&self, request: &Request<Body>) -> usize {
+        let is_small = request.body().known_length().is_some_and(|length| length <= SMALL_BODY);
+        match (self.to_node, is_small) {
+            (false, _) => 1,
+            (true, true) => CALL_TO_NODE,
+            (true, false) => UPLOAD_TO_NODE,
+        }
+    }
+
+    /// A connection for one more call, which counts as `calls`. Opens one if necessary.
+    async fn connection(&self, calls: usize) -> Result<ConnectionUse, SendError> {
+        if let Some(used) = self.free_connection(calls) {
+            return Ok(used);
+        }
+        let asked = clock::monotonic();
+        let mut last = self.dialling.lock().await;
+        if let Some(used) = self.free_connection(calls) {
+            return Ok(used);
+        }
+        // This call has waited while another one tried to connect, so it gets the same error.
+        if let Some((_, why)) = last.as_ref().filter(|(failed, _)| *failed >= asked) {
+            return Err(SendError::NotSent(why.clone()));
+        }
+        let shared = self.connect().await.inspect_err(|error| *last = Some((clock::monotonic(), error.to_string())))?;
+        let used = ConnectionUse::on(&shared, calls);
+        self.connections.lock().push(shared);
+        Ok(used)
+    }
+
+    /// The least used connection. `None` if all are full and another one may be opened.
+    fn free_connection(&self, calls: usize) -> Option<ConnectionUse> {
+        let connections = self.fresh();
+        let least = connections.iter().min_by_key(|one| one.calls.load(Ordering::Relaxed))?;
+        let full = least.calls.load(Ordering::Relaxed) + calls > CALLS_PER_CONNECTION;
+        let most = if self.to_node { CONNECTIONS_TO_NODE } else { CONNECTIONS };
+        (!full || connections.len() >= most).then(|| ConnectionUse::on(least, calls))
+    }
+
+    /// Closes the connections that have been idle for too long.
+    pub fn sweep(&self) {
+        drop(self.fresh());
+    }
+
+    /// Drops connections that have ended or were idle for too long, and returns the others.
+    fn fresh(&self) -> MutexGuard<'_, Vec<Arc<Http2Connection>>> {
+        let mut connections = self.connections.lock();
+        connections.retain(|one| !one.sender.is_closed() && !one.is_stale(self.idle_for));
+        connections
+    }
+
+    fn forget(&self, shared: &Arc<Http2Connection>) {
+        self.connections.lock().retain(|one| !Arc::ptr_eq(one, shared));
+    }
+
+    async fn connect(&self) -> Result<Arc<Http2Connection>, SendError> {
+        let (stream, _meter) = match self.opener.get() {
+            Some(open) => self.address.secure(open(self.address.clone()).await?).await?,
+            None => self.address.dial().await?,
+        };
+        let mut builder = http2::Builder::new(TaskSpawner(self.tasks.clone()));
+        builder
+            .timer(TokioTimer::new())
+            .initial_stream_window_size(STREAM_WINDOW)
+            .initial_connection_window_size(CONNECTION_WINDOW)
+            .max_header_list_size(u32::try_from(self.head).unwrap_or(u32::MAX));
+        if self.to_node {
+            builder.keep_alive_interval(PING_EVERY).keep_alive_timeout(PING_TIMEOUT);
+        }
+        let handshake = tokio::time::timeout(self.address.timeout, builder.handshake(TokioIo::new(stream))).await;
+        let (sender, driver) = match handshake {
+            Ok(Ok(made)) => made,
+            Ok(Err(error)) => return Err(SendError::NotSent(describe(&error))),
+            Err(_) => return Err(SendError::NotSent("HTTP/2 handshake timeout".to_owned())),
+        };
+        let tasks = self.tasks.clone();
+        self.tasks.spawn(TaskKind::Work, "app-http2", async move {
+            tokio::select! {
+                biased;
+                () = tasks.stopping() => {}
+                result = driver => if let Err(error) = result {
+                    tracing::debug!(error = %describe(&error), "an HTTP/2 connection to the app ended");
+                },
+            }
+        });
+        let idle_since = Mutex::new(clock::monotonic());
+        Ok(Arc::new(Http2Connection { sender, calls: AtomicUsize::new(0), idle_since }))
+    }
+}
+
+/// Returns the request, and a cell that gets the reason if its body fails. hyper then resets the stream and reports
+/// only the reset. A body in memory cannot fail.
+fn notice_failure(request: Request<Body>) -> (Request<Body>, Option<Arc<OnceLock<String>>>) {
+    if request.body().as_full().is_some() {
+        return (request, None);
+    }
+    let failure = Arc::<OnceLock<String>>::default();
+    let noticed = failure.clone();
+    (request.map(|body| Body::stream(NoticedBody { body, failure: noticed })), Some(failure))
+}
+
+struct NoticedBody {
+    body: Body,
+    failure: Arc<OnceLock<String>>,
+}
+
+impl http_body::Body for NoticedBody {
+    type Data = Bytes;
+    type Error = body::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, body::Error>>> {
+        let frame = std::task::ready!(Pin::new(&mut self.body).poll_frame(cx));
+        if let Some(Err(error)) = &frame {
+            // Only the first one counts.
+            let _ = self.failure.set(error.to_string());
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+fn classify(error: &hyper::Error) -> SendError {
+    let mut source = std::error::Error::source(error);
+    while let Some(inner) = source {
+        if let Some(body) = inner.downcast_ref::<body::Error>() {
+            return SendError::Body(body.to_string());
+        }
+        if let Some(h2) = inner.downcast_ref::<h2::Error>() {
+            let unprocessed = h2.reason() == Some(h2::Reason::REFUSED_STREAM)
+                || (h2.is_go_away() && h2.is_remote() && h2.reason() == Some(h2::Reason::NO_ERROR));
+            if unprocessed {
+                return SendError::NotSent(describe(error));
+            }
+        }
+        source = inner.source();
+    }
+    SendError::Lost(describe(error))
+}
+
+/// Runs hyper's tasks as tasks of the node.
+#[derive(Clone)]
+pub struct TaskSpawner(pub Tasks);
+
+impl<F> hyper::rt::Executor<F> for TaskSpawner
+where
+    F: Future<Output = ()> + Send + 'static,
+{
+    fn execute(&self, future: F) {
+        self.0.spawn(TaskKind::Work, "http2", future);
+    }
+}
+
+/// The body of an answer.
+pub struct Http2Answer {
+    incoming: Incoming,
+    _used: ConnectionUse,
+}
+
+/// A body with its trailers that also holds another value until it ends.
+struct HeldBody<H> {
+    answer: Http2Answer,
+    _held: H,
+}
+
+impl<H: Unpin> http_body::Body for HeldBody<H> {
+    type Data = Bytes;
+    type Error = body::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, body::Error>>> {
+        body::poll_incoming(&mut self.answer.incoming, http::Version::HTTP_2, cx)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.answer.incoming.is_end_stream()
+    }
+}
+
+impl Http2Answer {
+    /// The body with its trailers. `held` is dropped when the body ends.
+    pub fn into_body(self, held: impl Send + Unpin + 'static) -> Body {
+        Body::stream(HeldBody { answer: self, _held: held })
+    }
+
+    /// The length of the rest of the body in bytes, if the server has sent `content-length`.
+    pub fn declared_length(&self) -> Option<u64> {
+        self.incoming.size_hint().exact()
+    }
+
+    /// Whether the body is known to have no more data.
+    pub fn is_end(&self) -> bool {
+        self.incoming.is_end_stream()
+    }
+
+    /// The next chunk of the body, or `None` at its end. Ignores trailers.
+    pub fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, ReadError>>> {
+        loop {
+            match std::task::ready!(body::poll_incoming(&mut self.incoming, http::Version::HTTP_2, cx)) {
+                None => return Poll::Ready(None),
+                Some(Ok(frame)) => {
+                    if let Ok(data) = frame.into_data() {
+                        return Poll::Ready(Some(Ok(data)));
+                    }
+                }
+                Some(Err(error)) => {
+                    let why = if let body::Error::Read(error) = &error { describe(error) } else { error.to_string() };
+                    return Poll::Ready(Some(Err(ReadError::Broken(why))));
+                }
+            }
+        }
+    }
+
+    /// Reads the whole body. Returns `None` if it is larger than `limit`.
+    ///
+    /// # Errors
+    ///
+    /// [`ReadError::Broken`] if the body ends before it is complete.
+    pub async fn collect(mut self, limit: u64) -> Result<Option<Bytes>, ReadError> {
+        let mut whole = BytesMut::new();
+        while let Some(chunk) = std::future::poll_fn(|cx| self.poll_chunk(cx)).await.transpose()? {
+            if (whole.len() + chunk.len()) as u64 > limit {
+                return Ok(None);
+            }
+            if whole.is_empty() && self.is_end() {
+                return Ok(Some(chunk));
+            }
+            whole.extend_from_slice(&chunk);
+        }
+        Ok(Some(whole.freeze()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::http1::OPEN;
+    use super::*;
+
+    #[tokio::test]
+    async fn an_answer_that_is_reset_with_no_error_before_its_end_is_not_whole() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (host, port) = ("127.0.0.1".to_owned(), listener.local_addr().unwrap().port());
+        let address = ServerAddress { host, port, tls: None, timeout: Duration::from_secs(5), is_external: false };
+        let pool = Http2Pool::new(address, 4_096, Duration::MAX, Tasks::new()).unwrap();
+        let (begun, mut streams) = tokio::sync::mpsc::channel(1);
+        let server = async {
+            let mut connection = h2::server::handshake(listener.accept().await.unwrap().0).await.unwrap();
+            while let Some(Ok((_request, mut respond))) = connection.accept().await {
+                let mut stream = respond.send_response(Response::new(()), false).unwrap();
+                stream.send_data(Bytes::from_static(b"part"), false).unwrap();
+                begun.send(stream).await.unwrap();
+            }
+        };
+        let client = async {
+            for is_whole in [true, false] {
+                let mut answer = pool.send(Request::new(Body::empty()), OPEN).await.unwrap().into_body();
+                assert_eq!(std::future::poll_fn(|cx| answer.poll_chunk(cx)).await.unwrap().unwrap(), "part");
+                let mut stream: h2::SendStream<Bytes> = streams.recv().await.unwrap();
+                if is_whole {
+                    stream.send_data(Bytes::new(), true).unwrap();
+                } else {
+                    stream.send_reset(h2::Reason::NO_ERROR);
+                }
+                assert_eq!(answer.collect(100).await.is_ok(), is_whole);
+            }
+        };
+        tokio::select! {
+            biased;
+            () = client => {}
+            () = server => panic!("the connection has ended"),
+        }
+    }
+
+    #[tokio::test]
+    async fn few_calls_with_large_bodies_share_a_connection_to_another_node() {
+        // The connections stay in its queue. That is enough, because no request is sent.
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let (host, port) = ("127.0.0.1".to_owned(), listener.local_addr().unwrap().port());
+        let address = ServerAddress { host, port, tls: None, timeout: Duration::from_secs(5), is_external: false };
+        let app = Http2Pool::new(address.clone(), 4_096, Duration::MAX, Tasks::new()).unwrap();
+        let node = Http2Pool::to_node(address, 4_096, Tasks::new()).unwrap();
+        let (_sender, streamed) = Body::channel(1);
+        let (small, large) = (Request::new(Body::full("small")), Request::new(streamed));
+        for (pool, request, connections) in [(&app, &large, 1), (&node, &small, 1), (&node, &large, 4)] {
+            let mut used = Vec::new();
+            for _ in 0..100 {
+                used.push(pool.connection(pool.calls_of(request)).await.unwrap());
+            }
+            assert_eq!(pool.connections.lock().len(), connections);
+        }
+    }
+}

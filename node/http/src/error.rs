@@ -1,0 +1,415 @@
+//! Errors of the API: a table of codes for HTTP and gRPC, and their format over HTTP.
+//!
+//! An answer over HTTP is `{"errorCode":"<CODE>","message":"<text>"}`, with `details` if a client can use them. The
+//! table has each code with its usual status. The texts are Dapr's, because SDKs compare them. Codes that Dapr does not
+//! have are marked as such. Each response has its [`ApiCode`] as an extension, so that the metrics can count codes
+//! without reading bodies.
+//!
+//! Source: Dapr's reference page "Error codes reference guide".
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use callboard_base::held::BodyMemoryFull;
+use callboard_engine::work::OverBudget;
+use http::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER};
+use http::{Response, StatusCode};
+use serde::Serialize;
+
+use super::body::{self, Body};
+use super::grpc::Code as GrpcCode;
+use super::grpc::detail::ErrorDetail;
+
+/// The `Retry-After` of errors that do not last long.
+pub const SOON: Duration = Duration::from_secs(1);
+
+/// Parts of codes, and the category of the codes that have them. The first one counts.
+const CATEGORIES: [(&str, &str); 12] = [
+    ("BINDING", "binding"),
+    ("PUB", "pubsub"),
+    ("TOPIC", "pubsub"),
+    ("ACTOR", "actor"),
+    ("STATE", "state"),
+    ("SECRET", "secret"),
+    ("PERMISSION", "secret"),
+    ("CONFIGURATION", "configuration"),
+    ("LOCK", "lock"),
+    ("SCHEDULER", "job"),
+    ("DIRECT_INVOKE", "service-invocation"),
+    ("HEALTH", "health"),
+];
+
+macro_rules! codes {
+    ($($(#[$doc:meta])* $name:ident = $text:literal, $status:ident, $grpc:ident;)*) => {
+        /// Every error of the API: the `errorCode` over HTTP, the reason in the details over gRPC.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+        pub enum ApiCode {
+            $(
+                #[doc = concat!("`", $text, "`, usually with the gRPC status `", stringify!($grpc), "`.")]
+                #[doc = ""]
+                $(#[$doc])*
+                $name,
+            )*
+        }
+
+        impl ApiCode {
+            /// Every code, in the order of the table.
+            pub const ALL: &'static [ApiCode] = &[$(ApiCode::$name,)*];
+
+            /// The text in `errorCode`.
+            pub const fn as_str(self) -> &'static str {
+                match self {
+                    $(ApiCode::$name => $text,)*
+                }
+            }
+
+            /// The part of the API that it belongs to, as Dapr's metrics name it.
+            pub fn category(self) -> &'static str {
+                let code = self.as_str();
+                CATEGORIES.iter().find(|(part, _)| code.contains(part)).map_or("common", |(_, category)| category)
+            }
+
+            /// The usual HTTP status. An endpoint may use another one.
+            pub const fn status(self) -> StatusCode {
+                match self {
+                    $(ApiCode::$name => StatusCode::$status,)*
+                }
+            }
+
+            /// The usual gRPC status.
+            pub const fn grpc(self) -> GrpcCode {
+                match self {
+                    $(ApiCode::$name => GrpcCode::$grpc,)*
+                }
+            }
+        }
+    };
+}
+
+codes! {
+    BadRequest = "ERR_BAD_REQUEST", BAD_REQUEST, InvalidArgument;
+    BodyRead = "ERR_BODY_READ", BAD_REQUEST, InvalidArgument;
+    MalformedRequest = "ERR_MALFORMED_REQUEST", BAD_REQUEST, InvalidArgument;
+    ApiUnimplemented = "ERR_API_UNIMPLEMENTED", NOT_IMPLEMENTED, Unimplemented;
+    DirectInvoke = "ERR_DIRECT_INVOKE", INTERNAL_SERVER_ERROR, Internal;
+    HealthNotReady = "ERR_HEALTH_NOT_READY", INTERNAL_SERVER_ERROR, Internal;
+    OutboundHealthNotReady = "ERR_OUTBOUND_HEALTH_NOT_READY", INTERNAL_SERVER_ERROR, Internal;
+    HealthAppIdNotMatch = "ERR_HEALTH_APPID_NOT_MATCH", INTERNAL_SERVER_ERROR, Internal;
+    ActorInstanceMissing = "ERR_ACTOR_INSTANCE_MISSING", BAD_REQUEST, Internal;
+    ActorInvokeMethod = "ERR_ACTOR_INVOKE_METHOD", INTERNAL_SERVER_ERROR, Internal;
+    ActorRuntimeNotFound = "ERR_ACTOR_RUNTIME_NOT_FOUND", INTERNAL_SERVER_ERROR, Internal;
+    ActorStateGet = "ERR_ACTOR_STATE_GET", INTERNAL_SERVER_ERROR, Internal;
+    ActorStateTransactionSave = "ERR_ACTOR_STATE_TRANSACTION_SAVE", INTERNAL_SERVER_ERROR, Internal;
+    ActorReminderCreate = "ERR_ACTOR_REMINDER_CREATE", INTERNAL_SERVER_ERROR, Internal;
+    ActorReminderGet = "ERR_ACTOR_REMINDER_GET", INTERNAL_SERVER_ERROR, Internal;
+    ActorReminderDelete = "ERR_ACTOR_REMINDER_DELETE", INTERNAL_SERVER_ERROR, Internal;
+    ActorReminderNonHosted = "ERR_ACTOR_REMINDER_NON_HOSTED", FORBIDDEN, PermissionDenied;
+    ActorReminderNotFound = "ERR_ACTOR_REMINDER_NOT_FOUND", NOT_FOUND, NotFound;
+    ActorReminderAlreadyExists = "ERR_ACTOR_REMINDER_ALREADY_EXISTS", CONFLICT, AlreadyExists;
+    ActorTimerCreate = "ERR_ACTOR_TIMER_CREATE", INTERNAL_SERVER_ERROR, Internal;
+    ActorTypeReserved = "ERR_ACTOR_TYPE_RESERVED", FORBIDDEN, PermissionDenied;
+    ActorNoAppChannel = "ERR_ACTOR_NO_APP_CHANNEL", BAD_REQUEST, Unavailable;
+    ActorStackDepth = "ERR_ACTOR_STACK_DEPTH", INTERNAL_SERVER_ERROR, ResourceExhausted;
+    ActorNoPlacement = "ERR_ACTOR_NO_PLACEMENT", BAD_REQUEST, Unavailable;
+    ActorRuntimeClosed = "ERR_ACTOR_RUNTIME_CLOSED", SERVICE_UNAVAILABLE, Unavailable;
+    ActorNamespaceRequired = "ERR_ACTOR_NAMESPACE_REQUIRED", PRECONDITION_FAILED, FailedPrecondition;
+    ActorNoAddress = "ERR_ACTOR_NO_ADDRESS", NOT_FOUND, FailedPrecondition;
+    StateStoreNotConfigured = "ERR_STATE_STORE_NOT_CONFIGURED", INTERNAL_SERVER_ERROR, FailedPrecondition;
+    StateStoreNotFound = "ERR_STATE_STORE_NOT_FOUND", BAD_REQUEST, InvalidArgument;
+    StateStoreNotSupported = "ERR_STATE_STORE_NOT_SUPPORTED", INTERNAL_SERVER_ERROR, Internal;
+    StateStoreTooManyTransactions = "ERR_STATE_STORE_TOO_MANY_TRANSACTIONS", BAD_REQUEST, InvalidArgument;
+    StateNotSupportedOperation = "ERR_NOT_SUPPORTED_STATE_OPERATION", BAD_REQUEST, Unimplemented;
+    StateGet = "ERR_STATE_GET", INTERNAL_SERVER_ERROR, Internal;
+    StateBulkGet = "ERR_STATE_BULK_GET", INTERNAL_SERVER_ERROR, Internal;
+    StateSave = "ERR_STATE_SAVE", INTERNAL_SERVER_ERROR, Internal;
+    StateDelete = "ERR_STATE_DELETE", INTERNAL_SERVER_ERROR, Internal;
+    StateBulkDelete = "ERR_STATE_BULK_DELETE", INTERNAL_SERVER_ERROR, Internal;
+    StateTransaction = "ERR_STATE_TRANSACTION", INTERNAL_SERVER_ERROR, Internal;
+    SecretStoreNotConfigured = "ERR_SECRET_STORES_NOT_CONFIGURED", INTERNAL_SERVER_ERROR, FailedPrecondition;
+    SecretStoreNotFound = "ERR_SECRET_STORE_NOT_FOUND", UNAUTHORIZED, InvalidArgument;
+    SecretGet = "ERR_SECRET_GET", INTERNAL_SERVER_ERROR, Internal;
+    ConfigurationStoreNotConfigured = "ERR_CONFIGURATION_STORE_NOT_CONFIGURED", INTERNAL_SERVER_ERROR, FailedPrecondition;
+    ConfigurationStoreNotFound = "ERR_CONFIGURATION_STORE_NOT_FOUND", BAD_REQUEST, InvalidArgument;
+    ConfigurationGet = "ERR_CONFIGURATION_GET", INTERNAL_SERVER_ERROR, Internal;
+    AppChannelNil = "ERR_APP_CHANNEL_NIL", INTERNAL_SERVER_ERROR, Internal;
+    LockStoreNotConfigured = "ERR_LOCK_STORE_NOT_CONFIGURED", INTERNAL_SERVER_ERROR, FailedPrecondition;
+    LockStoreNotFound = "ERR_LOCK_STORE_NOT_FOUND", BAD_REQUEST, InvalidArgument;
+    TryLock = "ERR_TRY_LOCK", INTERNAL_SERVER_ERROR, Internal;
+    Unlock = "ERR_UNLOCK", INTERNAL_SERVER_ERROR, Internal;
+    PubsubNotFound = "ERR_PUBSUB_NOT_FOUND", NOT_FOUND, InvalidArgument;
+    PubsubEmpty = "ERR_PUBSUB_EMPTY", NOT_FOUND, InvalidArgument;
+    TopicNameEmpty = "ERR_TOPIC_NAME_EMPTY", NOT_FOUND, InvalidArgument;
+    PubsubForbidden = "ERR_PUBSUB_FORBIDDEN", FORBIDDEN, PermissionDenied;
+    PubsubRequestMetadata = "ERR_PUBSUB_REQUEST_METADATA", BAD_REQUEST, InvalidArgument;
+    PubsubCloudEvent = "ERR_PUBSUB_CLOUD_EVENTS_SER", INTERNAL_SERVER_ERROR, InvalidArgument;
+    PubsubEvents = "ERR_PUBSUB_EVENTS_SER", BAD_REQUEST, InvalidArgument;
+    PubsubPublish = "ERR_PUBSUB_PUBLISH_MESSAGE", INTERNAL_SERVER_ERROR, Internal;
+    PublishOutbox = "ERR_PUBLISH_OUTBOX", INTERNAL_SERVER_ERROR, Internal;
+    JobEmpty = "DAPR_SCHEDULER_EMPTY", BAD_REQUEST, InvalidArgument;
+    JobNameEmpty = "DAPR_SCHEDULER_JOB_NAME_EMPTY", BAD_REQUEST, InvalidArgument;
+    JobNameTwice = "DAPR_SCHEDULER_JOB_NAME", BAD_REQUEST, InvalidArgument;
+    JobScheduleEmpty = "DAPR_SCHEDULER_SCHEDULE_EMPTY", BAD_REQUEST, InvalidArgument;
+    JobSchedule = "DAPR_SCHEDULER_SCHEDULE_JOB", INTERNAL_SERVER_ERROR, Internal;
+    JobGet = "DAPR_SCHEDULER_GET_JOB", INTERNAL_SERVER_ERROR, Internal;
+    JobList = "DAPR_SCHEDULER_LIST_JOBS", INTERNAL_SERVER_ERROR, Internal;
+    JobDelete = "DAPR_SCHEDULER_DELETE_JOB", INTERNAL_SERVER_ERROR, Internal;
+    InvokeOutputBinding = "ERR_INVOKE_OUTPUT_BINDING", INTERNAL_SERVER_ERROR, Internal;
+    PermissionDenied = "ERR_PERMISSION_DENIED", FORBIDDEN, PermissionDenied;
+    /// Not in Dapr: the request's body stopped arriving or arrived too slowly. Nothing happened.
+    RequestTimeout = "ERR_REQUEST_TIMEOUT", REQUEST_TIMEOUT, DeadlineExceeded;
+    /// Not in Dapr: a limit of this node is reached. Nothing happened.
+    Overloaded = "ERR_OVERLOADED", SERVICE_UNAVAILABLE, Unavailable;
+    /// Not in Dapr: one actor's queue is full. Nothing happened.
+    TooManyRequests = "ERR_TOO_MANY_REQUESTS", TOO_MANY_REQUESTS, ResourceExhausted;
+    /// Not in Dapr: something is missing at the moment, for example because a partition is moving. Nothing happened.
+    Unavailable = "ERR_UNAVAILABLE", SERVICE_UNAVAILABLE, Unavailable;
+    /// Not in Dapr: the request is not possible in the current state, for example deleting an actor inside its own
+    /// turn.
+    Conflict = "ERR_CONFLICT", CONFLICT, Aborted;
+    /// Not in Dapr: another request has used the idempotency key.
+    IdempotencyKeyReused = "ERR_IDEMPOTENCY_KEY_REUSED", UNPROCESSABLE_ENTITY, InvalidArgument;
+    /// Not in Dapr: the call with this idempotency key has taken effect, and its answer was too large to keep.
+    AnswerNotKept = "ERR_ANSWER_NOT_KEPT", GONE, AlreadyExists;
+    /// Not in Dapr: the cluster API has no such resource.
+    NotFound = "ERR_NOT_FOUND", NOT_FOUND, NotFound;
+    /// Not in Dapr: the request was sent, and its outcome is not known.
+    OutcomeUnknown = "ERR_OUTCOME_UNKNOWN", INTERNAL_SERVER_ERROR, Unknown;
+    /// Anything without a code of its own.
+    Error = "ERROR", INTERNAL_SERVER_ERROR, Unknown;
+}
+
+/// An error of the API, which becomes an answer over HTTP or gRPC.
+#[derive(Debug, Clone)]
+pub struct ApiError {
+    /// The status over HTTP.
+    pub status: StatusCode,
+    /// The status over gRPC.
+    pub grpc: GrpcCode,
+    /// What clients compare, and what the metrics count.
+    pub code: ApiCode,
+    /// The text for people. Where Dapr has a text for this error, it is the same.
+    pub message: Cow<'static, str>,
+    /// More information for programs. Empty for most errors.
+    pub details: Vec<ErrorDetail>,
+    /// When the client may try again. `None`: the answer has no `Retry-After`.
+    pub retry_after: Option<Duration>,
+    /// Certainly nothing was sent to the callee.
+    pub is_unsent: bool,
+}
+
+/// 503 with `Retry-After` if the same request can succeed later, and otherwise 413. The request has had no effect.
+impl From<OverBudget> for ApiError {
+    fn from(over: OverBudget) -> Self {
+        if over.is_transient() {
+            Self::new(ApiCode::Overloaded, over.to_string()).retry_after(SOON).unsent(true)
+        } else {
+            Self::bad_request(over).with_status(StatusCode::PAYLOAD_TOO_LARGE).with_grpc(GrpcCode::ResourceExhausted)
+        }
+    }
+}
+
+impl ApiError {
+    /// An error with the usual statuses of `code`, and without details.
+    pub fn new(code: ApiCode, message: impl Into<Cow<'static, str>>) -> Self {
+        let (status, grpc) = (code.status(), code.grpc());
+        Self { status, grpc, code, message: message.into(), details: Vec::new(), retry_after: None, is_unsent: false }
+    }
+
+    /// See [`ApiError::is_unsent`].
+    pub fn unsent(mut self, is_unsent: bool) -> Self {
+        self.is_unsent = is_unsent;
+        self
+    }
+
+    /// Replaces the usual HTTP status of the code.
+    pub fn with_status(mut self, status: StatusCode) -> Self {
+        self.status = status;
+        self
+    }
+
+    /// Replaces the usual gRPC status of the code.
+    pub fn with_grpc(mut self, code: GrpcCode) -> Self {
+        self.grpc = code;
+        self
+    }
+
+    /// Adds `Retry-After`, in whole seconds and at least one.
+    pub fn retry_after(mut self, after: Duration) -> Self {
+        self.retry_after = Some(after);
+        self
+    }
+
+    /// Replaces the details.
+    pub fn with_details(mut self, details: Vec<ErrorDetail>) -> Self {
+        self.details = details;
+        self
+    }
+
+    /// `invalid request: …`
+    pub fn bad_request(why: impl std::fmt::Display) -> Self {
+        Self::new(ApiCode::BadRequest, format!("invalid request: {why}"))
+    }
+
+    /// `failed to read request body: …`
+    pub fn body_read(why: impl std::fmt::Display) -> Self {
+        Self::new(ApiCode::BodyRead, format!("failed to read request body: {why}"))
+    }
+
+    /// `failed deserializing HTTP body: …`
+    pub fn malformed(why: impl std::fmt::Display) -> Self {
+        Self::new(ApiCode::MalformedRequest, format!("failed deserializing HTTP body: {why}"))
+    }
+
+    /// The error for a body that could not be read: 408 if it was too slow, 503 if there is no memory for it, or else
+    /// the result of `otherwise`.
+    pub fn unread(error: body::Error, otherwise: impl FnOnce(body::Error) -> Self) -> Self {
+        match error {
+            body::Error::Silent | body::Error::Slow => {
+                Self::new(ApiCode::RequestTimeout, format!("failed to read request body: {error}"))
+            }
+            body::Error::NoMemory(full) => Self::no_memory(full),
+            body::Error::TooLarge | body::Error::Read(_) | body::Error::Aborted(_) => otherwise(error),
+        }
+    }
+
+    /// 503 with `Retry-After`: the node has no memory for the body. Nothing was sent to the callee.
+    pub fn no_memory(full: BodyMemoryFull) -> Self {
+        Self::new(ApiCode::Overloaded, full.to_string()).retry_after(SOON).unsent(true)
+    }
+
+    /// `failed to invoke, id: …, err: …`
+    pub fn invoke(id: &str, why: impl std::fmt::Display) -> Self {
+        Self::new(ApiCode::DirectInvoke, format!("failed to invoke, id: {id}, err: {why}"))
+    }
+
+    /// The answer over HTTP, with the [`ApiCode`] in its extensions.
+    pub fn into_response(self) -> Response<Body> {
+        #[derive(Serialize)]
+        struct ErrorShape<'a> {
+            #[serde(rename = "errorCode")]
+            code: &'static str,
+            message: &'a str,
+            #[serde(skip_serializing_if = "Vec::is_empty")]
+            details: Vec<serde_json::Value>,
+        }
+        let details = self.details.iter().map(ErrorDetail::to_json).collect();
+        let shape = ErrorShape { code: self.code.as_str(), message: &self.message, details };
+        // Strings and JSON values can always be serialized. The fallback only avoids a panic in the code.
+        let json = serde_json::to_vec(&shape).unwrap_or_default();
+        let mut response = Response::new(Body::full(json));
+        *response.status_mut() = self.status;
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        if let Some(after) = self.retry_after {
+            let seconds = after.as_secs() + u64::from(after.subsec_nanos() > 0);
+            response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(seconds.max(1)));
+        }
+        response.extensions_mut().insert(self.code);
+        response
+    }
+}
+
+impl From<ApiError> for Response<Body> {
+    fn from(error: ApiError) -> Self {
+        error.into_response()
+    }
+}
+
+/// A `text/plain` answer.
+pub fn text(status: StatusCode, message: impl Into<bytes::Bytes>) -> Response<Body> {
+    let mut response = Response::new(Body::full(message));
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+    response
+}
+
+/// An `application/json` answer with status 200.
+pub fn json(bytes: impl Into<bytes::Bytes>) -> Response<Body> {
+    let mut response = Response::new(Body::full(bytes));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response
+}
+
+/// 204 without a body.
+pub fn no_content() -> Response<Body> {
+    let mut response = Response::new(Body::empty());
+    *response.status_mut() = StatusCode::NO_CONTENT;
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn parts(error: ApiError) -> (StatusCode, http::HeaderMap, serde_json::Value) {
+        let (parts, body) = error.into_response().into_parts();
+        let bytes = body.collect(1 << 20).await.expect("a full body");
+        (parts.status, parts.headers, serde_json::from_slice(&bytes).expect("JSON"))
+    }
+
+    #[tokio::test]
+    async fn an_error_is_json_with_code_and_message_only() {
+        let (status, headers, json) = parts(ApiError::invoke("x\"y", "boom")).await;
+        assert_eq!(status, 500);
+        assert_eq!(headers[CONTENT_TYPE], "application/json");
+        assert_eq!(
+            json,
+            serde_json::json!({"errorCode": "ERR_DIRECT_INVOKE", "message": "failed to invoke, id: x\"y, err: boom"})
+        );
+    }
+
+    #[tokio::test]
+    async fn details_and_retry_after_appear_when_given() {
+        let error = ApiError::new(ApiCode::Overloaded, "full")
+            .retry_after(Duration::from_millis(1_200))
+            .with_details(vec![ErrorDetail::Reason("WHY", Vec::new())]);
+        let (status, headers, json) = parts(error).await;
+        assert_eq!(status, 503);
+        assert_eq!(headers[RETRY_AFTER], "2");
+        assert_eq!(json["details"][0]["reason"], "WHY");
+    }
+
+    #[test]
+    fn only_a_body_that_did_not_come_in_time_is_408() {
+        let code = |error| ApiError::unread(error, ApiError::malformed).code;
+        for late in [body::Error::Silent, body::Error::Slow] {
+            assert_eq!(code(late), ApiCode::RequestTimeout);
+        }
+        for other in [body::Error::TooLarge, body::Error::Aborted("gone".into())] {
+            assert_eq!(code(other), ApiCode::MalformedRequest);
+        }
+        assert_eq!(ApiCode::RequestTimeout.status(), StatusCode::REQUEST_TIMEOUT);
+    }
+
+    #[test]
+    fn the_answer_carries_its_code_for_the_metrics() {
+        let response = ApiError::new(ApiCode::ActorStackDepth, "maximum stack depth exceeded").into_response();
+        assert_eq!(response.extensions().get::<ApiCode>(), Some(&ApiCode::ActorStackDepth));
+    }
+
+    #[test]
+    fn each_code_has_a_category_of_dapr() {
+        for (code, category) in [
+            (ApiCode::ActorStateGet, "actor"),
+            (ApiCode::StateGet, "state"),
+            (ApiCode::StateNotSupportedOperation, "state"),
+            (ApiCode::PermissionDenied, "secret"),
+            (ApiCode::Unlock, "lock"),
+            (ApiCode::JobGet, "job"),
+            (ApiCode::PubsubPublish, "pubsub"),
+            (ApiCode::TopicNameEmpty, "pubsub"),
+            (ApiCode::DirectInvoke, "service-invocation"),
+            (ApiCode::OutboundHealthNotReady, "health"),
+            (ApiCode::BadRequest, "common"),
+        ] {
+            assert_eq!(code.category(), category, "{code:?}");
+        }
+    }
+
+    #[test]
+    fn codes_are_distinct() {
+        let mut texts: Vec<_> = ApiCode::ALL.iter().map(|code| code.as_str()).collect();
+        texts.sort_unstable();
+        texts.dedup();
+        assert_eq!(texts.len(), ApiCode::ALL.len());
+    }
+}

@@ -1,0 +1,338 @@
+//! Counts open connections and requests, and decides when a connection is idle or stuck.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
+use std::task::Poll;
+use std::time::Duration;
+
+use callboard_base::shares::FairPlace;
+use callboard_engine::Instant;
+use futures_util::task::AtomicWaker;
+use tokio::sync::Notify;
+
+use super::ServerLimits;
+
+/// Counts open connections or requests, up to a limit. Each one holds an [`OpenCount`] until it ends.
+#[derive(Debug)]
+pub struct OpenCounter {
+    open: AtomicUsize,
+    most: usize,
+    none_left: Notify,
+}
+
+/// One open connection or request. Dropping it lowers the count.
+#[derive(Debug)]
+pub struct OpenCount {
+    counter: Arc<OpenCounter>,
+    _place: Option<Box<FairPlace>>,
+}
+
+impl OpenCounter {
+    /// A counter at 0 that allows `most` at a time.
+    pub fn new(most: usize) -> Arc<Self> {
+        Arc::new(Self { open: AtomicUsize::new(0), most, none_left: Notify::new() })
+    }
+
+    /// Counts one more. `None` if the limit is reached.
+    pub fn take(self: &Arc<Self>) -> Option<OpenCount> {
+        if self.open.fetch_add(1, Ordering::AcqRel) < self.most {
+            return Some(OpenCount { counter: self.clone(), _place: None });
+        }
+        self.release();
+        None
+    }
+
+    /// How many are open. A refused [`take`](Self::take) counts for a moment.
+    pub fn count(&self) -> usize {
+        self.open.load(Ordering::Acquire)
+    }
+
+    /// Resolves when the count is 0.
+    pub async fn ended(&self) {
+        loop {
+            let mut notified = std::pin::pin!(self.none_left.notified());
+            // Registered before the count is read, so that no end is missed.
+            notified.as_mut().enable();
+            if self.count() == 0 {
+                return;
+            }
+            notified.await;
+        }
+    }
+
+    fn release(&self) {
+        if self.open.fetch_sub(1, Ordering::AcqRel) == 1 {
+            self.none_left.notify_waiters();
+        }
+    }
+}
+
+impl OpenCount {
+    /// Holds a place in another limit for as long as this counts.
+    #[must_use]
+    pub fn holding(mut self, place: FairPlace) -> Self {
+        self._place = Some(Box::new(place));
+        self
+    }
+}
+
+impl Drop for OpenCount {
+    fn drop(&mut self) {
+        self.counter.release();
+    }
+}
+
+/// What a connection is doing: its requests in flight, and since when it has been waiting.
+#[derive(Debug)]
+pub struct ConnectionActivity {
+    in_flight: AtomicU32,
+    /// When the first byte of an incomplete head arrived. 0 if there is none.
+    head_since: AtomicU64,
+    /// When the last request ended.
+    idle_since: AtomicU64,
+    /// Since when the client takes no more bytes. 0 if it does.
+    unread_since: AtomicU64,
+    /// The client would take the end of the connection for the end of an answer that is not complete.
+    is_inside_answer: AtomicBool,
+    /// When the connection was accepted.
+    pub opened: Instant,
+    dismissal: ConnectionDismissal,
+}
+
+/// Whether a connection must make room for another one.
+#[derive(Debug, Default)]
+struct ConnectionDismissal {
+    never: AtomicBool,
+    if_idle: AtomicBool,
+    at_once: AtomicBool,
+    /// The task that serves the connection.
+    task: AtomicWaker,
+}
+
+/// What closing a connection would cost.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ConnectionState {
+    /// It has had no complete head of a request since then.
+    Idle(Instant),
+    /// An answer waits for the client since then.
+    Unread(Instant),
+    Busy,
+    /// It cannot be closed to make room.
+    Kept,
+}
+
+/// A request in flight on a connection.
+#[derive(Debug)]
+pub struct RequestInFlight(Arc<ConnectionActivity>);
+
+/// What to do with a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ConnectionVerdict {
+    Keep,
+    /// The connection has had no request for too long. Close it properly.
+    Idle,
+    /// The head of a request takes too long, or the client does not read its answer. Cut the connection.
+    Stuck,
+}
+
+impl ConnectionActivity {
+    /// A new connection. It counts as one whose first head has begun, so that a client that sends nothing is cut, too.
+    pub fn new(now: Instant) -> Arc<Self> {
+        let (head_since, idle_since) = (AtomicU64::new(now.0.max(1)), AtomicU64::new(now.0));
+        let (in_flight, unread_since, is_inside_answer) = Default::default();
+        let dismissal = ConnectionDismissal::default();
+        Arc::new(Self { in_flight, head_since, idle_since, unread_since, is_inside_answer, opened: now, dismissal })
+    }
+
+    pub fn state(&self) -> ConnectionState {
+        let unread_since = self.unread_since.load(Ordering::Relaxed);
+        if self.dismissal.never.load(Ordering::Relaxed) {
+            ConnectionState::Kept
+        } else if unread_since != 0 {
+            ConnectionState::Unread(Instant(unread_since))
+        } else if self.in_flight.load(Ordering::Relaxed) > 0 {
+            ConnectionState::Busy
+        } else {
+            ConnectionState::Idle(Instant(self.idle_since.load(Ordering::Relaxed)))
+        }
+    }
+
+    /// From now on, the connection never has to make room.
+    pub fn keep(&self) {
+        self.dismissal.never.store(true, Ordering::Relaxed);
+    }
+
+    /// Tells the connection's task to close it, unless the task finds a request first.
+    pub fn close_if_idle(&self) {
+        self.dismissal.if_idle.store(true, Ordering::Release);
+        self.dismissal.task.wake();
+    }
+
+    /// Tells the connection's task to close it in any case.
+    pub fn cut(&self) {
+        self.dismissal.at_once.store(true, Ordering::Release);
+        self.dismissal.task.wake();
+    }
+
+    /// Resolves when the connection must make room. Poll it after the connection, so that a request that has just
+    /// arrived is read first.
+    pub async fn dismissed(&self) {
+        let ConnectionDismissal { if_idle, at_once, task, never: _ } = &self.dismissal;
+        std::future::poll_fn(|cx| {
+            task.register(cx.waker());
+            let is_asked = if_idle.load(Ordering::Acquire) && if_idle.swap(false, Ordering::AcqRel);
+            let closes = is_asked && matches!(self.state(), ConnectionState::Idle(_));
+            if closes || at_once.load(Ordering::Acquire) { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+    }
+
+    pub fn is_inside_answer(&self) -> bool {
+        self.is_inside_answer.load(Ordering::Relaxed)
+    }
+
+    /// Records that bytes have arrived.
+    pub fn on_read(&self, now: impl FnOnce() -> Instant) {
+        let waiting = self.in_flight.load(Ordering::Relaxed) == 0 && self.head_since.load(Ordering::Relaxed) == 0;
+        if waiting {
+            self.head_since.store(now().0.max(1), Ordering::Relaxed);
+        }
+    }
+
+    /// Records whether a write has to wait for the client.
+    pub fn on_write(&self, waits: bool, now: impl FnOnce() -> Instant) {
+        if waits != (self.unread_since.load(Ordering::Relaxed) != 0) {
+            self.unread_since.store(if waits { now().0.max(1) } else { 0 }, Ordering::Relaxed);
+        }
+    }
+
+    /// Records that the head of a request is complete.
+    pub fn on_request(self: &Arc<Self>) -> RequestInFlight {
+        self.in_flight.fetch_add(1, Ordering::Relaxed);
+        self.head_since.store(0, Ordering::Relaxed);
+        RequestInFlight(self.clone())
+    }
+
+    fn on_end(&self, now: Instant) {
+        self.idle_since.store(now.0, Ordering::Relaxed);
+        self.in_flight.fetch_sub(1, Ordering::Relaxed);
+    }
+
+    /// Decides what to do with the connection. `heads` says whether an incomplete head can be told from other traffic.
+    pub fn verdict(&self, now: Instant, limits: &ServerLimits, heads: HeadProgress) -> ConnectionVerdict {
+        let over = |since: u64, span: Duration| now.saturating_since(Instant(since)) >= span;
+        let unread_since = self.unread_since.load(Ordering::Relaxed);
+        if unread_since != 0 && over(unread_since, limits.unread) {
+            return ConnectionVerdict::Stuck;
+        }
+        if self.in_flight.load(Ordering::Relaxed) > 0 {
+            return ConnectionVerdict::Keep;
+        }
+        let head_since = self.head_since.load(Ordering::Relaxed);
+        if heads == HeadProgress::Visible && head_since != 0 {
+            return if over(head_since, limits.head_time) { ConnectionVerdict::Stuck } else { ConnectionVerdict::Keep };
+        }
+        if over(self.idle_since.load(Ordering::Relaxed), limits.idle) {
+            ConnectionVerdict::Idle
+        } else {
+            ConnectionVerdict::Keep
+        }
+    }
+}
+
+/// Whether the server can see that a head is incomplete.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HeadProgress {
+    /// HTTP/1.1: all bytes between two requests belong to a head.
+    Visible,
+    /// HTTP/2: the bytes may be other frames.
+    Hidden,
+}
+
+impl RequestInFlight {
+    pub fn connection(&self) -> &Arc<ConnectionActivity> {
+        &self.0
+    }
+
+    /// Records whether more is to come of an answer that ends with its connection.
+    pub fn set_inside_answer(&self, is_inside: bool) {
+        self.0.is_inside_answer.store(is_inside, Ordering::Relaxed);
+    }
+}
+
+impl Drop for RequestInFlight {
+    fn drop(&mut self) {
+        self.0.on_end(callboard_base::clock::monotonic());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIMITS: ServerLimits = ServerLimits {
+        connections: 1,
+        head: 1,
+        head_time: Duration::from_secs(10),
+        idle: Duration::from_secs(60),
+        unread: Duration::MAX,
+    };
+
+    fn at(seconds: u64) -> Instant {
+        Instant(seconds * 1_000_000)
+    }
+
+    #[test]
+    fn a_counter_refuses_above_its_limit_and_does_not_count_refusals() {
+        let counter = OpenCounter::new(2);
+        let (first, second) = (counter.take().unwrap(), counter.take().unwrap());
+        assert!(counter.take().is_none());
+        assert_eq!(counter.count(), 2);
+        drop(first);
+        assert!(counter.take().is_some());
+        drop(second);
+        assert_eq!(counter.count(), 0);
+    }
+
+    #[test]
+    fn a_connection_without_data_or_with_an_incomplete_head_is_stuck_after_the_head_time() {
+        let activity = ConnectionActivity::new(at(1));
+        assert_eq!(activity.verdict(at(10), &LIMITS, HeadProgress::Visible), ConnectionVerdict::Keep);
+        assert_eq!(activity.verdict(at(11), &LIMITS, HeadProgress::Visible), ConnectionVerdict::Stuck);
+        activity.on_request();
+        activity.idle_since.store(at(20).0, Ordering::Relaxed);
+        activity.on_read(|| at(50));
+        activity.on_read(|| at(58));
+        assert_eq!(activity.verdict(at(59), &LIMITS, HeadProgress::Visible), ConnectionVerdict::Keep);
+        assert_eq!(activity.verdict(at(60), &LIMITS, HeadProgress::Visible), ConnectionVerdict::Stuck);
+    }
+
+    #[test]
+    fn a_request_in_flight_has_no_time_limit() {
+        let activity = ConnectionActivity::new(at(1));
+        let request = activity.on_request();
+        activity.on_read(|| at(2));
+        assert_eq!(activity.verdict(at(100_000), &LIMITS, HeadProgress::Visible), ConnectionVerdict::Keep);
+        drop(request);
+        assert_eq!(activity.in_flight.load(Ordering::Relaxed), 0);
+    }
+
+    #[test]
+    fn a_connection_without_requests_is_idle_after_the_idle_time() {
+        let activity = ConnectionActivity::new(at(1));
+        drop(activity.on_request());
+        activity.idle_since.store(at(5).0, Ordering::Relaxed);
+        assert_eq!(activity.verdict(at(64), &LIMITS, HeadProgress::Visible), ConnectionVerdict::Keep);
+        assert_eq!(activity.verdict(at(65), &LIMITS, HeadProgress::Visible), ConnectionVerdict::Idle);
+    }
+
+    #[test]
+    fn other_frames_of_http2_do_not_count_as_an_incomplete_head() {
+        let activity = ConnectionActivity::new(at(1));
+        drop(activity.on_request());
+        activity.idle_since.store(at(5).0, Ordering::Relaxed);
+        activity.on_read(|| at(6));
+        assert_eq!(activity.verdict(at(20), &LIMITS, HeadProgress::Hidden), ConnectionVerdict::Keep);
+        assert_eq!(activity.verdict(at(65), &LIMITS, HeadProgress::Hidden), ConnectionVerdict::Idle);
+    }
+}

@@ -1,0 +1,425 @@
+//! Serves one connection: recognises its protocol, passes its requests to the handler, and closes it.
+
+use std::convert::Infallible;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::{Buf, Bytes, BytesMut};
+use callboard_base::clock;
+use callboard_base::held::HeldMemory;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use http::{HeaderValue, Request, Response, StatusCode, Version, header};
+use http_body::{Frame, SizeHint};
+use hyper::body::Incoming;
+use hyper::server::conn::{http1, http2};
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+
+use super::activity::{ConnectionActivity, ConnectionVerdict, HeadProgress, RequestInFlight};
+use super::table::ConnectionPlace;
+use super::unread::{RequestTasks, WaitingAnswer};
+use super::{
+    HeaderGuard, OpenCount, OpenCounter, RequestHandler, ServedAnswer, ServerProtocols, ServerShared, ServerStream,
+    upgrade,
+};
+use crate::client::egress;
+use crate::error::text;
+use crate::{CONNECTION_WINDOW, MAX_HEADERS, body};
+
+/// The first bytes of an HTTP/2 connection.
+pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+/// The most concurrent requests of an HTTP/2 connection. An SDK sends all calls of its app over one connection, and one
+/// call may wait until another is answered. So this is more than the requests that the node handles at a time.
+/// All connections of a server share this number: a request costs its client only a few bytes.
+pub(super) const STREAMS: u32 = 20_000;
+/// Each connection can have so many requests besides the shared ones.
+const RESERVED_STREAMS: usize = 8;
+/// The most concurrent requests of a connection to a port for strangers.
+const PUBLISHED_STREAMS: u32 = 256;
+const STREAM_WINDOW: u32 = 256 * 1024;
+/// How many bytes of an answer an HTTP/2 connection buffers for a slow client.
+const SEND_BUFFER: usize = 256 * 1024;
+/// How many bytes an HTTP/1.1 connection reads ahead.
+const READ_BUFFER: usize = 64 * 1024;
+/// A head that is too large by less than this is still read, so that the answer can say so.
+const HEAD_SLACK: usize = 64 * 1024;
+/// How often an HTTP/2 client that sends nothing is pinged.
+const PING_EVERY: Duration = Duration::from_secs(60);
+const PING_TIMEOUT: Duration = Duration::from_secs(20);
+/// The longest pause between two checks whether a connection is stuck or idle.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+pub(super) async fn run<S: ServerStream, H: RequestHandler>(
+    shared: Arc<ServerShared>,
+    stream: S,
+    handler: H,
+    place: ConnectionPlace,
+    _counted: OpenCount,
+) {
+    let activity = place.activity.clone();
+    let stream = WatchedStream::new(stream, activity.clone(), Some(place));
+    let served = async {
+        let (http2, stream) = tokio::select! {
+            biased;
+            () = shared.closing.cancelled() => return Ok(()),
+            opened = tokio::time::timeout(shared.limits.head_time, opening(&shared, stream)) => match opened {
+                Ok(opened) => opened?,
+                Err(_) => return Ok(()),
+            },
+        };
+        if http2 { serve_http2(&shared, stream, handler).await } else { serve_http1(&shared, stream, handler).await }
+    };
+    let ended: Result<(), BoxError> = tokio::select! {
+        biased;
+        () = seldom(shared.cut.cancelled()) => Ok(()),
+        ended = served => ended,
+        () = seldom(activity.dismissed()) => Ok(()),
+    };
+    if let Err(error) = ended {
+        // Clients may leave at any time, so this does not concern operators.
+        tracing::trace!(error, "a connection ended");
+    }
+}
+
+/// Polls `event` only when it has woken the task. Each request wakes the task several times, and a poll of a token or a
+/// timer takes a lock.
+async fn seldom<T>(event: impl Future<Output = T>) -> T {
+    let mut events = FuturesUnordered::from_iter([event]);
+    events.select_next_some().await
+}
+
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
+/// Reads until it is clear which protocol the client speaks. The returned stream begins with the data that was read.
+///
+/// The preface of HTTP/2 is always read here, within the caller's time limit: hyper would wait for it for ever, and a
+/// connection without it could not be closed in order.
+pub(super) async fn opening<S: ServerStream>(
+    shared: &ServerShared,
+    mut stream: WatchedStream<S>,
+) -> io::Result<(bool, WatchedStream<S>)> {
+    match shared.protocols {
+        ServerProtocols::Http1 => return Ok((false, stream)),
+        ServerProtocols::Http1AndH2c | ServerProtocols::H2c => {}
+    }
+    let mut first = BytesMut::with_capacity(2 << 10);
+    loop {
+        if stream.inner.read_buf(&mut first).await? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        let compared = first.len().min(PREFACE.len());
+        if first[..compared] != PREFACE[..compared] {
+            // If the server speaks only HTTP/2, hyper refuses the connection.
+            stream.first = first.freeze();
+            return Ok((shared.protocols == ServerProtocols::H2c, stream));
+        }
+        if compared == PREFACE.len() {
+            stream.first = first.freeze();
+            return Ok((true, stream));
+        }
+    }
+}
+
+async fn serve_http1<S: ServerStream, H: RequestHandler>(
+    shared: &Arc<ServerShared>,
+    stream: WatchedStream<S>,
+    handler: H,
+) -> Result<(), BoxError> {
+    let activity = stream.activity.clone();
+    let service = {
+        let (shared, activity) = (shared.clone(), activity.clone());
+        service_fn(move |mut request: Request<Incoming>| {
+            let in_flight = activity.on_request();
+            let (shared, handler) = (shared.clone(), handler.clone());
+            async move {
+                if let Some(mut refusal) = refuse_head::<H>(&request, shared.limits.head) {
+                    refusal.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+                    return Ok(serving(refusal, in_flight));
+                }
+                if shared.protocols == ServerProtocols::Http1AndH2c && upgrade::is_wanted(&request) {
+                    let connection = in_flight.connection().clone();
+                    match Box::pin(upgrade::begin(&shared, request, handler.clone(), connection)).await {
+                        Ok(switching) => return Ok::<_, Infallible>(serving(switching, in_flight)),
+                        Err(unchanged) => request = *unchanged,
+                    }
+                }
+                let ends_with_connection = request.version() == Version::HTTP_10;
+                let answer = handler.handle(request).await;
+                if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
+                    // Another task takes the socket. Websockets have limits of their own, below that of the port.
+                    in_flight.connection().keep();
+                }
+                let answer = serving(answer, in_flight);
+                Ok(answer.map(|body| ServedBody { ends_with_connection, ..body }))
+            }
+        })
+    };
+    let mut builder = http1::Builder::new();
+    builder
+        .header_read_timeout(None)
+        // Some clients expect header names in the form that Go writes.
+        .title_case_headers(true)
+        .max_headers(MAX_HEADERS)
+        .max_header_size(shared.limits.head + HEAD_SLACK)
+        .max_buf_size(READ_BUFFER.max(shared.limits.head + HEAD_SLACK));
+    let connection = builder.serve_connection(TokioIo::new(stream), service).with_upgrades();
+    drive(shared, connection, &activity, HeadProgress::Visible).await
+}
+
+pub(super) async fn serve_http2<S: ServerStream, H: RequestHandler>(
+    shared: &Arc<ServerShared>,
+    stream: WatchedStream<S>,
+    handler: H,
+) -> Result<(), BoxError> {
+    let activity = stream.activity.clone();
+    let service = {
+        let activity = activity.clone();
+        let reserved = OpenCounter::new(RESERVED_STREAMS);
+        service_fn(move |request: Request<Incoming>| {
+            let in_flight = activity.on_request();
+            let handler = handler.clone();
+            // A refused request is dropped here, and does not wait for its task.
+            let place = reserved.take().or_else(|| shared.streams.take());
+            let admitted = place.zip(HeldMemory::of_head(request.headers().len(), head_size(&request)));
+            let admitted =
+                admitted.map(|held| (held, refuse_head::<H>(&request, shared.limits.head).map_or(Ok(request), Err)));
+            async move {
+                // This code says that the request had no effect (RFC 9113, 8.7).
+                let ((place, _memory), head) = admitted.ok_or(h2::Reason::REFUSED_STREAM)?;
+                let answer = match head {
+                    // The future of a handler has tens of kilobytes. An answer that waits for its client needs none.
+                    Ok(request) => Box::pin(handler.handle(request)).await,
+                    Err(refusal) => refusal,
+                };
+                Ok::<_, h2::Error>(serving(answer, in_flight).map(|body| ServedBody { _stream: Some(place), ..body }))
+            }
+        })
+    };
+    let connection = http2::Builder::new(RequestTasks { tasks: shared.tasks.clone(), unread: shared.limits.unread })
+        .timer(TokioTimer::new())
+        .max_concurrent_streams(if H::IS_PUBLISHED { PUBLISHED_STREAMS } else { STREAMS })
+        .max_header_list_size(u32::try_from(shared.limits.head + HEAD_SLACK).unwrap_or(u32::MAX))
+        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW)
+        .max_send_buf_size(SEND_BUFFER)
+        .keep_alive_interval(PING_EVERY)
+        .keep_alive_timeout(PING_TIMEOUT)
+        .serve_connection(TokioIo::new(HeaderGuard::new(stream)), service);
+    drive(shared, connection, &activity, HeadProgress::Hidden).await
+}
+
+/// A connection that can end after its requests in flight.
+trait GracefulConnection: Future<Output = hyper::Result<()>> {
+    fn end(self: Pin<&mut Self>);
+}
+
+impl<I, S> GracefulConnection for http1::UpgradeableConnection<I, S>
+where
+    S: hyper::service::HttpService<Incoming>,
+    S::Error: Into<BoxError>,
+    I: hyper::rt::Read + hyper::rt::Write + Unpin + Send + 'static,
+    S::ResBody: http_body::Body<Data = Bytes> + 'static,
+    <S::ResBody as http_body::Body>::Error: Into<BoxError>,
+    Self: Future<Output = hyper::Result<()>>,
+{
+    fn end(self: Pin<&mut Self>) {
+        self.graceful_shutdown();
+    }
+}
+
+impl<I, S, E> GracefulConnection for http2::Connection<I, S, E>
+where
+    S: hyper::service::HttpService<Incoming>,
+    S::Error: Into<BoxError>,
+    I: hyper::rt::Read + hyper::rt::Write + Unpin,
+    S::ResBody: http_body::Body + 'static,
+    <S::ResBody as http_body::Body>::Error: Into<BoxError>,
+    E: hyper::rt::bounds::Http2ServerConnExec<S::Future, S::ResBody>,
+    Self: Future<Output = hyper::Result<()>>,
+{
+    fn end(self: Pin<&mut Self>) {
+        self.graceful_shutdown();
+    }
+}
+
+/// Serves the connection until it ends, the server closes, or the connection is idle or stuck.
+async fn drive(
+    shared: &ServerShared,
+    connection: impl GracefulConnection,
+    activity: &ConnectionActivity,
+    heads: HeadProgress,
+) -> Result<(), BoxError> {
+    let mut connection = std::pin::pin!(connection);
+    let mut closing = std::pin::pin!(seldom(shared.closing.cancelled()));
+    let mut is_ending = false;
+    let interval = CHECK_INTERVAL.min(shared.limits.head_time / 2).min(shared.limits.idle / 2);
+    let mut checks = tokio::time::interval(interval.max(Duration::from_millis(1)));
+    checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            biased;
+            () = &mut closing, if !is_ending => {
+                is_ending = true;
+                connection.as_mut().end();
+            }
+            ended = &mut connection => return Ok(ended?),
+            _ = seldom(checks.tick()) => match activity.verdict(clock::monotonic(), &shared.limits, heads) {
+                ConnectionVerdict::Keep => {}
+                ConnectionVerdict::Idle => connection.as_mut().end(),
+                ConnectionVerdict::Stuck => return Err("the client was too slow".into()),
+            },
+        }
+    }
+}
+
+/// The answer to a request that may not reach this handler, or whose head is larger than `limit` bytes.
+fn refuse_head<H: RequestHandler>(request: &Request<Incoming>, limit: usize) -> Option<Response<ServedAnswer>> {
+    if !H::IS_PUBLISHED && egress::is_marked(request.headers()) {
+        let why = "a node does not call the APIs of a node for its callers";
+        return Some(text(StatusCode::FORBIDDEN, why).map(ServedAnswer::from));
+    }
+    if request.headers().len() > MAX_HEADERS {
+        let why = format!("the request has more than {MAX_HEADERS} headers");
+        return Some(text(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, why).map(ServedAnswer::from));
+    }
+    let size = head_size(request);
+    (size > limit).then(|| {
+        let why = format!("the head of the request has {size} bytes, and {limit} are allowed: see --read-buffer-size");
+        text(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, why).map(ServedAnswer::from)
+    })
+}
+
+/// Bytes, as HTTP/1.1 writes them: two after each name, and two after each value.
+fn head_size(request: &Request<Incoming>) -> usize {
+    let lines = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + 4);
+    request.uri().path_and_query().map_or(0, |path| path.as_str().len()) + lines.sum::<usize>()
+}
+
+fn serving(response: Response<ServedAnswer>, in_flight: RequestInFlight) -> Response<ServedBody> {
+    response.map(|answer| ServedBody {
+        answer,
+        waiting: WaitingAnswer::of_task(),
+        in_flight,
+        _stream: None,
+        ends_with_connection: false,
+    })
+}
+
+/// The body of an answer. It counts as a request in flight until it is dropped.
+pub(super) struct ServedBody {
+    answer: ServedAnswer,
+    waiting: Option<Arc<WaitingAnswer>>,
+    in_flight: RequestInFlight,
+    /// The place among the requests over HTTP/2.
+    _stream: Option<OpenCount>,
+    /// HTTP/1.0 has no chunks. If such an answer breaks off, only a reset of the connection tells the client.
+    ends_with_connection: bool,
+}
+
+impl http_body::Body for ServedBody {
+    type Data = Bytes;
+    type Error = body::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, body::Error>>> {
+        let frame = Pin::new(&mut self.answer.body).poll_frame(cx);
+        if let Some(waiting) = &self.waiting {
+            waiting.on_part(frame.is_ready());
+        }
+        if self.ends_with_connection {
+            let is_complete = match &frame {
+                Poll::Ready(None) => true,
+                Poll::Ready(Some(Ok(_))) => self.answer.body.is_end_stream(),
+                Poll::Ready(Some(Err(_))) | Poll::Pending => false,
+            };
+            self.in_flight.set_inside_answer(!is_complete);
+        }
+        frame
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.answer.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.answer.body.size_hint()
+    }
+}
+
+/// A stream that first returns the data that was read to recognise the protocol, and that records when bytes pass.
+pub(super) struct WatchedStream<S: ServerStream> {
+    first: Bytes,
+    inner: S,
+    activity: Arc<ConnectionActivity>,
+    /// The stream holds it, so that the connection also counts after an upgrade.
+    _place: Option<ConnectionPlace>,
+}
+
+impl<S: ServerStream> Drop for WatchedStream<S> {
+    fn drop(&mut self) {
+        if self.activity.is_inside_answer() {
+            self.inner.reset_on_drop();
+        }
+    }
+}
+
+impl<S: ServerStream> WatchedStream<S> {
+    pub(super) fn new(inner: S, activity: Arc<ConnectionActivity>, place: Option<ConnectionPlace>) -> Self {
+        Self { first: Bytes::new(), inner, activity, _place: place }
+    }
+
+    fn written<T>(&self, polled: Poll<T>) -> Poll<T> {
+        self.activity.on_write(polled.is_pending(), clock::monotonic);
+        polled
+    }
+}
+
+impl<S: ServerStream> AsyncRead for WatchedStream<S> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        if !self.first.is_empty() {
+            let length = self.first.len().min(buf.remaining());
+            buf.put_slice(&self.first[..length]);
+            self.first.advance(length);
+            return Poll::Ready(Ok(()));
+        }
+        let before = buf.filled().len();
+        let polled = Pin::new(&mut self.inner).poll_read(cx, buf);
+        if buf.filled().len() > before {
+            self.activity.on_read(clock::monotonic);
+        }
+        polled
+    }
+}
+
+impl<S: ServerStream> AsyncWrite for WatchedStream<S> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        let polled = Pin::new(&mut self.inner).poll_write(cx, buf);
+        self.written(polled)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let polled = Pin::new(&mut self.inner).poll_write_vectored(cx, bufs);
+        self.written(polled)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.inner.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let polled = Pin::new(&mut self.inner).poll_flush(cx);
+        self.written(polled)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_shutdown(cx)
+    }
+}

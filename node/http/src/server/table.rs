@@ -1,0 +1,251 @@
+//! The open connections of a port, and which of them make room when the port is full.
+//!
+//! While there is room, every client gets a connection, however many it has. When the port is full:
+//!
+//! 1. Connections without a request close, also those that have sent nothing, half a head or half a TLS handshake.
+//! 2. If there is none, one is cut whose client has not read its answer for some seconds.
+//! 3. If there is none, one is cut of a client that has many more connections than the new client.
+//! 4. Otherwise the new client is refused.
+//!
+//! The table is locked when a connection begins and ends. Requests do not touch it.
+
+use std::cmp::Reverse;
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use callboard_base::clock;
+use callboard_base::shares::{SHARE, client_network};
+use callboard_engine::Instant;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::activity::{ConnectionActivity, ConnectionState};
+
+/// A connection has this long for its first request before it must make room. In a burst of honest clients, the
+/// requests are there, but the node has not read them yet.
+const FIRST_REQUEST: Duration = Duration::from_millis(50);
+/// Connections that are idle for so long close first, of whichever client.
+const LONG_IDLE: Duration = Duration::from_secs(1);
+const LONG_UNREAD: Duration = Duration::from_secs(5);
+/// This part of all places is made free at a time, so that a flood does not cost a search for each connection.
+const BATCH_PART: usize = 32;
+/// How often, and how long each time, a new connection waits for room.
+const TRIES: usize = 100;
+const TRY_TIME: Duration = Duration::from_millis(10);
+
+/// The connections that one or several listeners have accepted.
+pub struct ConnectionTable {
+    most: usize,
+    open: Mutex<HashMap<u64, (IpAddr, Arc<ConnectionActivity>)>>,
+    last_id: AtomicU64,
+    freed: Notify,
+    /// The log has said that the table is full, and it has not been half empty since.
+    has_warned: AtomicBool,
+}
+
+/// The place of one connection. It must live as long as the socket.
+pub struct ConnectionPlace {
+    table: Arc<ConnectionTable>,
+    id: u64,
+    pub(super) activity: Arc<ConnectionActivity>,
+}
+
+impl ConnectionTable {
+    /// An empty table for `most` connections.
+    pub fn new(most: usize) -> Arc<Self> {
+        let (last_id, has_warned) = (AtomicU64::new(0), AtomicBool::new(false));
+        Arc::new(Self { most, open: Mutex::default(), last_id, freed: Notify::new(), has_warned })
+    }
+
+    /// A place for a connection of `client`. If the table is full, this waits until other connections have made room,
+    /// for a second at most. The listener must accept nothing in that time. `None`: there is no room.
+    pub async fn admit(self: &Arc<Self>, client: IpAddr) -> Option<ConnectionPlace> {
+        for _ in 0..TRIES {
+            // Created before the table is read, so that no end is missed.
+            let freed = self.freed.notified();
+            if let ControlFlow::Break(place) = self.try_admit(client_network(client)) {
+                return place;
+            }
+            let _elapsed = tokio::time::timeout(TRY_TIME, freed).await;
+        }
+        None
+    }
+
+    /// Resolves when no connection is open.
+    pub async fn ended(&self) {
+        loop {
+            let freed = self.freed.notified();
+            if self.open.lock().is_empty() {
+                return;
+            }
+            freed.await;
+        }
+    }
+
+    fn try_admit(self: &Arc<Self>, client: IpAddr) -> ControlFlow<Option<ConnectionPlace>> {
+        let now = clock::monotonic();
+        let mut open = self.open.lock();
+        if open.len() < self.most / 2 {
+            self.has_warned.store(false, Ordering::Relaxed);
+        }
+        if open.len() < self.most {
+            let (id, activity) = (self.last_id.fetch_add(1, Ordering::Relaxed), ConnectionActivity::new(now));
+            open.insert(id, (client, activity.clone()));
+            return ControlFlow::Break(Some(ConnectionPlace { table: self.clone(), id, activity }));
+        }
+        if !self.has_warned.swap(true, Ordering::Relaxed) {
+            tracing::warn!(%client, most = self.most, "a port is full: idle connections are closed to make room");
+        }
+        let seen: Vec<_> = open
+            .iter()
+            .map(|(id, (client, activity))| SeenConnection {
+                id: *id,
+                client: *client,
+                opened: activity.opened,
+                state: activity.state(),
+            })
+            .collect();
+        match plan_room(&seen, client, now) {
+            RoomPlan::Close(ids) => ids.iter().filter_map(|id| open.get(id)).for_each(|(_, idle)| idle.close_if_idle()),
+            RoomPlan::Cut(id) => open.get(&id).into_iter().for_each(|(_, busy)| busy.cut()),
+            RoomPlan::Wait => {}
+            RoomPlan::Refuse => return ControlFlow::Break(None),
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+impl ConnectionPlace {
+    /// Resolves when the connection must make room. Its task must drop it then.
+    pub async fn dismissed(&self) {
+        self.activity.dismissed().await;
+    }
+
+    /// From now on, the connection never has to make room.
+    pub fn keep(&self) {
+        self.activity.keep();
+    }
+}
+
+impl Drop for ConnectionPlace {
+    fn drop(&mut self) {
+        self.table.open.lock().remove(&self.id);
+        self.table.freed.notify_waiters();
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+struct SeenConnection {
+    id: u64,
+    client: IpAddr,
+    opened: Instant,
+    state: ConnectionState,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum RoomPlan {
+    /// These close, unless a request has arrived by then.
+    Close(Vec<u64>),
+    Cut(u64),
+    /// The connections that would have to close are too young.
+    Wait,
+    Refuse,
+}
+
+/// Decides how a full table makes room for a connection of `newcomer`.
+fn plan_room(open: &[SeenConnection], newcomer: IpAddr, now: Instant) -> RoomPlan {
+    let mut counts: HashMap<IpAddr, usize> = HashMap::new();
+    for connection in open {
+        *counts.entry(connection.client).or_default() += 1;
+    }
+    let count = |client: IpAddr| counts.get(&client).copied().unwrap_or(0);
+    let (mut idle, mut unread, mut busy) = (Vec::new(), Vec::new(), Vec::new());
+    for &SeenConnection { id, client, opened, state } in open {
+        match state {
+            // Its client may be sending the next request, and could not know what has become of it.
+            ConnectionState::Idle(since) if since > opened && now.saturating_since(since) < FIRST_REQUEST => {
+                busy.push((count(client), opened, id));
+            }
+            ConnectionState::Idle(since) => {
+                let is_recent = now.saturating_since(since) < LONG_IDLE;
+                idle.push((is_recent, Reverse(count(client)), since, opened, id));
+            }
+            ConnectionState::Unread(since) if now.saturating_since(since) >= LONG_UNREAD => unread.push((since, id)),
+            ConnectionState::Unread(_) | ConnectionState::Busy => busy.push((count(client), opened, id)),
+            ConnectionState::Kept => {}
+        }
+    }
+    idle.sort_unstable();
+    if let Some(&(.., opened, first)) = idle.first() {
+        if now.saturating_since(opened) < FIRST_REQUEST {
+            return RoomPlan::Wait;
+        }
+        let more = idle.iter().skip(1).take(open.len() / BATCH_PART);
+        let more = more.take_while(|(_, _, since, ..)| now.saturating_since(*since) >= FIRST_REQUEST);
+        return RoomPlan::Close(std::iter::once(first).chain(more.map(|&(.., id)| id)).collect());
+    }
+    // The newest connection of the largest client: it has done the least work.
+    let largest = busy.into_iter().max().filter(|(has, ..)| *has > SHARE * (count(newcomer) + 1));
+    let cut = unread.into_iter().min().map(|(_, id)| id).or(largest.map(|(.., id)| id));
+    cut.map_or(RoomPlan::Refuse, RoomPlan::Cut)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::ConnectionState::{Busy, Idle, Kept, Unread};
+    use super::*;
+
+    const NOW: Instant = Instant(100_000_000);
+
+    fn before(millis: u64) -> Instant {
+        Instant(NOW.0 - millis * 1_000)
+    }
+
+    /// The plan for a connection of client 9. Each open one: its client, its age in milliseconds, and its state.
+    fn plan(open: &[(u8, u64, ConnectionState)]) -> RoomPlan {
+        let client = |number: u8| IpAddr::from([192, 0, 2, number]);
+        let mut seen = Vec::new();
+        for (id, &(number, age, state)) in (0..).zip(open) {
+            seen.push(SeenConnection { id, client: client(number), opened: before(age), state });
+        }
+        plan_room(&seen, client(9), NOW)
+    }
+
+    #[test]
+    fn an_idle_connection_makes_room_before_any_other() {
+        let stalled = (1, 9_000, Unread(before(8_000)));
+        assert_eq!(plan(&[stalled, (1, 900, Busy), (2, 90, Idle(before(90)))]), RoomPlan::Close(vec![2]));
+        assert_eq!(plan(&[stalled, (1, 900, Busy)]), RoomPlan::Cut(0));
+        assert_eq!(plan(&[(1, 900, Unread(before(800))), (1, 900, Kept)]), RoomPlan::Refuse);
+    }
+
+    #[test]
+    fn a_flood_of_one_client_does_not_close_the_handshake_of_another() {
+        let (handshake, flood) = ((2, 300, Idle(before(300))), (1, 60, Idle(before(60))));
+        assert_eq!(plan(&[handshake, flood, flood]), RoomPlan::Close(vec![1]));
+        let forgotten = (2, 2_000, Idle(before(2_000)));
+        assert_eq!(plan(&[forgotten, flood, flood]), RoomPlan::Close(vec![0]));
+    }
+
+    #[test]
+    fn a_new_connection_has_time_for_its_first_request() {
+        assert_eq!(plan(&[(1, 10, Idle(before(10)))]), RoomPlan::Wait);
+    }
+
+    #[test]
+    fn a_connection_between_two_requests_does_not_count_as_idle() {
+        assert_eq!(plan(&[(9, 900, Idle(before(10)))]), RoomPlan::Refuse);
+    }
+
+    #[test]
+    fn a_client_with_all_connections_gives_one_to_another_client_but_not_to_itself() {
+        let of = |client| [(client, 400, Busy), (client, 100, Busy), (client, 300, Busy), (client, 200, Busy)];
+        assert_eq!(plan(&of(1)), RoomPlan::Cut(1));
+        assert_eq!(plan(&of(9)), RoomPlan::Refuse);
+        assert_eq!(plan(&of(1)[..3]), RoomPlan::Refuse);
+    }
+}

@@ -1,0 +1,422 @@
+//! W3C trace context: the headers that say which trace a request belongs to.
+//!
+//! Each request gets a span: a child of the caller's `traceparent`, or the root of a new trace if that header is
+//! missing or malformed. The app gets the `traceparent` of this span, and so does the caller, unless the app's answer
+//! has its own. `tracestate` is passed on only with a valid parent. `baggage` is checked, passed on unchanged and
+//! returned; if it is malformed, the request is refused.
+//!
+//! The exporter decides whether a new trace is recorded. A trace that began elsewhere keeps its flag. Spans are
+//! recorded in [`telemetry::span`](callboard_telemetry::traces::span).
+//!
+//! The upper half of a span's id is its *mark*. A span has the mark of its parent; only turns and events get a new
+//! one. So a call names the turn that has caused it, even after it has passed through other apps and nodes, and even
+//! if no span is recorded. The search for deadlocks uses that.
+//!
+//! Sources: W3C's "Trace Context", section 3, and W3C's "Propagation format for distributed context: Baggage".
+
+use http::HeaderMap;
+use http::header::{HeaderName, HeaderValue, MaxSizeReached};
+
+/// Names the trace and the caller's span: `00-<trace>-<span>-<flags>`.
+pub const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
+/// Data of tracing systems. The node does not read it.
+pub const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
+/// Keys and values of the application, which go with each request of a trace.
+pub const BAGGAGE: HeaderName = HeaderName::from_static("baggage");
+
+/// Limits of the W3C baggage specification.
+const BAGGAGE_BYTES: usize = 8_192;
+const BAGGAGE_MEMBERS: usize = 180;
+const BAGGAGE_MEMBER_BYTES: usize = 4_096;
+/// How many headers the runtime may add to a request, with a reserve.
+pub const ROOM: usize = 64;
+/// The length of the binary form in bytes.
+const BINARY: usize = 29;
+
+/// A span of a trace, as in the header `traceparent`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SpanContext {
+    /// The id of the trace. Never 0.
+    pub trace: u128,
+    /// The id of the span. Never 0.
+    pub span: u64,
+    /// Whether the spans of this trace are recorded.
+    pub is_sampled: bool,
+}
+
+impl SpanContext {
+    /// Reads the header `traceparent`.
+    pub fn of(headers: &HeaderMap) -> Option<Self> {
+        headers.get(&TRACEPARENT).and_then(|value| parse_traceparent(value.as_bytes()))
+    }
+
+    /// Names the nearest turn above this span.
+    pub const fn mark(self) -> u32 {
+        (self.span >> 32) as u32
+    }
+
+    /// A span below this one, with the same mark.
+    pub fn child(self, random: u64) -> Self {
+        let span = (self.span >> 32 << 32) | u64::from((random as u32).max(1));
+        // Neither the parent's id nor 0.
+        Self { span: if span == self.span { (span ^ 2) | 1 } else { span }, ..self }
+    }
+
+    /// The span of a turn below this span, with another mark.
+    pub fn turn(self, random: u64) -> Self {
+        let turn = Self { span: random | 1, ..self };
+        if turn.mark() == self.mark() { Self { span: turn.span ^ (1 << 63), ..self } } else { turn }
+    }
+
+    /// Every call makes this header, so it is written without the formatting machinery.
+    pub fn to_header(self) -> HeaderValue {
+        let mut text = *b"00-00000000000000000000000000000000-0000000000000000-00";
+        let (upper, lower) = ((self.trace >> 64) as u64, self.trace as u64);
+        for (digits, number) in [(3..19, upper), (19..35, lower), (36..52, self.span), (53..55, self.is_sampled.into())]
+        {
+            for (place, digit) in text[digits].iter_mut().rev().enumerate() {
+                *digit = b"0123456789abcdef"[(number >> (4 * place)) as usize & 15];
+            }
+        }
+        HeaderValue::from_bytes(&text).unwrap_or_else(|_| HeaderValue::from_static(""))
+    }
+}
+
+/// Makes sure that the request of a turn has a span with a mark of its own, and returns that span. `taken` is a span
+/// whose mark others know. A request without a trace gets one that is not recorded.
+pub fn mark_turn(headers: &mut HeaderMap, taken: Option<SpanContext>, random: impl Fn() -> u64) -> SpanContext {
+    let context = match SpanContext::of(headers) {
+        Some(recorded) if taken.is_none_or(|taken| taken.mark() != recorded.mark()) => return recorded,
+        Some(parent) => parent.turn(random()),
+        None => {
+            let fresh = || (u128::from(random()) << 64) | u128::from(random());
+            let trace = fresh().max(1);
+            SpanContext { trace, span: random() | 1, is_sampled: false }
+        }
+    };
+    headers.insert(TRACEPARENT, context.to_header());
+    context
+}
+
+/// The trace context of a request. It goes to the app and, unless the app's answer has its own, back to the caller.
+#[derive(Debug, Clone)]
+pub struct TraceContext {
+    /// The span of this request.
+    pub context: SpanContext,
+    /// The caller's span.
+    pub parent: Option<u64>,
+    /// `context` as a header.
+    pub traceparent: HeaderValue,
+    /// The caller's header. `None` without a valid parent.
+    pub tracestate: Option<HeaderValue>,
+    /// The caller's first header, checked and unchanged.
+    pub baggage: Option<HeaderValue>,
+}
+
+/// Why a request is refused.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidTraceHeaders {
+    /// The header `baggage` breaks its grammar or a limit.
+    #[error(transparent)]
+    Baggage(#[from] InvalidBaggage),
+    /// There is no room for the headers that the runtime adds. Adding them would panic.
+    #[error("the request has too many headers")]
+    Headers(#[from] MaxSizeReached),
+}
+
+/// The caller's `baggage` is malformed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("invalid baggage header: {0}")]
+pub struct InvalidBaggage(&'static str);
+
+/// Replaces the trace headers of a request by those of its new span. `samples` says whether a new trace is recorded.
+///
+/// # Errors
+///
+/// The `baggage` is malformed, or the map cannot take [`ROOM`] more headers.
+pub fn accept(
+    headers: &mut HeaderMap,
+    random: impl FnOnce() -> (u128, u64),
+    samples: impl FnOnce(u128) -> bool,
+) -> Result<TraceContext, InvalidTraceHeaders> {
+    // Only a map that is large already can reach the limit of its type.
+    if headers.len() > ROOM {
+        headers.try_reserve(ROOM)?;
+    }
+    let baggage = match headers.get(&BAGGAGE) {
+        Some(value) => {
+            check_baggage(value.as_bytes())?;
+            Some(value.clone())
+        }
+        None => None,
+    };
+    let (fresh_trace, span_id) = random();
+    let parent = SpanContext::of(headers);
+    let context = match parent {
+        Some(parent) => parent.child(span_id),
+        None => SpanContext { trace: fresh_trace.max(1), span: span_id.max(1), is_sampled: samples(fresh_trace) },
+    };
+    let tracestate = if parent.is_some() { headers.get(&TRACESTATE).cloned() } else { None };
+    let traceparent = context.to_header();
+    headers.insert(TRACEPARENT, traceparent.clone());
+    match &tracestate {
+        Some(state) => {
+            headers.insert(TRACESTATE, state.clone());
+        }
+        None => {
+            headers.remove(&TRACESTATE);
+        }
+    }
+    // If there are several headers, keep only the first.
+    if let Some(baggage) = &baggage {
+        headers.insert(BAGGAGE, baggage.clone());
+    }
+    Ok(TraceContext { context, parent: parent.map(|parent| parent.span), traceparent, tracestate, baggage })
+}
+
+impl TraceContext {
+    /// Adds the trace headers to an answer. Headers that the app has set stay.
+    pub fn answer(self, headers: &mut HeaderMap) {
+        if !headers.contains_key(&TRACEPARENT) {
+            headers.insert(TRACEPARENT, self.traceparent);
+            if let Some(state) = self.tracestate {
+                headers.entry(TRACESTATE).or_insert(state);
+            }
+        }
+        if let Some(baggage) = self.baggage {
+            headers.entry(BAGGAGE).or_insert(baggage);
+        }
+    }
+}
+
+/// Parses a `traceparent` of version 00, or of a later version that begins in the same way.
+fn parse_traceparent(value: &[u8]) -> Option<SpanContext> {
+    let (text, rest) = value.trim_ascii().split_first_chunk::<55>()?;
+    let ends_well = match hex_number(&text[..2])? {
+        0 => rest.is_empty(),
+        0xff => false,
+        _ => rest.first().is_none_or(|next| *next == b'-'),
+    };
+    if !ends_well || [text[2], text[35], text[52]] != *b"---" {
+        return None;
+    }
+    let trace = u128::from(hex_number(&text[3..19])?) << 64 | u128::from(hex_number(&text[19..35])?);
+    let (span, is_sampled) = (hex_number(&text[36..52])?, hex_number(&text[53..])? & 1 == 1);
+    (trace != 0 && span != 0).then_some(SpanContext { trace, span, is_sampled })
+}
+
+/// At most 16 hexadecimal digits in lower case. It has no branch on a digit: the digits are random, so the processor
+/// would predict a third of these branches wrongly.
+fn hex_number(digits: &[u8]) -> Option<u64> {
+    let (number, is_valid) = digits.iter().fold((0, true), |(number, is_valid), digit| {
+        let is_hex = digit.is_ascii_digit() | (b'a'..=b'f').contains(digit);
+        (number << 4 | u64::from((digit & 15) + 9 * (digit >> 6)), is_valid & is_hex)
+    });
+    is_valid.then_some(number)
+}
+
+/// Converts a `traceparent` into the form of `grpc-trace-bin`: a version, then each field with its number before it.
+pub(crate) fn to_binary(parent: &HeaderValue) -> Option<[u8; BINARY]> {
+    let SpanContext { trace, span, is_sampled } = parse_traceparent(parent.as_bytes())?;
+    let mut binary = [0; BINARY];
+    binary[2..18].copy_from_slice(&trace.to_be_bytes());
+    binary[18] = 1;
+    binary[19..27].copy_from_slice(&span.to_be_bytes());
+    binary[27] = 2;
+    binary[28] = u8::from(is_sampled);
+    Some(binary)
+}
+
+/// Converts the binary form back into a `traceparent`.
+pub(crate) fn of_binary(binary: &[u8]) -> Option<HeaderValue> {
+    let binary: &[u8; BINARY] = binary.try_into().ok()?;
+    if (binary[0], binary[1], binary[18], binary[27]) != (0, 0, 1, 2) {
+        return None;
+    }
+    let trace = u128::from_be_bytes(binary[2..18].try_into().ok()?);
+    let span = u64::from_be_bytes(binary[19..27].try_into().ok()?);
+    let context = SpanContext { trace, span, is_sampled: binary[28] & 1 == 1 };
+    (trace != 0 && span != 0).then(|| context.to_header())
+}
+
+/// Checks a `baggage` header: a list of `key=value` with optional properties, separated by commas.
+fn check_baggage(value: &[u8]) -> Result<(), InvalidBaggage> {
+    if value.len() > BAGGAGE_BYTES {
+        return Err(InvalidBaggage("it is longer than 8192 bytes"));
+    }
+    if value.iter().all(u8::is_ascii_whitespace) {
+        return Ok(());
+    }
+    let mut members = 0;
+    for member in value.split(|byte| *byte == b',') {
+        members += 1;
+        if members > BAGGAGE_MEMBERS {
+            return Err(InvalidBaggage("it has more than 180 members"));
+        }
+        if member.len() > BAGGAGE_MEMBER_BYTES {
+            return Err(InvalidBaggage("a member is longer than 4096 bytes"));
+        }
+        check_member(member)?;
+    }
+    Ok(())
+}
+
+fn check_member(member: &[u8]) -> Result<(), InvalidBaggage> {
+    let mut parts = member.split(|byte| *byte == b';');
+    let pair = parts.next().unwrap_or_default();
+    let Some((key, value)) = split_once(pair, b'=') else {
+        return Err(InvalidBaggage("a member has no value"));
+    };
+    check_key(key)?;
+    check_value(value)?;
+    for property in parts {
+        match split_once(property, b'=') {
+            Some((key, value)) => {
+                check_key(key)?;
+                check_value(value)?;
+            }
+            None => check_key(property)?,
+        }
+    }
+    Ok(())
+}
+
+fn split_once(bytes: &[u8], separator: u8) -> Option<(&[u8], &[u8])> {
+    let at = bytes.iter().position(|byte| *byte == separator)?;
+    Some((&bytes[..at], &bytes[at + 1..]))
+}
+
+fn check_key(key: &[u8]) -> Result<(), InvalidBaggage> {
+    let key = key.trim_ascii();
+    let token = |byte: &u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(byte);
+    if key.is_empty() || !key.iter().all(token) {
+        return Err(InvalidBaggage("a key is not a token"));
+    }
+    Ok(())
+}
+
+fn check_value(value: &[u8]) -> Result<(), InvalidBaggage> {
+    let value = value.trim_ascii();
+    let octet = |byte: &u8| matches!(byte, 0x21 | 0x23..=0x2b | 0x2d..=0x3a | 0x3c..=0x5b | 0x5d..=0x7e);
+    if !value.iter().all(octet) {
+        return Err(InvalidBaggage("a value has a character that is not allowed"));
+    }
+    let mut rest = value;
+    while let Some((_, after)) = split_once(rest, b'%') {
+        if after.len() < 2 || !after[..2].iter().all(u8::is_ascii_hexdigit) {
+            return Err(InvalidBaggage("a value has a malformed escape"));
+        }
+        rest = &after[2..];
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+
+    fn headers(pairs: &[(&'static str, &str)]) -> HeaderMap {
+        pairs.iter().map(|(name, value)| (HeaderName::from_static(name), value.parse().unwrap())).collect()
+    }
+
+    #[test]
+    fn a_request_with_the_largest_possible_number_of_headers_is_refused() {
+        let mut map = HeaderMap::new();
+        while map.try_append(HeaderName::try_from(format!("x-{}", map.len())).unwrap(), HeaderValue::from(1)).is_ok() {}
+        assert!(matches!(accept(&mut map, || (1, 2), |_trace| false), Err(InvalidTraceHeaders::Headers(_))));
+    }
+
+    #[test]
+    fn a_request_without_a_trace_begins_one() {
+        let mut map = headers(&[]);
+        let span = accept(&mut map, || (0xab, 0xcd), |_trace| false).unwrap();
+        assert_eq!(span.traceparent, "00-000000000000000000000000000000ab-00000000000000cd-00");
+        assert_eq!(map[TRACEPARENT], span.traceparent);
+    }
+
+    #[test]
+    fn a_valid_parent_keeps_its_trace_and_state_and_gets_a_new_span() {
+        let mut map = headers(&[("traceparent", PARENT), ("tracestate", "a=1")]);
+        let span = accept(&mut map, || (1, 2), |_trace| false).unwrap();
+        assert_eq!(span.traceparent, "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7100000002-01");
+        assert_eq!(map[TRACESTATE], "a=1");
+    }
+
+    #[test]
+    fn a_child_has_the_mark_of_its_parent_and_a_turn_has_another_one() {
+        for span in [1, 2, 3, 1 << 32, u64::MAX] {
+            let parent = SpanContext { trace: 1, span, is_sampled: false };
+            for random in [0, span, !span] {
+                let (child, turn) = (parent.child(random), parent.turn(random));
+                assert!(child.mark() == parent.mark() && child.span != span && child.span != 0, "{child:?}");
+                assert!(turn.mark() != parent.mark() && turn.span != 0, "{turn:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_turn_never_keeps_the_mark_that_came_with_its_call() {
+        let mut map = headers(&[("traceparent", PARENT)]);
+        let given = SpanContext::of(&map);
+        let turn = mark_turn(&mut map, given, || 7);
+        assert_eq!(map[TRACEPARENT], "00-0af7651916cd43dd8448eb211c80319c-0000000000000007-01");
+        assert_eq!(mark_turn(&mut map, given, || 9), turn, "a recorded span of the turn stays");
+        let mut untraced = headers(&[]);
+        let turn = mark_turn(&mut untraced, None, || 7);
+        assert_eq!(SpanContext::of(&untraced), Some(SpanContext { is_sampled: false, ..turn }));
+    }
+
+    #[test]
+    fn a_malformed_parent_is_ignored_with_its_state() {
+        for bad in [
+            "",
+            "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331",
+            "00-0AF7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01",
+            "00-00000000000000000000000000000000-b7ad6b7169203331-01",
+            "00-0af7651916cd43dd8448eb211c80319c-0000000000000000-01",
+            "ff-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01",
+            "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01-x",
+        ] {
+            let mut map = headers(&[("traceparent", bad), ("tracestate", "a=1")]);
+            let span = accept(&mut map, || (7, 8), |_trace| false).unwrap();
+            assert!(span.traceparent.to_str().unwrap().contains("-00000000000000000000000000000007-"), "{bad}");
+            assert!(!map.contains_key(TRACESTATE), "{bad}");
+        }
+    }
+
+    #[test]
+    fn the_answer_keeps_what_the_app_set() {
+        let mut map = headers(&[("traceparent", PARENT), ("baggage", "k=v")]);
+        let span = accept(&mut map, || (1, 2), |_trace| false).unwrap();
+        let mut answer = headers(&[("traceparent", "app")]);
+        span.clone().answer(&mut answer);
+        assert_eq!(answer[TRACEPARENT], "app");
+        assert_eq!(answer[BAGGAGE], "k=v");
+        let mut answer = headers(&[]);
+        span.clone().answer(&mut answer);
+        assert_eq!(answer[TRACEPARENT], span.traceparent);
+    }
+
+    #[test]
+    fn baggage_is_checked_by_the_w3c_grammar() {
+        for good in ["", "k=v", "k = v , k2=v2;prop;p=1", "a=%20b", "key1=value1,key2="] {
+            assert_eq!(check_baggage(good.as_bytes()), Ok(()), "{good}");
+        }
+        for bad in ["k", "=v", "k=a b", "k=v,,", "k=%2", "k=\"v\"", "a b=c", "invalid-baggage", "k=v;;"] {
+            assert!(check_baggage(bad.as_bytes()).is_err(), "{bad}");
+        }
+        let long = format!("k={}", "v".repeat(8_200));
+        assert!(check_baggage(long.as_bytes()).is_err());
+    }
+
+    #[test]
+    fn only_the_first_baggage_header_counts() {
+        let mut map = HeaderMap::new();
+        map.append(BAGGAGE, HeaderValue::from_static("a=1"));
+        map.append(BAGGAGE, HeaderValue::from_static("not valid"));
+        accept(&mut map, || (1, 2), |_trace| false).unwrap();
+        assert_eq!(map.get_all(BAGGAGE).iter().collect::<Vec<_>>(), ["a=1"]);
+    }
+}

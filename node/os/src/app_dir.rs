@@ -1,0 +1,50 @@
+//! The folder in which a node notes what it has given to its app: instances of actors, and running handlers.
+//!
+//! The next node of the same app process must find these notes. It finds a data directory that the user has named. But
+//! nodes of one app may swap their default directories at a restart, and an ephemeral node gets a new one. For those,
+//! the folder is named after the app's address.
+
+use std::fs::File;
+use std::io;
+use std::path::PathBuf;
+
+use callboard_config::Config;
+use callboard_network::discovery;
+
+use super::data_dir::{DataDirChoice, lock_if_free};
+use super::private_dir;
+
+/// Names of nodes and clusters have no `@`.
+const HOSTS: &str = "@hosts";
+
+/// Such a folder. No other process uses it while this exists.
+#[derive(Debug)]
+pub struct HeldAppDir {
+    /// It exists, and only the node's user can enter it.
+    pub path: PathBuf,
+    _lock: File,
+}
+
+/// Makes and locks the folder. `None`: the notes belong into the data directory, or another node has the same app.
+///
+/// # Errors
+///
+/// The folder cannot be made.
+pub fn hold(choice: &DataDirChoice, config: &Config) -> io::Result<Option<HeldAppDir>> {
+    let Some(app) = &config.app else { return Ok(None) };
+    let parent = match choice {
+        DataDirChoice::Explicit(_) => return Ok(None),
+        // The state of its actors ends with the node.
+        DataDirChoice::Ephemeral if config.join.is_empty() => return Ok(None),
+        DataDirChoice::Ephemeral => discovery::make_user_folder().map_err(io::Error::other)?,
+        DataDirChoice::Default { folder, .. }
+        | DataDirChoice::Standalone { folder, .. }
+        | DataDirChoice::Advertised { folder, .. }
+        | DataDirChoice::Shared { folder, .. } => folder.clone(),
+    };
+    let address = app.loopback_address().map_or_else(|| app.address.clone(), |address| address.ip().to_string());
+    let name = format!("{:.100}-{:.100}-{}", config.app_id, address, app.port);
+    let path = parent.join(HOSTS).join(name.replace(|c: char| c == '/' || !c.is_ascii_graphic(), "_"));
+    private_dir::create(&path)?;
+    Ok(lock_if_free(&path)?.map(|lock| HeldAppDir { path, _lock: lock }))
+}

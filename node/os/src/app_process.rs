@@ -1,0 +1,398 @@
+//! Starts the app beside the node, and makes sure that neither outlives the other.
+//!
+//! The app runs in its own process group, so Ctrl-C in a terminal reaches only the node. While the node drains, running
+//! turns and deactivations still reach the app. Only then does the node signal the app's group. Between node and app
+//! runs a small supervisor (this binary again, see `supervisor`). It ends the whole group when the node is killed. When
+//! the supervisor has exited, the app is certainly gone.
+//!
+//! The app's output is inherited, or copied line by line: under the name `dapr` with Dapr's prefix, and for the apps of
+//! a run file also to log files.
+//!
+//! The app's input is inherited unless it is a terminal. The kernel would stop a background process group that reads
+//! from a terminal.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, IsTerminal, Read, Write};
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use callboard_base::compute::child::this_binary;
+use callboard_base::descriptors;
+use callboard_base::tasks::ShutdownSignal;
+use callboard_config::Config;
+use rustix::process::{Pid, Signal, kill_process_group};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
+use super::env::NODE_SECRETS;
+use super::listeners::BoundPorts;
+use super::supervisor;
+
+/// Prefix of each output line of the app under the name `dapr`.
+pub const PREFIX: &str = "== APP == ";
+/// Longer lines are copied in pieces of this size.
+const MAX_LINE: u64 = 64 << 10;
+/// In the environment of a node: variables for its app, as a JSON object. They have priority over those that the node sets.
+pub const APP_VARIABLES: &str = "CALLBOARD_APP_VARIABLES";
+/// Exit code if the app's own exit code is not known.
+const UNKNOWN_EXIT: u8 = 1;
+/// Exit code of an app that was ended by SIGKILL.
+const KILLED: u8 = 128 + 9;
+/// The exit codes after SIGINT and SIGTERM.
+const BY_SIGNAL: [u8; 2] = [128 + 2, 128 + 15];
+/// If a program signals the app and the node together, both have the signal within this time.
+const SIGNALLED_WITHIN: Duration = Duration::from_millis(200);
+
+/// The app's command line.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AppCommand {
+    /// A path, or a name that is searched in `PATH`.
+    pub program: OsString,
+    /// The program gets them as they are: no shell reads them.
+    pub args: Vec<OsString>,
+    /// Where its output goes.
+    pub output: AppOutput,
+    /// The working directory. `None` for the node's.
+    dir: Option<PathBuf>,
+    /// The binary that runs the supervisor: by default this one.
+    supervisor: PathBuf,
+}
+
+/// Where the app's stdout and stderr go.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum AppOutput {
+    /// To the node's own stdout and stderr.
+    Inherited,
+    /// Both go to stderr, so that they do not mix with a result on stdout.
+    Stderr,
+    /// Through the node, which adds a prefix or writes a file.
+    Lines(LineOutput),
+}
+
+/// Both streams are copied line by line.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LineOutput {
+    /// Prefix of each line on stdout. `None`: the lines are not written to stdout.
+    pub prefix: Option<String>,
+    /// A file that also gets the lines, without a prefix.
+    pub file: Option<PathBuf>,
+}
+
+impl AppCommand {
+    /// `None` for an empty command line.
+    pub fn of(words: impl IntoIterator<Item = OsString>, output: AppOutput) -> Option<Self> {
+        let mut words = words.into_iter();
+        let program = words.next()?;
+        Some(Self { program, args: words.collect(), output, dir: None, supervisor: this_binary() })
+    }
+
+    /// Sets the working directory.
+    #[must_use]
+    pub fn in_dir(self, dir: Option<PathBuf>) -> Self {
+        Self { dir, ..self }
+    }
+
+    /// Sets another callboard binary as the supervisor. Tests need this, because their own binary cannot be one.
+    #[must_use]
+    pub fn supervised_by(self, supervisor: impl Into<PathBuf>) -> Self {
+        Self { supervisor: supervisor.into(), ..self }
+    }
+
+    /// Whether the program does not exist. Then no node needs to start for it.
+    pub fn is_missing(&self) -> bool {
+        let program = Path::new(&self.program);
+        if program.components().count() > 1 || program.is_absolute() {
+            return !self.dir.as_deref().unwrap_or(Path::new(".")).join(program).exists();
+        }
+        let path = std::env::var_os("PATH");
+        path.is_some_and(|path| !std::env::split_paths(&path).any(|folder| folder.join(program).exists()))
+    }
+
+    /// The command line as one text, for logs and lists.
+    pub fn text(&self) -> String {
+        let words = std::iter::once(&self.program).chain(&self.args);
+        words.map(|word| word.to_string_lossy().into_owned()).collect::<Vec<_>>().join(" ")
+    }
+
+    /// The log file of the app's output.
+    pub fn log_file(&self) -> Option<&Path> {
+        match &self.output {
+            AppOutput::Lines(lines) => lines.file.as_deref(),
+            AppOutput::Inherited | AppOutput::Stderr => None,
+        }
+    }
+
+    /// Starts the app with the node's environment and `env`.
+    ///
+    /// # Errors
+    ///
+    /// If the supervisor cannot be started. A missing program is not an error here: the app then exits with 127.
+    pub fn start(&self, env: &[(String, String)]) -> io::Result<AppGroup> {
+        let mut command = tokio::process::Command::new(&self.supervisor);
+        command.arg(supervisor::SUBCOMMAND).arg(std::process::id().to_string()).arg(&self.program).args(&self.args);
+        command.envs(env.iter().map(|(name, value)| (name, value))).process_group(0);
+        command.envs(descriptors::inherited_limit().map(|files| (supervisor::OPEN_FILES, files.to_string())));
+        // They are for nodes only. `run -f` starts nodes, and these get the variables of their apps in one of their own.
+        if !env.iter().any(|(name, _)| name == APP_VARIABLES) {
+            for variable in NODE_SECRETS.into_iter().chain([APP_VARIABLES]) {
+                command.env_remove(variable);
+            }
+        }
+        command.stdin(if io::stdin().is_terminal() { Stdio::null() } else { Stdio::inherit() });
+        if let Some(dir) = &self.dir {
+            command.current_dir(dir);
+        }
+        let pumps = TaskTracker::new();
+        let output: fn() -> Stdio = match &self.output {
+            AppOutput::Inherited => Stdio::inherit,
+            AppOutput::Stderr => || Stdio::from(io::stderr()),
+            AppOutput::Lines(_) => Stdio::piped,
+        };
+        let mut child = command.stdout(output()).stderr(output()).spawn()?;
+        if let AppOutput::Lines(lines) = &self.output {
+            let out = child.stdout.take().map(tokio::process::ChildStdout::into_owned_fd);
+            let err = child.stderr.take().map(tokio::process::ChildStderr::into_owned_fd);
+            for stream in [out, err].into_iter().flatten() {
+                pump(stream?.into(), lines, pumps.token())?;
+            }
+        }
+        pumps.close();
+        let group = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
+        Ok(AppGroup { child, group, pumps })
+    }
+}
+
+/// How the app has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AppEnd {
+    /// It exited by itself, with this code.
+    ByItself(u8),
+    /// It exited after the node had asked it to.
+    Asked,
+    /// It did not exit within its grace period and was killed.
+    Killed,
+}
+
+/// The app's process group.
+#[derive(Debug)]
+pub struct AppGroup {
+    child: tokio::process::Child,
+    /// The supervisor, which leads the group. The kernel does not reuse its pid before the node has waited for it.
+    group: Option<Pid>,
+    /// The threads that copy the app's output.
+    pumps: TaskTracker,
+}
+
+impl AppGroup {
+    /// The id of the process group.
+    pub fn group(&self) -> Option<i32> {
+        self.group.map(|pid| pid.as_raw_pid())
+    }
+
+    /// Resolves when all copied output is written. Call it before waiting for the app's exit, and limit the wait: a
+    /// process that the app has left running may keep the output open.
+    pub fn heard(&self) -> impl Future<Output = ()> + Send + 'static {
+        let pumps = self.pumps.clone();
+        async move { pumps.wait().await }
+    }
+
+    /// Waits until the app has exited. Returns its exit code, or 128 plus the signal. Cancel safe.
+    pub async fn exited(&mut self) -> u8 {
+        use std::os::unix::process::ExitStatusExt;
+        let Ok(status) = self.child.wait().await else { return UNKNOWN_EXIT };
+        if status.signal().is_some() {
+            // The supervisor itself was killed and could not end its group.
+            self.signal(Signal::KILL);
+        }
+        let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));
+        code.and_then(|code| u8::try_from(code).ok()).unwrap_or(UNKNOWN_EXIT)
+    }
+
+    /// Sends SIGTERM to every process of the app, and SIGKILL after `grace`.
+    pub async fn stop(mut self, grace: Duration) -> u8 {
+        self.signal(Signal::TERM);
+        match tokio::time::timeout(grace, self.exited()).await {
+            Ok(code) => code,
+            Err(_) => {
+                tracing::warn!(
+                    ?grace,
+                    "the app, or a process that it has started, did not end after SIGTERM and is killed"
+                );
+                self.signal(Signal::KILL);
+                self.exited().await
+            }
+        }
+    }
+
+    /// Waits for the first of two events. If the app exits by itself, the node is told to drain. If `drained` is
+    /// cancelled first, the app is stopped.
+    pub async fn until(mut self, drained: &CancellationToken, shutdown: &ShutdownSignal, grace: Duration) -> AppEnd {
+        let exited = tokio::select! {
+            biased;
+            code = self.exited() => Some(code),
+            () = drained.cancelled() => None,
+        };
+        if let Some(code) = exited {
+            if BY_SIGNAL.contains(&code) {
+                // systemd and terminals signal the app and the node together.
+                let told = async {
+                    tokio::select! {
+                        () = drained.cancelled() => {}
+                        () = shutdown.graceful.cancelled() => {}
+                    }
+                };
+                if tokio::time::timeout(SIGNALLED_WITHIN, told).await.is_ok() {
+                    return AppEnd::Asked;
+                }
+            }
+            shutdown.graceful.cancel();
+            return AppEnd::ByItself(code);
+        }
+        if self.stop(grace).await == KILLED { AppEnd::Killed } else { AppEnd::Asked }
+    }
+
+    fn signal(&self, signal: Signal) {
+        // An error means that the group has already ended.
+        let _ = self.group.map(|group| kill_process_group(group, signal));
+    }
+}
+
+/// The environment variables for the app. Dapr's SDKs read them.
+pub fn environment(config: &Config, ports: &BoundPorts) -> Vec<(String, String)> {
+    let mut env = vec![
+        ("APP_ID", config.app_id.clone()),
+        ("DAPR_HTTP_PORT", ports.http.to_string()),
+        ("DAPR_GRPC_PORT", ports.grpc.to_string()),
+        ("NAMESPACE", config.namespace.clone()),
+    ];
+    if let Some(app) = &config.app {
+        env.push(("APP_PORT", app.port.to_string()));
+        env.push(("APP_PROTOCOL", app.protocol.as_str().to_owned()));
+    }
+    if let Some(port) = ports.metrics {
+        env.push(("DAPR_METRICS_PORT", port.to_string()));
+    }
+    for (name, token) in [("DAPR_API_TOKEN", &config.api_token), ("APP_API_TOKEN", &config.app_token)] {
+        env.extend(token.clone().map(|token| (name, token)));
+    }
+    env.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+}
+
+/// The variables that a run file has for this node's app.
+pub fn variables_of_run_file() -> BTreeMap<String, String> {
+    let given = std::env::var(APP_VARIABLES).ok();
+    given.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default()
+}
+
+/// Copies lines on a separate thread, because reading and writing may block for a long time.
+fn pump(from: File, lines: &LineOutput, token: TaskTrackerToken) -> io::Result<()> {
+    let prefix = lines.prefix.clone();
+    let open = |path: &PathBuf| File::options().create(true).append(true).open(path);
+    let file = lines.file.as_ref().map(open).transpose()?;
+    let copy = move || {
+        // The app has closed its side. The node notices the app's exit elsewhere.
+        let _ = pump_lines(BufReader::new(from), prefix.as_deref(), || io::stdout().lock(), file);
+        drop(token);
+    };
+    std::thread::Builder::new().name("app-output".into()).spawn(copy).map(drop)
+}
+
+fn pump_lines<W: Write>(
+    mut from: impl BufRead,
+    prefix: Option<&str>,
+    mut to: impl FnMut() -> W,
+    mut file: Option<impl Write>,
+) -> io::Result<()> {
+    let mut line = Vec::with_capacity(256);
+    let mut at_start = true;
+    loop {
+        line.clear();
+        if from.by_ref().take(MAX_LINE).read_until(b'\n', &mut line)? == 0 {
+            return Ok(());
+        }
+        // If the file or the console takes no more, the node drops this line and reads the next one. If the node stopped
+        // reading, the pipe would break, and the operating system would end the app when it writes its next line.
+        let _ = file.as_mut().map(|file| file.write_all(&line));
+        let Some(prefix) = prefix else { continue };
+        let mut to = to();
+        let begun = if at_start { to.write_all(prefix.as_bytes()) } else { Ok(()) };
+        let _ = begun.and_then(|()| to.write_all(&line)).and_then(|()| to.flush());
+        at_start = line.ends_with(b"\n");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{Arc, Mutex};
+
+    use callboard_config::AppConfig;
+
+    use super::*;
+
+    fn words(words: &[&str]) -> Vec<OsString> {
+        words.iter().map(OsString::from).collect()
+    }
+
+    #[test]
+    fn the_environment_has_ports_names_and_tokens() {
+        let mut config = Config::new("shop");
+        config.app = Some(AppConfig::new(8080));
+        config.api_token = Some("secret".into());
+        let ports = BoundPorts {
+            http: 1,
+            grpc: 2,
+            peer: 3,
+            metrics: Some(4),
+            registry: None,
+            configuration: None,
+            ..BoundPorts::default()
+        };
+        let env = environment(&config, &ports);
+        let get = |name: &str| env.iter().find(|(n, _)| n == name).map(|(_, value)| value.as_str());
+        assert_eq!(get("DAPR_HTTP_PORT"), Some("1"));
+        assert_eq!(get("DAPR_GRPC_PORT"), Some("2"));
+        assert_eq!(get("DAPR_METRICS_PORT"), Some("4"));
+        assert_eq!(get("APP_ID"), Some("shop"));
+        assert_eq!(get("APP_PORT"), Some("8080"));
+        assert_eq!(get("APP_PROTOCOL"), Some("http"));
+        assert_eq!(get("DAPR_API_TOKEN"), Some("secret"));
+        assert_eq!(get("APP_API_TOKEN"), None);
+        assert_eq!(get("NAMESPACE"), Some("default"));
+    }
+
+    #[test]
+    fn a_missing_program_is_detected_and_an_empty_command_is_no_app() {
+        assert_eq!(AppCommand::of([], AppOutput::Inherited), None);
+        let missing = |program: &str| AppCommand::of(words(&[program]), AppOutput::Inherited).unwrap().is_missing();
+        assert!(missing("no-such-program") && missing("./no-such-program") && missing("/no/such/program"));
+        assert!(!missing("sh") && !missing("/bin/sh") && !missing("./Cargo.toml"));
+        let command = AppCommand::of(words(&["sh", "-c", "exit 3"]), AppOutput::Inherited).unwrap();
+        assert_eq!(command.text(), "sh -c exit 3");
+    }
+
+    #[test]
+    fn each_line_gets_the_prefix_once() {
+        let out = Arc::new(Mutex::new(Vec::new()));
+        struct Shared(Arc<Mutex<Vec<u8>>>);
+        impl Write for Shared {
+            fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+                self.0.lock().unwrap().extend_from_slice(bytes);
+                Ok(bytes.len())
+            }
+            fn flush(&mut self) -> io::Result<()> {
+                Ok(())
+            }
+        }
+        let long = "x".repeat(usize::try_from(MAX_LINE).unwrap() + 10);
+        let text = format!("one\n{long}\nlast");
+        let mut file = Vec::new();
+        pump_lines(text.as_bytes(), Some(PREFIX), || Shared(Arc::clone(&out)), Some(&mut file)).unwrap();
+        let written = String::from_utf8(out.lock().unwrap().clone()).unwrap();
+        assert_eq!(written, format!("{PREFIX}one\n{PREFIX}{long}\n{PREFIX}last"));
+        assert_eq!(String::from_utf8(file).unwrap(), text, "the file has no prefixes");
+    }
+}

@@ -1,0 +1,20 @@
+//! What the node needs from the operating system: its data directory, its ports, the app's process, and which other
+//! process uses a port or a directory.
+
+pub mod app_dir;
+pub mod app_process;
+pub mod ballast;
+pub mod checked;
+pub mod data_dir;
+pub mod disk_room;
+pub mod env;
+pub mod listeners;
+pub mod memory_room;
+pub mod own_files;
+pub mod port_holder;
+pub mod private_dir;
+pub mod program_name;
+pub mod shell;
+pub mod signals;
+pub mod supervisor;
+mod temporary_data;

@@ -1,0 +1,102 @@
+//! SIGINT and SIGTERM: the first signal makes the node drain, the second one ends it at once. SIGHUP does the same in a
+//! terminal, because its window has been closed. Otherwise the node reads its files again
+//! ([`follow`](callboard_resources::reload::ResourceSource::follow)).
+
+use std::io::{self, IsTerminal};
+use std::sync::Arc;
+use std::time::Duration;
+
+use callboard_base::tasks::ShutdownSignal;
+use signal_hook::consts::SIGHUP;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+
+use crate::program_name::ProgramName;
+
+/// Signals within this time count as one. A wrapper process may forward a signal that the whole process group has
+/// already received.
+const SAME_SIGNAL: Duration = Duration::from_millis(200);
+
+/// Watches signals until the result is dropped. The handlers are set when this returns.
+///
+/// # Errors
+///
+/// If the handlers cannot be set.
+pub fn watch(shutdown: &ShutdownSignal) -> io::Result<JoinSet<()>> {
+    watch_node(shutdown, ProgramName::Callboard, Arc::default())
+}
+
+/// Keeps SIGHUP from ending the process until [`watch_node`] is called. A node reads its files later than that, so this
+/// does nothing else. If there is a window, the signal still ends the process.
+///
+/// # Errors
+///
+/// If the handler cannot be set.
+pub fn outlive_hangup(program: ProgramName) -> io::Result<()> {
+    if !has_window(program) {
+        signal_hook::flag::register(SIGHUP, Arc::default())?;
+    }
+    Ok(())
+}
+
+/// Whether a user could close the terminal of this process. A container may give its sidecar a terminal, but no window.
+fn has_window(program: ProgramName) -> bool {
+    program != ProgramName::Daprd && io::stdin().is_terminal()
+}
+
+/// As [`watch`], for a node. `reload` is notified at each SIGHUP that does not end it.
+///
+/// # Errors
+///
+/// If the handlers cannot be set.
+pub fn watch_node(shutdown: &ShutdownSignal, program: ProgramName, reload: Arc<Notify>) -> io::Result<JoinSet<()>> {
+    let signals = SignalWatch {
+        interrupt: signal(SignalKind::interrupt())?,
+        terminate: signal(SignalKind::terminate())?,
+        hangup: signal(SignalKind::hangup())?,
+        has_window: has_window(program),
+        reload,
+    };
+    let shutdown = shutdown.clone();
+    let mut watcher = JoinSet::new();
+    watcher.spawn(async move { relay(signals, &shutdown).await });
+    Ok(watcher)
+}
+
+struct SignalWatch {
+    interrupt: Signal,
+    terminate: Signal,
+    hangup: Signal,
+    has_window: bool,
+    reload: Arc<Notify>,
+}
+
+impl SignalWatch {
+    /// Waits for the next signal and returns its name.
+    async fn next(&mut self) -> &'static str {
+        loop {
+            tokio::select! {
+                _ = self.interrupt.recv() => return "SIGINT",
+                _ = self.terminate.recv() => return "SIGTERM",
+                _ = self.hangup.recv() => if self.has_window { return "SIGHUP" } else { self.reload.notify_one() },
+            }
+        }
+    }
+}
+
+async fn relay(mut signals: SignalWatch, shutdown: &ShutdownSignal) {
+    let mut signal = signals.next().await;
+    // The first signal does not cut off a drain that has begun for another reason: Kubernetes sends it right after a
+    // `preStop` command such as `callboard leave`. But a node that is about to start again must not outlive it.
+    if !shutdown.is_restart() {
+        tracing::info!(signal, "the node drains; a second signal ends it at once");
+        shutdown.graceful.cancel();
+        tokio::time::sleep(SAME_SIGNAL).await;
+        // Discards the signals that have arrived in this time.
+        while let Ok(_same) = tokio::time::timeout(Duration::ZERO, signals.next()).await {}
+        signal = signals.next().await;
+    }
+    tracing::warn!(signal, "the node ends at once");
+    shutdown.forced.cancel();
+}

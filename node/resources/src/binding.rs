@@ -1,0 +1,359 @@
+//! Bindings: Components of the types `bindings.cron`, `bindings.http`, `bindings.smtp` and `bindings.localstorage`.
+//!
+//! This module reads and checks their settings, so `--check` finds a mistake. The crate `callboard-bindings` runs them.
+//! No error here contains the value of a setting that may be a secret.
+//!
+//! Source: Dapr's reference pages "Cron binding spec", "HTTP binding spec", "SMTP binding spec" and "Local Storage
+//! binding spec".
+
+use std::fmt;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use callboard_base::clock;
+use callboard_engine::parse::duration::parse_go_duration;
+use callboard_engine::parse::{names, quantity};
+use callboard_engine::reminder::job::{self, JobSchedule};
+use callboard_http::client::tls;
+use callboard_http::client::tls::ClientTls;
+use callboard_os::own_files::OwnFiles;
+use http::Uri;
+use http::header::{AUTHORIZATION, HeaderName, HeaderValue};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+
+use super::document::{ComponentSpec, EnvVars, ResourceDocument, is_truthy};
+use super::endpoint::HttpEndpoint;
+use super::files::read_named;
+use super::misspelling::resembles;
+use super::secrets::SecretStores;
+
+/// The types of bindings begin with this.
+pub(super) const TYPE: &str = "bindings.";
+const CRON: &str = "bindings.cron";
+const HTTP: &str = "bindings.http";
+const SMTP: &str = "bindings.smtp";
+const LOCAL_STORAGE: &str = "bindings.localstorage";
+/// The types that a node runs.
+pub const BINDING_TYPES: [&str; 4] = [CRON, HTTP, SMTP, LOCAL_STORAGE];
+
+/// The settings of a mail. A request may have each of them, too.
+const OF_MAIL: [&str; 6] = ["emailFrom", "emailTo", "emailCC", "emailBCC", "subject", "priority"];
+const OF_TLS: [&str; 3] = ["MTLSRootCA", "MTLSClientCert", "MTLSClientKey"];
+/// What is escaped in the route of an input binding.
+const IN_ROUTE: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.').remove(b'%');
+/// The default of `maxResponseBodySize`.
+const ANSWER_BYTES: u64 = 100 << 20;
+
+/// A binding, with its secrets and variables resolved.
+pub struct BindingComponent {
+    /// `metadata.name`, which requests have in their path.
+    pub name: String,
+    /// `spec.type`, one of [`BINDING_TYPES`].
+    pub kind: String,
+    /// What it is bound to. `None`: its `direction` leaves out the only one that its type has.
+    pub target: Option<BindingTarget>,
+}
+
+/// Only the name, never secrets.
+impl fmt::Debug for BindingComponent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("BindingComponent").field(&self.name).finish()
+    }
+}
+
+/// The settings of a binding, by its type.
+pub enum BindingTarget {
+    /// An input binding: the app gets ticks.
+    Cron(CronBinding),
+    /// An output binding: requests to a web server.
+    Http(Box<HttpBinding>),
+    /// An output binding: mail.
+    Smtp(SmtpBinding),
+    /// An output binding: files in a folder.
+    LocalStorage(Arc<FolderBinding>),
+}
+
+/// The settings of `bindings.localstorage`.
+pub struct FolderBinding {
+    /// `rootPath`. A relative path begins at the node's working directory.
+    pub root: PathBuf,
+    /// They stay closed, also if they are below `root`.
+    pub own_files: OwnFiles,
+}
+
+/// The settings of `bindings.cron`.
+#[derive(Debug, Clone)]
+pub struct CronBinding {
+    /// As the schedule of a job.
+    pub schedule: String,
+    /// The name of the job that makes the ticks.
+    pub job: String,
+    /// The path at an app that speaks HTTP.
+    pub route: Uri,
+    /// `direction` says that the app wants the ticks, so the node does not ask it.
+    pub is_declared: bool,
+}
+
+/// The settings of `bindings.http`.
+pub struct HttpBinding {
+    /// The server of `url`, with the credentials and TLS settings. Its base URL has no path.
+    pub endpoint: HttpEndpoint,
+    /// The path of `url`. It begins with a slash.
+    pub path: String,
+    /// The query of `url`, without the question mark. May be empty.
+    pub query: String,
+    /// `responseTimeout`: the time for the request and the whole answer.
+    pub timeout: Option<Duration>,
+    /// `errorIfNot2XX`, unless a request has its own.
+    pub needs_success: bool,
+    /// `maxResponseBodySize` in bytes.
+    pub answer_bytes: u64,
+}
+
+/// The settings of `bindings.smtp`.
+pub struct SmtpBinding {
+    /// The name or the address of the server.
+    pub host: String,
+    /// On port 465 the connection begins with TLS. On others it changes to TLS if the server offers that.
+    pub port: u16,
+    /// `user` and `password`.
+    pub login: Option<(String, String)>,
+    /// `skipTLSVerify`: any server is trusted.
+    pub trusts_any: bool,
+    /// The settings for mails whose requests do not have them, such as `emailFrom`.
+    pub defaults: Vec<(&'static str, String)>,
+}
+
+/// The settings of one Component that have not been used yet. Their names may have any capital letters.
+struct UnusedSettings(Vec<(String, String)>);
+
+impl UnusedSettings {
+    /// Removes a setting. An empty one counts as missing.
+    fn take(&mut self, name: &str) -> Option<String> {
+        let at = self.0.iter().position(|(given, _)| given.eq_ignore_ascii_case(name))?;
+        Some(self.0.remove(at).1).filter(|text| !text.trim().is_empty())
+    }
+
+    fn needed(&mut self, name: &str) -> Result<String, String> {
+        self.take(name).map(|text| text.trim().to_owned()).ok_or_else(|| format!("{name} not set"))
+    }
+}
+
+impl BindingComponent {
+    pub(super) fn from_document(
+        document: ResourceDocument,
+        env: EnvVars,
+        secrets: &SecretStores,
+        own_files: &OwnFiles,
+    ) -> Result<Self, String> {
+        let name = document.metadata.name.clone();
+        let secret_store = document.secret_store().map(str::to_owned);
+        let spec: ComponentSpec = document.spec()?;
+        let mut settings = UnusedSettings(Vec::new());
+        for item in spec.settings() {
+            let text = match item.value.secret() {
+                Some(reference) => secrets.find(secret_store.as_deref(), reference, env)?,
+                None => item.value.text(env)?.unwrap_or_default(),
+            };
+            // Otherwise the binding would trust the public authorities in place of its own.
+            if let Some(meant) = OF_TLS.iter().find(|meant| resembles(&item.name, meant)) {
+                if !OF_TLS.iter().any(|known| known.eq_ignore_ascii_case(&item.name)) {
+                    return Err(format!("{} has no effect: write {meant}", item.name));
+                }
+                if let Some(variable) = item.value.variable().filter(|_| text.trim().is_empty()) {
+                    return Err(format!("{}: {variable} has no text", item.name));
+                }
+            }
+            settings.0.push((item.name.clone(), text));
+        }
+        let direction = settings.take("direction").map(|text| text.to_ascii_lowercase());
+        let (target, needed) = match spec.kind.as_str() {
+            CRON => (BindingTarget::Cron(cron(&name, direction.is_some(), &mut settings)?), "input"),
+            HTTP => (BindingTarget::Http(Box::new(web_server(&name, &mut settings, own_files)?)), "output"),
+            SMTP => (BindingTarget::Smtp(mail_server(&mut settings)?), "output"),
+            LOCAL_STORAGE => (BindingTarget::LocalStorage(Arc::new(folder(&mut settings, own_files)?)), "output"),
+            kind => return Err(format!("components of type {kind} are not supported")),
+        };
+        if !settings.0.is_empty() {
+            let unused: Vec<_> = settings.0.iter().map(|(name, _)| name.as_str()).collect();
+            tracing::warn!(name, "these settings of the binding have no effect: {}", unused.join(", "));
+        }
+        let has_effect = direction.is_none_or(|direction| direction.contains(needed));
+        if !has_effect {
+            tracing::warn!(name, "the binding has no effect: its direction lacks {needed}");
+        }
+        Ok(Self { name, kind: spec.kind, target: has_effect.then_some(target) })
+    }
+
+    /// The settings, if this is a cron binding.
+    pub fn cron(&self) -> Option<&CronBinding> {
+        if let Some(BindingTarget::Cron(cron)) = &self.target { Some(cron) } else { None }
+    }
+}
+
+/// Where Dapr would send the events of a binding. `None`: its `direction` says that it has none.
+pub(super) fn input_route(document: &ResourceDocument) -> Option<String> {
+    let is_input = document.plain_setting("direction").is_none_or(|text| text.to_ascii_lowercase().contains("input"));
+    is_input.then(|| document.plain_setting("route").unwrap_or(&document.metadata.name).to_owned())
+}
+
+fn cron(name: &str, is_declared: bool, settings: &mut UnusedSettings) -> Result<CronBinding, String> {
+    let schedule = settings.needed("schedule")?.replace("@midnight", "@daily");
+    JobSchedule::new("", &schedule, None, "", clock::wall()).map_err(|why| why.to_string())?;
+    let job = job::name_of_ticks(name, crc32c::crc32c(schedule.as_bytes()));
+    names::check_reminder_name(&job).map_err(|why| format!("its name cannot be part of a job's name: {why}"))?;
+    let route = settings.take("route").unwrap_or_else(|| name.to_owned());
+    let route = format!("/{}", utf8_percent_encode(route.trim_start_matches('/'), IN_ROUTE));
+    let route = Uri::try_from(route).map_err(|why| format!("route: {why}"))?;
+    Ok(CronBinding { schedule, job, route, is_declared })
+}
+
+fn folder(settings: &mut UnusedSettings, own_files: &OwnFiles) -> Result<FolderBinding, String> {
+    let root = PathBuf::from(settings.needed("rootPath")?);
+    own_files.closed_to_bindings().check(&root).map_err(|why| format!("rootPath: {why}"))?;
+    Ok(FolderBinding { root, own_files: own_files.clone() })
+}
+
+fn web_server(name: &str, settings: &mut UnusedSettings, own_files: &OwnFiles) -> Result<HttpBinding, String> {
+    let invalid = || "url is no URL with http:// or https:// and a host".to_owned();
+    let url: Uri = settings.needed("url")?.parse().map_err(|_| invalid())?;
+    let scheme = url.scheme_str().filter(|scheme| ["http", "https"].contains(scheme)).ok_or_else(invalid)?;
+    let authority = url.authority().filter(|authority| !authority.host().is_empty()).ok_or_else(invalid)?.as_str();
+    let (login, host) = authority.rsplit_once('@').map_or((None, authority), |(login, host)| (Some(login), host));
+    let mut headers = Vec::new();
+    if let Some(login) = login {
+        let mut login: Vec<u8> = percent_decode_str(login).collect();
+        login.extend((!login.contains(&b':')).then_some(b':'));
+        headers.push((AUTHORIZATION, secret_header(&format!("Basic {}", STANDARD.encode(login)))?));
+    }
+    match (settings.take("securityTokenHeader"), settings.take("securityToken")) {
+        (Some(header), Some(token)) => {
+            let header = HeaderName::try_from(header.trim()).map_err(|why| format!("securityTokenHeader: {why}"))?;
+            headers.push((header, secret_header(token.trim())?));
+        }
+        (None, Some(_)) => return Err("securityToken needs securityTokenHeader".to_owned()),
+        (Some(_) | None, None) => {}
+    }
+    let [root_ca, certificate, private_key] =
+        OF_TLS.map(|name| settings.take(name).map(|text| pem(name, text, own_files)));
+    let (root_ca, certificate) = (root_ca.transpose()?, certificate.transpose()?);
+    let tls = ClientTls { root_ca, certificate, private_key: private_key.transpose()? };
+    if tls != ClientTls::default() {
+        if scheme != "https" {
+            return Err(format!("{} need a url with https://", OF_TLS.join(", ")));
+        }
+        tls::endpoint(&tls).map_err(|why| format!("{}: {why}", OF_TLS.join(", ")))?;
+    }
+    let mut hasher = DefaultHasher::new();
+    tls.hash(&mut hasher);
+    let (name, base_url) = (name.to_owned(), format!("{scheme}://{host}"));
+    let timeout = settings.take("responseTimeout").map(|text| parse_go_duration(text.trim())).transpose();
+    // As in Dapr, 0 and less mean that there is no limit.
+    let bytes = |text: String| if text.starts_with('-') { Ok(0) } else { quantity::parse(text.trim()) };
+    let answer_bytes = settings.take("maxResponseBodySize").map_or(Ok(ANSWER_BYTES), bytes);
+    let answer_bytes = answer_bytes.map_err(|why| format!("maxResponseBodySize: {why}"))?;
+    Ok(HttpBinding {
+        endpoint: HttpEndpoint { name, base_url, headers, tls, tls_digest: hasher.finish(), lacks: None },
+        path: url.path().to_owned(),
+        query: url.query().unwrap_or_default().to_owned(),
+        timeout: timeout.map_err(|why| format!("responseTimeout: {why}"))?.filter(|timeout| !timeout.is_zero()),
+        needs_success: settings.take("errorIfNot2XX").is_none_or(|text| is_truthy(&text)),
+        answer_bytes: if answer_bytes == 0 { u64::MAX } else { answer_bytes },
+    })
+}
+
+/// A header that does not follow a redirect to another host.
+fn secret_header(text: &str) -> Result<HeaderValue, String> {
+    let mut value = HeaderValue::try_from(text).map_err(|_| "securityToken is not valid in a header".to_owned())?;
+    value.set_sensitive(true);
+    Ok(value)
+}
+
+/// The text itself if it is PEM, or else the content of the file that it names.
+fn pem(name: &str, text: String, own_files: &OwnFiles) -> Result<String, String> {
+    if text.contains("-----BEGIN") {
+        return Ok(text);
+    }
+    read_named(Path::new(text.trim()), own_files)
+        .map_err(|why| format!("{name} is neither PEM nor a file that it may read: {why}"))
+}
+
+fn mail_server(settings: &mut UnusedSettings) -> Result<SmtpBinding, String> {
+    let host = settings.needed("host")?;
+    let port = settings.needed("port")?.parse::<u16>().ok().filter(|port| *port > 0);
+    let port = port.ok_or_else(|| "port is no number from 1 to 65535".to_owned())?;
+    let login = match (settings.take("user"), settings.take("password")) {
+        (Some(user), Some(password)) => Some((user, password)),
+        (None, None) => None,
+        (Some(_), None) | (None, Some(_)) => return Err("give both user and password, or none of them".to_owned()),
+    };
+    let trusts_any = settings.take("skipTLSVerify").is_some_and(|text| is_truthy(&text));
+    let defaults = OF_MAIL.into_iter().filter_map(|name| Some((name, settings.take(name)?))).collect();
+    Ok(SmtpBinding { host, port, login, trusts_any, defaults })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn read(kind: &str, settings: &[(&str, &str)]) -> Result<BindingComponent, String> {
+        let settings: Vec<_> = settings.iter().map(|(name, value)| json!({"name": name, "value": value})).collect();
+        let spec = json!({"type": kind, "metadata": settings});
+        let text = json!({"kind": "Component", "metadata": {"name": "b"}, "spec": spec});
+        let document = ResourceDocument::parse(&text.to_string())?.unwrap();
+        BindingComponent::from_document(document, |_| None, &SecretStores::default(), &OwnFiles::default())
+    }
+
+    #[test]
+    fn each_schedule_of_a_cron_binding_has_its_own_job() {
+        let of = |settings: &[(&str, &str)]| read(CRON, settings).unwrap().cron().cloned();
+        let often = of(&[("schedule", "@every 300ms")]).unwrap();
+        let daily = of(&[("Schedule", "@midnight"), ("route", "/a/b c"), ("direction", "Input, output")]).unwrap();
+        assert_eq!((often.route.path(), often.is_declared), ("/b", false));
+        assert_eq!((daily.route.path(), daily.is_declared), ("/a/b%20c", true));
+        assert!(job::is_of_ticks(&often.job) && often.job != daily.job);
+        assert_eq!(of(&[("schedule", "@daily")]).unwrap().job, daily.job);
+        assert!(of(&[("schedule", "@daily"), ("direction", "output")]).is_none());
+    }
+
+    #[test]
+    fn the_login_in_a_url_becomes_a_secret_header() {
+        let settings = [("url", "https://tom:p%40ss@shop:8443/v1?key=k"), ("maxResponseBodySize", "1Ki")];
+        let Some(BindingTarget::Http(web)) = read(HTTP, &settings).unwrap().target else { panic!("no web server") };
+        assert_eq!((&*web.endpoint.base_url, &*web.path, &*web.query), ("https://shop:8443", "/v1", "key=k"));
+        let (name, value) = &web.endpoint.headers[0];
+        assert_eq!((name.as_str(), value.to_str().unwrap()), ("authorization", "Basic dG9tOnBAc3M="));
+        assert!(value.is_sensitive() && web.needs_success);
+        assert_eq!(web.answer_bytes, 1_024);
+    }
+
+    #[test]
+    fn a_wrong_setting_of_a_binding_is_named_without_its_secret() {
+        let url = ("url", "https://shop");
+        let mistakes = [
+            (CRON, vec![("route", "/a")], "schedule not set"),
+            (CRON, vec![("schedule", "often")], "neither @every"),
+            (HTTP, vec![("url", "ftp://tom:hush@shop")], "url is no URL"),
+            (HTTP, vec![url, ("securityToken", "hush")], "needs securityTokenHeader"),
+            (HTTP, vec![url, ("MTLSRootCA", "hush")], "MTLSRootCA is neither PEM nor a file"),
+            (HTTP, vec![url, ("MTLSRotCA", "hush")], "write MTLSRootCA"),
+            (HTTP, vec![("url", "http://shop"), ("MTLSRootCA", "-----BEGIN hush")], "need a url with https://"),
+            (HTTP, vec![url, ("responseTimeout", "soon")], "responseTimeout"),
+            (SMTP, vec![("host", "mail"), ("port", "0")], "port is no number"),
+            (SMTP, vec![("host", "mail"), ("port", "25"), ("password", "hush")], "both user and password"),
+            (LOCAL_STORAGE, vec![], "rootPath not set"),
+            (LOCAL_STORAGE, vec![("rootPath", "/proc/self")], "belongs to the node"),
+            (HTTP, vec![url, ("MTLSClientKey", "/proc/self/environ")], "belongs to the node"),
+        ];
+        for (kind, settings, said) in mistakes {
+            let why = read(kind, &settings).unwrap_err();
+            assert!(why.contains(said) && !why.contains("hush"), "{settings:?}: {why}");
+        }
+    }
+}

@@ -1,0 +1,212 @@
+//! Configuration files: the parts that this runtime supports.
+//!
+//! If several files have the same key, the last one replaces the others completely.
+//!
+//! If the rules for callers, for the API or for secrets cannot be read, everything that they guard is denied. A file
+//! cannot be used at all if its pipelines or its denied components cannot be read, or if a rule is outside its part.
+//! Any other part that cannot be read is ignored.
+//!
+//! Source: Dapr's reference page "Configuration spec".
+
+use std::collections::BTreeMap;
+
+use callboard_engine::policy::access::{AccessList, AccessSpec, DEFAULT_TRUST_DOMAIN};
+use callboard_telemetry::metrics::spec::MetricsSpec;
+use callboard_telemetry::traces::spec::TracingSpec;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_yaml_ng::Value;
+
+use super::IgnoreReason;
+use super::api::ApiRules;
+use super::document::ResourceDocument;
+use super::misspelling::lost_rule;
+use super::pipelines::PipelineSpec;
+use super::secrets::SecretRules;
+use super::startup_config::{is_enabled, trust_domain_of};
+use super::telemetry_parts::{LoggingSpec, TelemetryParts};
+
+/// The feature that reads resources again when their files change.
+const HOT_RELOAD: &str = "HotReload";
+
+/// All files of `--config` together.
+#[derive(Debug, PartialEq)]
+pub struct Configuration {
+    /// The features that the files switch on.
+    pub features: Vec<String>,
+    /// Whether resources are read again when their files change.
+    pub hot_reload: bool,
+    /// Which callers may call which operations of the app.
+    pub access: Option<AccessList>,
+    /// The trust domain of this node's app when it calls others.
+    pub trust_domain: String,
+    /// Which parts of the API are offered.
+    pub api: Option<ApiRules>,
+    /// Which secrets the app may read.
+    pub secrets: SecretRules,
+    /// The settings for logs, traces and metrics.
+    pub telemetry: TelemetryParts,
+    pub(super) api_pipeline: PipelineSpec,
+    pub(super) app_pipeline: PipelineSpec,
+    /// `spec.components.deny`: types, each with or without `/` and a version.
+    denied_components: Vec<String>,
+    /// `spec.mtls.enabled`. It counts only at the start.
+    pub(super) wants_mtls: bool,
+}
+
+impl Default for Configuration {
+    fn default() -> Self {
+        let trust_domain = DEFAULT_TRUST_DOMAIN.to_owned();
+        Self {
+            features: Vec::new(),
+            hot_reload: true,
+            access: None,
+            trust_domain,
+            api: None,
+            secrets: SecretRules::default(),
+            telemetry: TelemetryParts::default(),
+            api_pipeline: PipelineSpec::default(),
+            app_pipeline: PipelineSpec::default(),
+            denied_components: Vec::new(),
+            wants_mtls: false,
+        }
+    }
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct ConfigurationSpec {
+    #[serde(default)]
+    features: Option<Value>,
+    #[serde(default)]
+    access_control: Option<Value>,
+    #[serde(default)]
+    api: Option<Value>,
+    #[serde(default)]
+    secrets: Option<Value>,
+    #[serde(default)]
+    http_pipeline: Option<Value>,
+    #[serde(default)]
+    app_http_pipeline: Option<Value>,
+    #[serde(default)]
+    components: Option<Value>,
+    #[serde(default)]
+    mtls: Option<Value>,
+    #[serde(flatten)]
+    other: BTreeMap<String, Value>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct DeniedComponents {
+    #[serde(default, alias = "Deny")]
+    deny: Option<Vec<String>>,
+}
+
+#[derive(Debug, Deserialize)]
+struct FeatureFlag {
+    #[serde(default)]
+    name: String,
+    #[serde(default)]
+    enabled: bool,
+}
+
+impl Configuration {
+    pub(crate) fn has_own_trust_domain(&self) -> bool {
+        self.trust_domain != DEFAULT_TRUST_DOMAIN
+    }
+
+    /// Whether `spec.components.deny` names the type of this Component.
+    pub(super) fn denies(&self, document: &ResourceDocument) -> bool {
+        let Some(kind) = document.spec_type() else { return false };
+        let with_version = format!("{kind}/{}", document.spec_version());
+        let mut denied = self.denied_components.iter().map(|denied| denied.trim());
+        denied.any(|denied| denied.eq_ignore_ascii_case(kind) || denied.eq_ignore_ascii_case(&with_version))
+    }
+
+    /// Adds a document. Returns the parts of it that have no effect.
+    pub(super) fn take(&mut self, document: ResourceDocument) -> Result<Vec<IgnoreReason>, String> {
+        if let Some(why) = lost_rule(&document.whole) {
+            return Err(why);
+        }
+        let spec: ConfigurationSpec = document.spec()?;
+        if let Some(given) = spec.http_pipeline {
+            self.api_pipeline = typed(given).map_err(|why| format!("spec.httpPipeline: {why}"))?;
+        }
+        if let Some(given) = spec.app_http_pipeline {
+            self.app_pipeline = typed(given).map_err(|why| format!("spec.appHttpPipeline: {why}"))?;
+        }
+        if let Some(given) = spec.components {
+            let given: DeniedComponents = typed(given).map_err(|why| format!("spec.components: {why}"))?;
+            self.denied_components = given.deny.unwrap_or_default();
+        }
+        self.wants_mtls = spec.mtls.as_ref().map_or(self.wants_mtls, is_enabled);
+        let mut found: Vec<_> = spec.other.iter().flat_map(|(key, value)| ignored(key, value)).collect();
+        self.telemetry.take(&spec.other);
+        let features = spec.features.map(serde_yaml_ng::from_value::<Vec<FeatureFlag>>).transpose();
+        let features = features.unwrap_or_else(|error| {
+            found.push(IgnoreReason::BrokenPart(format!("configuration spec.features: {error}")));
+            None
+        });
+        if let Some(given) = features {
+            self.hot_reload = given.iter().all(|feature| feature.name != HOT_RELOAD || feature.enabled);
+            let on = given.into_iter().filter(|feature| feature.enabled && feature.name != HOT_RELOAD);
+            self.features = on.map(|feature| feature.name).collect();
+        }
+        if let Some(given) = spec.access_control {
+            self.trust_domain = trust_domain_of(&given).unwrap_or_else(|| DEFAULT_TRUST_DOMAIN.to_owned());
+            let list = sound(given, AccessSpec::fault)
+                .and_then(|spec| AccessList::read(&spec).map_err(|incomplete| incomplete.to_string()));
+            self.access = or_closed("accessControl", list, Some(AccessList::closed()), &mut found);
+        }
+        if let Some(given) = spec.api {
+            let rules = or_closed("api", sound(given, ApiRules::fault), ApiRules::closed(), &mut found);
+            self.api = Some(rules).filter(|rules| !rules.is_empty());
+        }
+        if let Some(given) = spec.secrets {
+            let rules = sound(given, SecretRules::fault);
+            self.secrets = or_closed("secrets", rules, SecretRules::closed(), &mut found);
+        }
+        Ok(found)
+    }
+}
+
+fn typed<T: DeserializeOwned>(given: Value) -> Result<T, String> {
+    serde_yaml_ng::from_value(given).map_err(|error| error.to_string())
+}
+
+/// Reads rules, unless `fault` finds a mistake in them.
+fn sound<T: DeserializeOwned>(given: Value, fault: fn(&T) -> Option<String>) -> Result<T, String> {
+    let rules = typed(given)?;
+    match fault(&rules) {
+        Some(fault) => Err(fault),
+        None => Ok(rules),
+    }
+}
+
+/// The rules of a part. If they cannot be read, notes the error and returns `closed`.
+fn or_closed<T>(part: &str, rules: Result<T, String>, closed: T, found: &mut Vec<IgnoreReason>) -> T {
+    rules.unwrap_or_else(|why| {
+        found.push(IgnoreReason::Closed(format!("configuration spec.{part}: {why}")));
+        closed
+    })
+}
+
+/// The parts of an unknown key that have no effect.
+fn ignored(key: &str, value: &Value) -> Vec<IgnoreReason> {
+    match key {
+        "tracing" if value.get("stdout").is_some_and(|on| *on == Value::Bool(true)) => {
+            vec![IgnoreReason::UnsupportedPart("configuration spec.tracing.stdout".to_owned())]
+        }
+        "tracing" => broken::<TracingSpec>(key, value),
+        "logging" => broken::<LoggingSpec>(key, value),
+        "metric" | "metrics" => broken::<MetricsSpec>(key, value),
+        _ => vec![IgnoreReason::UnsupportedPart(format!("configuration spec.{key}"))],
+    }
+}
+
+/// The error in a part that another module reads.
+fn broken<T: DeserializeOwned>(key: &str, value: &Value) -> Vec<IgnoreReason> {
+    let error = serde_yaml_ng::from_value::<Option<T>>(value.clone()).err();
+    error.into_iter().map(|error| IgnoreReason::BrokenPart(format!("configuration spec.{key}: {error}"))).collect()
+}

@@ -1,0 +1,83 @@
+//! The current resources, which change when their files change.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
+
+use callboard_telemetry::traces::spec::ApiLoggingSpec;
+use parking_lot::RwLock;
+use tokio::sync::watch;
+
+use super::Resources;
+
+/// The parts of the resources that requests need.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+pub enum ResourcePart {
+    /// At least one HTTPEndpoint.
+    Endpoints = 1,
+    /// At least one Resiliency.
+    Resiliency = 2,
+    /// Rules for callers, or a trust domain that is not the default.
+    AccessControl = 4,
+    /// Rules that say which parts of the API are offered.
+    Api = 8,
+    /// Settings for the log of API calls.
+    ApiLogging = 16,
+    /// Middleware before the HTTP API.
+    ApiPipeline = 32,
+    /// Middleware before the app.
+    AppPipeline = 64,
+}
+
+/// The current resources, shared by all parts of the node. Asking for a part that no file has costs only one relaxed
+/// load.
+#[derive(Debug, Default)]
+pub struct LiveResources {
+    now: RwLock<Arc<Resources>>,
+    /// The parts that the resources have, as bits.
+    parts: AtomicU8,
+    replaced: watch::Sender<()>,
+}
+
+impl LiveResources {
+    /// Begins with `resources`, until [`put`](Self::put) replaces them.
+    pub fn new(resources: Resources) -> Arc<Self> {
+        let live = Self::default();
+        live.put(Arc::new(resources));
+        Arc::new(live)
+    }
+
+    /// The current resources. The returned value does not change, so one request sees one version.
+    pub fn now(&self) -> Arc<Resources> {
+        self.now.read().clone()
+    }
+
+    /// The resources, if they have this part.
+    pub fn with(&self, part: ResourcePart) -> Option<Arc<Resources>> {
+        (self.parts.load(Ordering::Relaxed) & part as u8 != 0).then(|| self.now())
+    }
+
+    /// The receiver sees a change after each later [`put`](Self::put).
+    pub fn changes(&self) -> watch::Receiver<()> {
+        self.replaced.subscribe()
+    }
+
+    /// Replaces the resources. Requests that have begun continue with the old ones.
+    pub fn put(&self, resources: Arc<Resources>) {
+        let configuration = &resources.configuration;
+        let parts = [
+            (ResourcePart::Endpoints, !resources.endpoints.is_empty()),
+            (ResourcePart::Resiliency, resources.executors.is_some()),
+            (ResourcePart::AccessControl, configuration.access.is_some() || configuration.has_own_trust_domain()),
+            (ResourcePart::Api, configuration.api.is_some()),
+            (ResourcePart::ApiLogging, configuration.telemetry.api_logging != ApiLoggingSpec::default()),
+            (ResourcePart::ApiPipeline, !resources.api_pipeline.is_empty()),
+            (ResourcePart::AppPipeline, !resources.app_pipeline.is_empty()),
+        ];
+        let parts = parts.into_iter().filter(|(_, there)| *there).fold(0, |parts, (part, _)| parts | part as u8);
+        let mut now = self.now.write();
+        *now = resources;
+        self.parts.store(parts, Ordering::Relaxed);
+        self.replaced.send_replace(());
+    }
+}

@@ -1,0 +1,304 @@
+//! Runs calls under the user's resiliency policies: asks a circuit breaker before each attempt, and retries failed
+//! attempts.
+//!
+//! The rules are pure code in [`callboard_engine::policy::resiliency`]. A [`PolicyExecutor`] applies one rule and keeps
+//! the state of its circuit breakers. It runs everything that is a [`RepeatableCall`]: invocations, proxied gRPC calls, and
+//! calls of actors. The call itself applies the time limit of an attempt ([`PolicyExecutor::within`]), because each
+//! kind of call ends at another point.
+//!
+//! If the user's policy demands a retry, a call is sent again even if the attempt before may have had an effect.
+//! Without a policy, calls do not come through here.
+
+use std::num::NonZeroUsize;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use callboard_base::clock;
+use callboard_engine::parse::duration::format_go;
+use callboard_engine::policy::resiliency::breaker::{
+    BreakerPass, BreakerRefusal, BreakerSettings, BreakerState, CallEnd, CircuitBreaker,
+};
+use callboard_engine::policy::resiliency::retry::{FailureKind, RetryAttempts};
+use callboard_engine::policy::resiliency::{ComponentRules, ResiliencyPolicies, ResiliencyRule, TargetRules};
+use callboard_http::error::ApiError;
+use callboard_telemetry::metrics::computed_by;
+use lru::LruCache;
+use parking_lot::Mutex;
+use prometheus::proto::MetricFamily;
+use prometheus::proto::MetricType::{COUNTER, GAUGE};
+
+/// The name of the circuit breaker policy in the metrics.
+const BREAKER: &str = "circuitbreaker";
+
+/// The outcome of an attempt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AttemptOutcome {
+    /// The answer goes to the caller, and counts for the circuit breaker as a success.
+    Succeeded,
+    /// The retry policy decides by the kind whether another attempt follows.
+    Failed(FailureKind),
+    /// The attempt failed, and a retry would fail as well, because the call is wrong or forbidden.
+    Refused,
+}
+
+/// Why a call has no answer, and how its policies count that.
+#[derive(Debug)]
+pub struct CallFailure {
+    /// What the caller gets if no attempt follows. Boxed, to keep results small.
+    pub error: Box<ApiError>,
+    /// Never [`AttemptOutcome::Succeeded`].
+    pub outcome: AttemptOutcome,
+}
+
+impl CallFailure {
+    /// Boxes the error.
+    pub fn new(error: ApiError, outcome: AttemptOutcome) -> Self {
+        Self { error: Box::new(error), outcome }
+    }
+}
+
+impl From<CallFailure> for ApiError {
+    fn from(failure: CallFailure) -> Self {
+        *failure.error
+    }
+}
+
+/// A call that may be attempted more than once.
+pub trait RepeatableCall {
+    /// The result of one attempt, good or bad. The caller gets that of the last one.
+    type Answer: Send;
+
+    /// Whether the request can be sent again.
+    fn can_repeat(&self) -> bool;
+
+    /// Sends the request once, and applies the time limit of an attempt.
+    fn attempt(&mut self) -> impl Future<Output = Self::Answer> + Send;
+
+    /// How the retry policy and the circuit breaker count this answer.
+    fn outcome(answer: &Self::Answer) -> AttemptOutcome;
+
+    /// The answer if the circuit breaker allows no attempt.
+    fn refused(&self, why: BreakerRefusal) -> Self::Answer;
+}
+
+/// An attempt had no answer within its time limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("context deadline exceeded: no answer within {}", format_go(*.0))]
+pub struct CallTimeout(pub Duration);
+
+/// The executors of the current policies, by target.
+#[derive(Debug)]
+pub struct PolicyExecutors {
+    /// What the executors were made from.
+    pub policies: ResiliencyPolicies,
+    /// By app id.
+    pub apps: TargetRules<PolicyExecutor>,
+    /// By actor type.
+    pub actors: TargetRules<PolicyExecutor>,
+    /// For deliveries to the app, by component.
+    pub inbound: ComponentRules<PolicyExecutor>,
+    /// For calls of the app to a component.
+    pub outbound: ComponentRules<PolicyExecutor>,
+}
+
+/// Executes one rule, and counts its calls.
+#[derive(Debug)]
+pub struct PolicyExecutor {
+    /// The policies that it applies.
+    pub rule: ResiliencyRule,
+    /// The circuit breakers by `part`; see [`run`](Self::run). If there are too many, the least recently used one is
+    /// dropped at once. `moka`, the cache of the ingress, evicts later and cannot change a value in place.
+    /// `lru` costs no build time, because the gossip library needs it, too.
+    breakers: Mutex<LruCache<String, CircuitBreaker>>,
+    /// By the state of the call's breaker. Without a breaker, it counts as closed.
+    calls: [AtomicU64; BreakerState::ALL.len()],
+    retries: AtomicU64,
+    late: AtomicU64,
+    /// How often a breaker has changed to each state.
+    turned: [AtomicU64; BreakerState::ALL.len()],
+}
+
+impl PolicyExecutors {
+    /// Executors with closed breakers, and with counts of zero.
+    pub fn new(policies: ResiliencyPolicies) -> Self {
+        let (apps, actors) =
+            (policies.apps.clone().map(PolicyExecutor::new), policies.actors.clone().map(PolicyExecutor::new));
+        let inbound = policies.inbound.clone().map(PolicyExecutor::new);
+        let outbound = policies.outbound.clone().map(PolicyExecutor::new);
+        Self { policies, apps, actors, inbound, outbound }
+    }
+
+    /// Samples for the metrics page, under Dapr's names. `namespace` returns the namespace of a resource.
+    pub fn metrics(&self, namespace: impl Fn(&str) -> String) -> [MetricFamily; 3] {
+        let (mut calls, mut activations, mut states) = (Vec::new(), Vec::new(), Vec::new());
+        // Default policies apply to components, too. An app that uses none has no samples of them.
+        let is_used = |executor: &&PolicyExecutor| executor.calls.iter().any(|count| count.load(Ordering::Relaxed) > 0);
+        let outbound = self.apps.all().chain(self.actors.all()).chain(self.outbound.all().filter(is_used));
+        let inbound = self.inbound.all().filter(is_used).map(|executor| (executor, "inbound"));
+        for (executor, direction) in outbound.map(|executor| (executor, "outbound")).chain(inbound) {
+            let PolicyExecutor { rule, calls: called, retries, late, turned, .. } = executor;
+            let labels = |policy: &str, status: &str| {
+                [
+                    ("name", rule.resource.clone()),
+                    ("policy", policy.to_owned()),
+                    ("namespace", namespace(&rule.resource)),
+                    ("flow_direction", direction.to_owned()),
+                    ("target", rule.target.clone()),
+                    ("status", status.to_owned()),
+                ]
+            };
+            let read = |count: &AtomicU64| count.load(Ordering::Relaxed) as f64;
+            for (policy, is_set, activated) in
+                [("retry", rule.retry.is_some(), retries), ("timeout", rule.timeout.is_some(), late)]
+            {
+                if is_set {
+                    calls.push((labels(policy, ""), called.iter().map(read).sum::<f64>()));
+                    activations.push((labels(policy, ""), read(activated)));
+                }
+            }
+            if rule.breaker.is_some() {
+                let now = executor.state();
+                for ((state, called), turned) in BreakerState::ALL.into_iter().zip(called).zip(turned) {
+                    calls.push((labels(BREAKER, state.as_str()), read(called)));
+                    activations.push((labels(BREAKER, state.as_str()), read(turned)));
+                    states.push((labels(BREAKER, state.as_str()), f64::from(u8::from(state == now))));
+                }
+            }
+        }
+        let activated = "Retries, timeouts, and circuit breakers that have got another state.";
+        let state = "1 for the state of the target's circuit breakers. If they differ, an open one counts first.";
+        [
+            computed_by(COUNTER, "dapr_resiliency_count", "Calls under a Resiliency policy.", calls),
+            computed_by(COUNTER, "dapr_resiliency_activations_total", activated, activations),
+            computed_by(GAUGE, "dapr_resiliency_cb_state", state, states),
+        ]
+    }
+}
+
+impl PolicyExecutor {
+    fn new(rule: ResiliencyRule) -> Self {
+        let most = NonZeroUsize::new(rule.breakers).unwrap_or(NonZeroUsize::MIN);
+        // `LruCache::new` would allocate room for all breakers at once.
+        let mut breakers = LruCache::unbounded();
+        breakers.resize(most);
+        let (retries, late) = (AtomicU64::default(), AtomicU64::default());
+        let (calls, turned) = Default::default();
+        Self { rule, breakers: Mutex::new(breakers), calls, retries, late, turned }
+    }
+
+    /// Makes a call, and retries it as the policy says. Each `part` of the target has its own circuit breaker.
+    pub async fn run<C: RepeatableCall>(&self, part: &str, call: &mut C) -> C::Answer {
+        let state = self.rule.breaker.as_ref().map_or(BreakerState::Closed, |settings| {
+            self.breaker(part, settings, |breaker, now| breaker.state(settings, now))
+        });
+        self.calls[state as usize].fetch_add(1, Ordering::Relaxed);
+        let retry = self.rule.retry.as_ref().filter(|_| call.can_repeat());
+        let mut attempts = retry.map(|retry| RetryAttempts::new(retry, clock::monotonic()));
+        loop {
+            let out = match self.admit(part) {
+                Ok(out) => out,
+                Err(refusal) => return call.refused(refusal),
+            };
+            let answer = call.attempt().await;
+            let outcome = C::outcome(&answer);
+            if let Some(out) = out {
+                out.ended(if outcome == AttemptOutcome::Succeeded { CallEnd::Succeeded } else { CallEnd::Failed });
+            }
+            let AttemptOutcome::Failed(failure) = outcome else { return answer };
+            let next = |attempts: &mut RetryAttempts<'_>| attempts.next(failure, clock::monotonic(), rand::random());
+            let Some(pause) = attempts.as_mut().and_then(next) else { return answer };
+            tracing::debug!(target = self.rule.target, part, ?failure, ?pause, "a call failed and is retried");
+            self.retries.fetch_add(1, Ordering::Relaxed);
+            // The answer may hold a connection or a slot, so drop it before the pause.
+            drop(answer);
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    /// Runs an attempt within the policy's time limit.
+    ///
+    /// # Errors
+    ///
+    /// The time is over. `doing` is then dropped, and the timeout is counted.
+    pub async fn within<T>(&self, doing: impl Future<Output = T>) -> Result<T, CallTimeout> {
+        let Some(limit) = self.rule.timeout else { return Ok(doing.await) };
+        tokio::time::timeout(limit, doing).await.map_err(|_elapsed| {
+            self.was_late();
+            CallTimeout(limit)
+        })
+    }
+
+    /// Counts an attempt whose time limit was applied by its caller.
+    pub fn was_late(&self) {
+        self.late.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Asks the circuit breaker for an attempt. `None` if the rule has no breaker.
+    fn admit<'a>(&'a self, part: &'a str) -> Result<Option<BreakerAttempt<'a>>, BreakerRefusal> {
+        let Some(settings) = &self.rule.breaker else { return Ok(None) };
+        let pass = self.breaker(part, settings, |breaker, now| breaker.admit(settings, now))?;
+        Ok(Some(BreakerAttempt { executor: self, settings, part, pass: Some(pass) }))
+    }
+
+    /// Calls `ask` with the breaker, and logs if that changes the breaker's state.
+    fn breaker<T>(
+        &self,
+        part: &str,
+        settings: &BreakerSettings,
+        ask: impl FnOnce(&mut CircuitBreaker, callboard_engine::Instant) -> T,
+    ) -> T {
+        let now = clock::monotonic();
+        let mut breakers = self.breakers.lock();
+        let breaker = breakers.get_or_insert_mut_ref(part, || CircuitBreaker::new(settings, now));
+        let before = breaker.last();
+        let answer = ask(breaker, now);
+        let after = breaker.last();
+        drop(breakers);
+        if before != after {
+            self.turned[after as usize].fetch_add(1, Ordering::Relaxed);
+            let (before, after) = (before.as_str(), after.as_str());
+            tracing::info!(target = self.rule.target, part, "a circuit breaker was {before} and is {after}");
+        }
+        answer
+    }
+
+    /// The worst state of the target's breakers.
+    fn state(&self) -> BreakerState {
+        let (now, closed) = (clock::monotonic(), BreakerState::Closed);
+        let Some(settings) = &self.rule.breaker else { return closed };
+        let mut breakers = self.breakers.lock();
+        let states = breakers.iter_mut().map(|(_, breaker)| breaker.state(settings, now));
+        states.max_by_key(|state| *state as usize).unwrap_or(closed)
+    }
+}
+
+/// An attempt that a circuit breaker has allowed. If it is dropped without an end, the caller has left.
+struct BreakerAttempt<'a> {
+    executor: &'a PolicyExecutor,
+    settings: &'a BreakerSettings,
+    part: &'a str,
+    pass: Option<BreakerPass>,
+}
+
+impl BreakerAttempt<'_> {
+    fn ended(mut self, end: CallEnd) {
+        self.report(end);
+    }
+
+    fn report(&mut self, end: CallEnd) {
+        if let Some(pass) = self.pass.take() {
+            let settings = self.settings;
+            self.executor.breaker(self.part, settings, |breaker, now| breaker.ended(settings, pass, end, now));
+        }
+    }
+}
+
+impl Drop for BreakerAttempt<'_> {
+    fn drop(&mut self) {
+        self.report(CallEnd::Left);
+    }
+}
+
+#[cfg(test)]
+#[path = "executor_test.rs"]
+mod tests;

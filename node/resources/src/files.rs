@@ -1,0 +1,138 @@
+//! Finds and reads the resource files.
+
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use callboard_os::own_files::{OwnFiles, is_yaml};
+
+use super::Error;
+
+/// Reads a text file in UTF-8 or UTF-16, with or without a byte order mark, as different editors save it.
+///
+/// # Errors
+///
+/// The file cannot be read, or is not text.
+pub fn read_text(path: &Path) -> io::Result<String> {
+    decode(std::fs::read(path)?)
+}
+
+/// As [`read_text`], for a file that a resource names. That must not be a secret of a node.
+pub(super) fn read_named(path: &Path, own_files: &OwnFiles) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    own_files.open(path)?.read_to_end(&mut bytes)?;
+    decode(bytes)
+}
+
+fn decode(bytes: Vec<u8>) -> io::Result<String> {
+    let wide = |word: fn([u8; 2]) -> u16| {
+        let words = bytes[2..].chunks(2).map(|pair| word([pair[0], pair.get(1).copied().unwrap_or_default()]));
+        String::from_utf16(&words.collect::<Vec<_>>()).map_err(io::Error::other)
+    };
+    match bytes.as_slice() {
+        [0xff, 0xfe, ..] => wide(u16::from_le_bytes),
+        [0xfe, 0xff, ..] => wide(u16::from_be_bytes),
+        [0xef, 0xbb, 0xbf, text @ ..] => String::from_utf8(text.to_vec()).map_err(io::Error::other),
+        _ => String::from_utf8(bytes).map_err(io::Error::other),
+    }
+}
+
+/// The texts of all files, ordered by folder and then by name.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ResourceFiles {
+    /// The files of `--resources-path`.
+    pub resources: Vec<(PathBuf, String)>,
+    /// Files of resource folders that cannot be read, and why.
+    pub unreadable: Vec<(PathBuf, String)>,
+    /// The files of `--config`, in the order of the flags. Variables in them are not expanded yet.
+    pub configurations: Vec<(PathBuf, String)>,
+}
+
+impl ResourceFiles {
+    /// Reads all files. `instead` returns the text for a file that cannot be read.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Read`] if a folder cannot be listed, and [`Error::Configuration`] if a Configuration file cannot be
+    /// read.
+    pub fn read(
+        folders: &[PathBuf],
+        configurations: &[PathBuf],
+        instead: impl Fn(&Path) -> Option<String>,
+    ) -> Result<Self, Error> {
+        let read = |path: &Path| read_text(path).or_else(|why| instead(path).ok_or(why));
+        let (mut resources, mut unreadable) = (Vec::new(), Vec::new());
+        for folder in folders {
+            for path in yaml_files(folder)? {
+                match read(&path) {
+                    Ok(text) => resources.push((path, text)),
+                    Err(why) => unreadable.push((path, why.to_string())),
+                }
+            }
+        }
+        let configuration = |path: &PathBuf| match read(path) {
+            Ok(text) => Ok((path.clone(), text)),
+            Err(why) => Err(Error::Configuration { path: path.clone(), why: why.to_string() }),
+        };
+        let configurations = configurations.iter().map(configuration).collect::<Result<_, _>>()?;
+        Ok(Self { resources, unreadable, configurations })
+    }
+
+    /// The path and the text of each file that was read, the Configuration files last.
+    pub fn all(&self) -> impl Iterator<Item = &(PathBuf, String)> {
+        self.resources.iter().chain(&self.configurations)
+    }
+
+    /// Replaces the text of a file.
+    pub fn replace(&mut self, path: &Path, text: &str) {
+        let files = self.resources.iter_mut().chain(&mut self.configurations);
+        for (_, old) in files.filter(|(known, _)| known == path) {
+            text.clone_into(old);
+        }
+    }
+
+    /// The text of a resource file or a Configuration file.
+    pub fn text(&self, path: &Path) -> Option<&str> {
+        let found = self.all().find(|(known, _)| known == path);
+        found.map(|(_, text)| text.as_str())
+    }
+}
+
+/// The YAML files of a folder, ordered by name. If the path is a file, returns only that.
+fn yaml_files(folder: &Path) -> Result<Vec<PathBuf>, Error> {
+    let failed = |why| Error::Read { path: folder.to_owned(), why };
+    if folder.is_file() {
+        return Ok(vec![folder.to_owned()]);
+    }
+    let mut files = Vec::new();
+    for entry in std::fs::read_dir(folder).map_err(failed)? {
+        let path = entry.map_err(failed)?.path();
+        if path.is_file() && is_yaml(&path) {
+            files.push(path);
+        }
+    }
+    files.sort();
+    Ok(files)
+}
+
+/// Whether the path is that of a single file, and the user has deleted it. If its whole folder is away, that may be
+/// only for a moment.
+pub fn is_deleted(path: &Path) -> bool {
+    is_yaml(path) && matches!(path.try_exists(), Ok(false)) && path.with_file_name(".").is_dir()
+}
+
+/// Shows whether files have changed, without reading them: their paths, their times of change, and their sizes.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct FolderState(Vec<(PathBuf, Option<(SystemTime, u64)>)>);
+
+impl FolderState {
+    /// `files`: those that are not in one of the folders.
+    pub fn at<'a>(folders: &[PathBuf], files: impl Iterator<Item = &'a PathBuf>) -> Self {
+        let found = folders.iter().flat_map(|folder| yaml_files(folder).unwrap_or_default());
+        let each = found.chain(files.cloned()).map(|path| {
+            let known = std::fs::metadata(&path).and_then(|data| Ok((data.modified()?, data.len()))).ok();
+            (path, known)
+        });
+        Self(each.collect())
+    }
+}

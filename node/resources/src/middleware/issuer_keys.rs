@@ -1,0 +1,231 @@
+//! The public keys with which an issuer signs its tokens.
+//!
+//! The first request with a token fetches them, so a node starts while the issuer is away. They are fetched again when
+//! they are old, or when a token names an unknown key. Clients cannot cause more than one fetch in each [`PAUSE`].
+//! Without keys, or with keys that are too old, no token is accepted.
+//!
+//! Source: OpenID Connect Discovery 1.0, section 4.
+
+use std::fmt;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use callboard_engine::Instant;
+use callboard_engine::policy::web_keys::{WebKey, key_set, named};
+use callboard_engine::work::parse_json;
+use callboard_http::body::Body;
+use callboard_http::client::forward_proxy::ForwardProxies;
+use callboard_http::client::http1::{Http1Pool, HttpExchange, OPEN, PoolLimits};
+use callboard_http::client::net::{ServerAddress, TlsTarget};
+use callboard_http::client::tls;
+use http::header::{HOST, LOCATION, PROXY_AUTHORIZATION, USER_AGENT};
+use http::{Request, Response, StatusCode, Uri};
+use parking_lot::Mutex;
+use serde_json::Value;
+use tokio_rustls::rustls::pki_types::ServerName;
+
+/// After this time the keys are fetched again, as in Dapr.
+const FRESH: Duration = Duration::from_secs(10 * 60);
+/// How long keys count while the issuer does not answer. It may have withdrawn one.
+const USABLE: Duration = Duration::from_secs(60 * 60);
+/// The least time between the beginnings of two fetches.
+const PAUSE: Duration = Duration::from_secs(5);
+/// The time for one fetch, with discovery and redirects.
+const TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_DOCUMENT: u64 = 1 << 20;
+const MAX_REDIRECTS: usize = 3;
+const CONNECTION: PoolLimits = PoolLimits { connections: 1, idle: 1, idle_for: PAUSE, head: 64 << 10 };
+
+type FetchedKeys = Pin<Box<dyn Future<Output = Result<Vec<WebKey>, String>> + Send>>;
+
+#[derive(Default)]
+struct KeyFetch {
+    begun: Option<Instant>,
+    /// If its client leaves, the next request continues the fetch. Otherwise a client could cancel every fetch.
+    running: Option<FetchedKeys>,
+}
+
+struct KnownKeys {
+    keys: Arc<[WebKey]>,
+    asked: Instant,
+}
+
+pub(super) struct IssuerKeys {
+    pub issuer: String,
+    /// `jwksURL`. `None`: the issuer's discovery document names it.
+    url: Option<Uri>,
+    known: Mutex<Option<KnownKeys>>,
+    fetch: tokio::sync::Mutex<KeyFetch>,
+}
+
+impl fmt::Debug for IssuerKeys {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.issuer)
+    }
+}
+
+impl IssuerKeys {
+    pub fn new(issuer: &str, url: Option<&str>) -> Result<Self, String> {
+        let url = url.map(url_of).transpose()?;
+        if url.is_none() {
+            discovery_of(issuer)?;
+        }
+        Ok(Self { issuer: issuer.to_owned(), url, known: Mutex::new(None), fetch: tokio::sync::Mutex::default() })
+    }
+
+    /// The keys for a token with this `kid`. `None`: the issuer has not answered.
+    pub async fn current(&self, id: Option<&str>, now: Instant) -> Option<Arc<[WebKey]>> {
+        let has_key = |age: Duration| self.not_older(age, now).is_some_and(|keys| named(&keys, id).next().is_some());
+        if !has_key(USABLE) {
+            match self.fetch.try_lock() {
+                Ok(mut fetch) => self.refresh(&mut fetch, now).await,
+                // A request waits for one fetch at most, however many are before it.
+                Err(_) => self.finish(&mut *self.fetch.lock().await, now).await,
+            }
+        } else if !has_key(FRESH)
+            && let Ok(mut fetch) = self.fetch.try_lock()
+        {
+            // Only one request waits. The others use the old keys.
+            self.refresh(&mut fetch, now).await;
+        }
+        self.not_older(USABLE, now)
+    }
+
+    fn not_older(&self, age: Duration, now: Instant) -> Option<Arc<[WebKey]>> {
+        let known = self.known.lock();
+        known.as_ref().filter(|known| now.saturating_since(known.asked) <= age).map(|known| known.keys.clone())
+    }
+
+    async fn refresh(&self, fetch: &mut KeyFetch, now: Instant) {
+        if fetch.begun.is_none_or(|begun| now.saturating_since(begun) >= PAUSE) {
+            fetch.begun = Some(now);
+            fetch.running = Some(Box::pin(fetch_in_time(self.issuer.clone(), self.url.clone())));
+        }
+        self.finish(fetch, now).await;
+    }
+
+    async fn finish(&self, fetch: &mut KeyFetch, now: Instant) {
+        let Some(running) = &mut fetch.running else { return };
+        let fetched = running.await;
+        fetch.running = None;
+        match fetched {
+            Ok(keys) => *self.known.lock() = Some(KnownKeys { keys: keys.into(), asked: now }),
+            Err(why) => tracing::warn!(issuer = self.issuer, "the keys for bearer tokens cannot be fetched: {why}"),
+        }
+    }
+}
+
+async fn fetch_in_time(issuer: String, url: Option<Uri>) -> Result<Vec<WebKey>, String> {
+    tokio::time::timeout(TIMEOUT, fetch_keys(&issuer, url)).await.map_err(|_| "no answer in time".to_owned())?
+}
+
+async fn fetch_keys(issuer: &str, url: Option<Uri>) -> Result<Vec<WebKey>, String> {
+    let url = match url {
+        Some(url) => url,
+        None => {
+            let found = document(discovery_of(issuer)?).await?;
+            if found["issuer"].as_str() != Some(issuer) {
+                return Err(format!("the discovery document is of the issuer {}", found["issuer"]));
+            }
+            url_of(found["jwks_uri"].as_str().ok_or("the discovery document has no jwks_uri")?)?
+        }
+    };
+    key_set(&document(url).await?).ok_or_else(|| "the answer is not a key set".to_owned())
+}
+
+fn discovery_of(issuer: &str) -> Result<Uri, String> {
+    url_of(&format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/')))
+}
+
+fn url_of(text: &str) -> Result<Uri, String> {
+    let is_whole = |url: &Uri| matches!(url.scheme_str(), Some("http" | "https")) && url.host().is_some();
+    text.parse::<Uri>().ok().filter(is_whole).ok_or_else(|| format!("{text:?} is not a URL with http or https"))
+}
+
+/// Reads a JSON document. A redirect never leads from `https` to `http`.
+async fn document(mut url: Uri) -> Result<Value, String> {
+    for _ in 0..=MAX_REDIRECTS {
+        let (head, body) = get(&url).await.map_err(|why| format!("{url}: {why}"))?.into_parts();
+        if head.status == StatusCode::OK {
+            let bytes = body.collect(MAX_DOCUMENT).await.map_err(|why| format!("{url}: {why}"))?;
+            let bytes = bytes.ok_or_else(|| format!("{url}: the answer is too large"))?;
+            return parse_json(&bytes).map_err(|why| format!("{url}: {why}"));
+        }
+        let location = head.headers.get(LOCATION).and_then(|value| value.to_str().ok());
+        let (Some(location), true) = (location, head.status.is_redirection()) else {
+            return Err(format!("{url}: {}", head.status));
+        };
+        let next = match (url.scheme(), url.authority()) {
+            (Some(scheme), Some(host)) if location.starts_with('/') => url_of(&format!("{scheme}://{host}{location}"))?,
+            (_, _) => url_of(location)?,
+        };
+        if is_secure(&url) && !is_secure(&next) {
+            return Err(format!("{url}: a redirect leads to a URL without TLS"));
+        }
+        url = next;
+    }
+    Err(format!("{url}: too many redirects"))
+}
+
+fn is_secure(url: &Uri) -> bool {
+    url.scheme_str() == Some("https")
+}
+
+async fn get(url: &Uri) -> anyhow::Result<Response<HttpExchange>> {
+    let host = url.host().unwrap_or_default();
+    let (tls, usual_port) = if is_secure(url) {
+        let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned())?;
+        (Some(TlsTarget { config: tls::public(), name }), 443)
+    } else {
+        (None, 80)
+    };
+    let authority = url.port_u16().map_or_else(|| host.to_owned(), |port| format!("{host}:{port}"));
+    let port = url.port_u16().unwrap_or(usual_port);
+    let address = ServerAddress { host: host.to_owned(), port, tls, timeout: TIMEOUT, is_external: true };
+    let route = ForwardProxies::read(|name| std::env::var(name).ok()).route(address);
+    let query = url.query().map(|query| format!("?{query}")).unwrap_or_default();
+    let origin = if route.told_proxy().is_some() { format!("http://{authority}") } else { String::new() };
+    let mut request = Request::get(format!("{origin}{}{query}", url.path()))
+        .header(HOST, authority)
+        .header(USER_AGENT, "callboard")
+        .body(Body::empty())?;
+    if let Some(credentials) = route.told_proxy().and_then(|proxy| proxy.credentials.clone()) {
+        request.headers_mut().insert(PROXY_AUTHORIZATION, credentials);
+    }
+    let pool = Http1Pool::new(route, CONNECTION);
+    Ok(pool.send(request, OPEN).await?)
+}
+
+#[cfg(test)]
+mod tests {
+    use callboard_tests::app::App;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn keys_are_fetched_seldom_and_do_not_count_for_ever() {
+        let server = App::plain().await;
+        let issuer = format!("http://{}", server.address);
+        let discovery = serde_json::json!({"issuer": issuer, "jwks_uri": format!("{issuer}/keys")});
+        server.answers("/.well-known/openid-configuration", 200, &discovery.to_string());
+        server.answers("/keys", 200, r#"{"keys": [7, {"kid": "a"}]}"#);
+        let keys = IssuerKeys::new(&issuer, None).unwrap();
+        let at = |time: Duration| Instant::ZERO.saturating_add(time);
+        for (id, time, fetches) in [
+            ("a", Duration::ZERO, 1),
+            ("unknown", PAUSE / 2, 1),
+            ("a", PAUSE, 1),
+            ("unknown", PAUSE, 2),
+            ("a", FRESH * 2, 3),
+        ] {
+            let found = keys.current(Some(id), at(time)).await.map(|keys| keys.len());
+            assert_eq!((found, server.count("/keys")), (Some(1), fetches), "{id} after {time:?}");
+        }
+        let other = IssuerKeys::new(&format!("{issuer}/"), None).unwrap();
+        assert!(other.current(Some("a"), Instant::ZERO).await.is_none(), "the document names another issuer");
+        server.stop().await;
+        assert!(keys.current(Some("a"), at(USABLE)).await.is_some());
+        assert!(keys.current(Some("a"), at(USABLE * 2)).await.is_none());
+    }
+}

@@ -1,3 +1,0 @@
-//! Private decoders for the fuzz tests in `tests/fuzz/bodies/node.rs`. No other code may import them from here.
-
-pub use crate::app::events::messages::{StreamRequest, answer};

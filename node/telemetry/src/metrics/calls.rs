@@ -1,0 +1,427 @@
+//! Calls over HTTP and gRPC, under the names that Dapr gives their metrics.
+//!
+//! A call is recorded once, in a histogram of latencies. The counters with the same labels are read from it.
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use callboard_http::grpc;
+use http::{Method, StatusCode};
+use prometheus::core::Collector;
+use prometheus::proto::MetricType::COUNTER;
+use prometheus::proto::{Counter, Metric, MetricFamily};
+use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounterVec, Opts};
+
+use super::path_labels::{BoundedLabel, LabelEvidence, OTHER, PathLabels};
+use super::spec::MetricsSpec;
+use super::{Metrics, computed_by};
+
+/// Upper bounds of latencies, in milliseconds, as in Dapr.
+const LATENCIES: [f64; 34] = [
+    1.0, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 13.0, 16.0, 20.0, 25.0, 30.0, 40.0, 50.0, 65.0, 80.0, 100.0, 130.0, 160.0,
+    200.0, 250.0, 300.0, 400.0, 500.0, 650.0, 800.0, 1e3, 2e3, 5e3, 1e4, 2e4, 5e4, 1e5,
+];
+/// Upper bounds of sizes, from 1 KiB to 4 GiB.
+const SIZES: [f64; 13] = [
+    1_024.0,
+    2_048.0,
+    4_096.0,
+    16_384.0,
+    65_536.0,
+    262_144.0,
+    1_048_576.0,
+    4_194_304.0,
+    16_777_216.0,
+    67_108_864.0,
+    268_435_456.0,
+    1_073_741_824.0,
+    4_294_967_296.0,
+];
+
+/// A call over HTTP.
+#[derive(Debug, Clone, Copy)]
+pub struct HttpCall<'a> {
+    /// Methods that HTTP does not define share one label.
+    pub method: &'a Method,
+    /// The path without the query. Ids in it are removed before it becomes a label.
+    pub path: &'a str,
+    /// The status of the answer.
+    pub status: StatusCode,
+    /// The length of the request's body, 0 if it is not known in advance.
+    pub asked: u64,
+    /// The length of the answer's body. For an answer of the app, also 0 if it is not known in advance.
+    pub answered: u64,
+    /// The time to the end of the answer. For an answer of the app, the time to its headers, as in Dapr.
+    pub took: Duration,
+}
+
+/// The names of the metrics of one side.
+struct HttpNames {
+    prefix: &'static str,
+    latency: &'static str,
+    asked: &'static str,
+    /// The labels of `asked`, as in Dapr. They are also the first ones of the latency.
+    asked_labels: &'static [&'static str],
+    answered: &'static str,
+    /// Counters of calls, with what they count.
+    counts: &'static [(&'static str, &'static str)],
+}
+
+const ANSWERED: HttpNames = HttpNames {
+    prefix: "dapr_http_server",
+    latency: "latency",
+    asked: "request_bytes",
+    asked_labels: &[],
+    answered: "response_bytes",
+    counts: &[
+        ("dapr_http_server_request_count", "Requests that the HTTP API has answered."),
+        ("dapr_http_server_response_count", "Answers of the HTTP API."),
+    ],
+};
+const SENT: HttpNames = HttpNames {
+    prefix: "dapr_http_client",
+    latency: "roundtrip_latency",
+    asked: "sent_bytes",
+    asked_labels: &["method", "path"],
+    answered: "received_bytes",
+    counts: &[("dapr_http_client_completed_count", "Requests to the app; without an answer, with the status 500.")],
+};
+
+/// Calls over HTTP, seen from one side.
+pub(crate) struct HttpCalls {
+    names: &'static HttpNames,
+    latency: HistogramVec,
+    asked: HistogramVec,
+    answered: Histogram,
+    paths: PathLabels,
+    shows_verbs: bool,
+}
+
+impl HttpCalls {
+    /// Requests to this node.
+    pub fn answered(spec: &MetricsSpec) -> Self {
+        Self::new(spec, &ANSWERED)
+    }
+
+    fn new(spec: &MetricsSpec, names: &'static HttpNames) -> Self {
+        let size =
+            |name: &str, help: &str| HistogramOpts::new(format!("{}_{name}", names.prefix), help).buckets(SIZES.into());
+        let asked = HistogramVec::new(size(names.asked, "Length of a request's body."), names.asked_labels);
+        let answered = Histogram::with_opts(size(names.answered, "Length of an answer's body."));
+        let latency = format!("{}_{}", names.prefix, names.latency);
+        let excludes_verbs = spec.http.as_ref().and_then(|http| http.exclude_verbs).unwrap_or_default();
+        Self {
+            names,
+            latency: latencies(spec, &latency, &["method", "path", "status"]),
+            asked: asked.expect("the names are valid, and the bounds rise"),
+            answered: answered.expect("the name is valid, and the bounds rise"),
+            paths: PathLabels::new(spec, names.prefix),
+            shows_verbs: !excludes_verbs,
+        }
+    }
+
+    /// Adds them to the page.
+    pub fn register(&self, metrics: &Metrics) {
+        metrics.register(Ok(self.latency.clone()));
+        metrics.register(Ok(self.asked.clone()));
+        metrics.register(Ok(self.answered.clone()));
+        register_counts(metrics, &self.latency, self.names.counts);
+    }
+
+    pub fn record(&self, call: &HttpCall<'_>) {
+        let verb = if self.shows_verbs { verb(call.method) } else { "" };
+        // Many servers answer a CORS preflight for every path.
+        let evidence = LabelEvidence::of_success(call.status.is_success() && call.method != Method::OPTIONS);
+        let path = self.paths.of(call.path, evidence);
+        let labels = [verb, &*path, call.status.as_str()];
+        self.latency.with_label_values(&labels).observe(milliseconds(call.took));
+        self.asked.with_label_values(&labels[..self.names.asked_labels.len()]).observe(call.asked as f64);
+        self.answered.observe(call.answered as f64);
+    }
+}
+
+/// The requests of a node to its app.
+pub struct AppCalls {
+    calls: HttpCalls,
+    grpc: GrpcCalls,
+    probes: HistogramVec,
+    grpc_probes: HistogramVec,
+    jobs: HistogramVec,
+    /// Jobs that have succeeded, and those that have not.
+    job_results: [IntCounterVec; 2],
+}
+
+impl Default for AppCalls {
+    fn default() -> Self {
+        Self::new(&MetricsSpec::default())
+    }
+}
+
+impl AppCalls {
+    /// Empty metrics, with the buckets and labels of `spec`. The page shows them after [`AppCalls::register`].
+    pub fn new(spec: &MetricsSpec) -> Self {
+        let probes = latencies(spec, "dapr_http_healthprobes_roundtrip_latency", &["status"]);
+        let grpc_probes = latencies(spec, "dapr_grpc_io_healthprobes_roundtrip_latency", &["grpc_client_status"]);
+        let jobs = latencies(spec, "dapr_component_job_latencies", &["operation", "success"]);
+        let results =
+            |name, help| IntCounterVec::new(Opts::new(name, help), &["operation"]).expect("the names are valid");
+        let job_results = [
+            results("dapr_component_job_success_count", "Jobs that the app has run."),
+            results("dapr_component_job_failure_count", "Jobs that the app has refused, or not answered."),
+        ];
+        let (calls, grpc) = (HttpCalls::new(spec, &SENT), GrpcCalls::sent(spec));
+        Self { calls, grpc, probes, grpc_probes, jobs, job_results }
+    }
+
+    /// Adds them to the page.
+    pub fn register(&self, metrics: &Metrics) {
+        self.calls.register(metrics);
+        self.grpc.register(metrics);
+        metrics.register(Ok(self.jobs.clone()));
+        for results in &self.job_results {
+            metrics.register(Ok(results.clone()));
+        }
+        for (probes, count, help) in [
+            (&self.probes, "dapr_http_healthprobes_completed_count", "Health checks over HTTP."),
+            (&self.grpc_probes, "dapr_grpc_io_healthprobes_completed_count", "Health checks over gRPC."),
+        ] {
+            metrics.register(Ok(probes.clone()));
+            register_counts(metrics, probes, &[(count, help)]);
+        }
+    }
+
+    /// Counts a call over HTTP.
+    pub fn record(&self, call: &HttpCall<'_>) {
+        self.calls.record(call);
+    }
+
+    /// Counts a call over gRPC. `method` is its path. `lengths` are those of the request and of the answer in bytes, and
+    /// `None` if the call streams.
+    pub fn record_grpc(&self, method: &str, status: grpc::Code, lengths: Option<[u64; 2]>, took: Duration) {
+        self.grpc.record(method, status, lengths, took);
+    }
+
+    /// Counts a job. `is_success`: the app has run it.
+    pub fn ran_job(&self, is_success: bool, took: Duration) {
+        const OPERATION: &str = "job_trigger_op";
+        let (success, results) = if is_success { ("true", 0) } else { ("false", 1) };
+        self.jobs.with_label_values(&[OPERATION, success]).observe(milliseconds(took));
+        self.job_results[results].with_label_values(&[OPERATION]).inc();
+    }
+
+    /// Counts a health check.
+    pub fn probed(&self, status: StatusCode, took: Duration) {
+        self.probes.with_label_values(&[status.as_str()]).observe(milliseconds(took));
+    }
+
+    /// Counts a health check over gRPC. It is not among the other calls.
+    pub fn probed_grpc(&self, status: grpc::Code, took: Duration) {
+        self.grpc_probes.with_label_values(&[status_name(status)]).observe(milliseconds(took));
+    }
+}
+
+/// Calls over gRPC, seen from one side.
+pub(crate) struct GrpcCalls {
+    latency: HistogramVec,
+    /// Lengths of requests, and of answers.
+    lengths: [HistogramVec; 2],
+    methods: BoundedLabel,
+    /// The counter of calls, with what it counts.
+    count: (&'static str, &'static str),
+}
+
+impl GrpcCalls {
+    /// Calls to this node.
+    pub fn answered(spec: &MetricsSpec) -> Self {
+        let labels = ["grpc_server_method", "grpc_server_status"];
+        Self {
+            latency: latencies(spec, "dapr_grpc_io_server_server_latency", &labels),
+            lengths: ["server_received", "server_sent"].map(|name| message_lengths(name, labels[0])),
+            methods: BoundedLabel::new(spec, "dapr_grpc_io_server", labels[0]),
+            count: ("dapr_grpc_io_server_completed_rpcs", "Calls that the gRPC API has answered."),
+        }
+    }
+
+    /// Calls of this node to its app.
+    fn sent(spec: &MetricsSpec) -> Self {
+        let labels = ["grpc_client_method", "grpc_client_status"];
+        Self {
+            latency: latencies(spec, "dapr_grpc_io_client_roundtrip_latency", &labels),
+            lengths: ["client_sent", "client_received"].map(|name| message_lengths(name, labels[0])),
+            methods: BoundedLabel::new(spec, "dapr_grpc_io_client", labels[0]),
+            count: ("dapr_grpc_io_client_completed_rpcs", "Calls of the app over gRPC."),
+        }
+    }
+
+    /// Adds them to the page.
+    pub fn register(&self, metrics: &Metrics) {
+        metrics.register(Ok(self.latency.clone()));
+        for lengths in &self.lengths {
+            metrics.register(Ok(lengths.clone()));
+        }
+        register_counts(metrics, &self.latency, &[self.count]);
+    }
+
+    /// `method` is the path of the call. `lengths` are those of the request and of the answer, and `None` if the call
+    /// streams.
+    pub fn record(&self, method: &str, status: grpc::Code, lengths: Option<[u64; 2]>, took: Duration) {
+        let method = self.methods.bound(Cow::Borrowed(method), LabelEvidence::of_success(status == grpc::Code::Ok));
+        self.latency.with_label_values(&[&*method, status_name(status)]).observe(milliseconds(took));
+        for (recorded, length) in self.lengths.iter().zip(lengths.into_iter().flatten()) {
+            recorded.with_label_values(&[&*method]).observe(length as f64);
+        }
+    }
+}
+
+fn message_lengths(name: &str, label: &str) -> HistogramVec {
+    let name = format!("dapr_grpc_io_{name}_bytes_per_rpc");
+    let lengths = HistogramOpts::new(name, "Length of the message in a unary call.").buckets(SIZES.into());
+    HistogramVec::new(lengths, &[label]).expect("the names are valid, and the bounds rise")
+}
+
+pub(super) fn latencies(spec: &MetricsSpec, name: &str, labels: &[&str]) -> HistogramVec {
+    let mut bounds = spec.latency_distribution_buckets.clone().unwrap_or_default();
+    bounds.retain(|bound| bound.is_finite());
+    bounds.sort_by(f64::total_cmp);
+    bounds.dedup();
+    if bounds.is_empty() {
+        bounds = LATENCIES.into();
+    }
+    let latency = HistogramOpts::new(name, "Milliseconds that the calls took.").buckets(bounds);
+    HistogramVec::new(latency, labels).expect("the names are valid, and the bounds rise")
+}
+
+/// Adds counters of what the histogram has recorded.
+pub(super) fn register_counts(metrics: &Metrics, latency: &HistogramVec, counts: &[(&'static str, &'static str)]) {
+    let (latency, counts) = (latency.clone(), counts.to_vec());
+    metrics.compute(move || {
+        let recorded = latency.collect();
+        counts.iter().map(|(name, help)| counted(&recorded, name, help)).collect()
+    });
+}
+
+fn counted(recorded: &[MetricFamily], name: &str, help: &str) -> MetricFamily {
+    let mut family = computed_by(COUNTER, name, help, Vec::<([_; 0], f64)>::new());
+    let of = |metric: &Metric| {
+        let (mut counted, mut counter) = (Metric::from_label(metric.get_label().to_vec()), Counter::default());
+        counter.set_value(metric.get_histogram().get_sample_count() as f64);
+        counted.set_counter(counter);
+        counted
+    };
+    family.set_metric(recorded.iter().flat_map(MetricFamily::get_metric).map(of).collect());
+    family
+}
+
+pub(super) fn milliseconds(took: Duration) -> f64 {
+    took.as_secs_f64() * 1e3
+}
+
+/// The label of a method. Callers may invent methods, so all unknown ones share a label.
+fn verb(method: &Method) -> &str {
+    match *method {
+        Method::GET
+        | Method::HEAD
+        | Method::POST
+        | Method::PUT
+        | Method::PATCH
+        | Method::DELETE
+        | Method::OPTIONS
+        | Method::CONNECT
+        | Method::TRACE => method.as_str(),
+        _ => OTHER,
+    }
+}
+
+/// The name of a status in Go's gRPC package.
+const fn status_name(status: grpc::Code) -> &'static str {
+    match status {
+        grpc::Code::Ok => "OK",
+        grpc::Code::Cancelled => "Canceled",
+        grpc::Code::Unknown => "Unknown",
+        grpc::Code::InvalidArgument => "InvalidArgument",
+        grpc::Code::DeadlineExceeded => "DeadlineExceeded",
+        grpc::Code::NotFound => "NotFound",
+        grpc::Code::AlreadyExists => "AlreadyExists",
+        grpc::Code::PermissionDenied => "PermissionDenied",
+        grpc::Code::ResourceExhausted => "ResourceExhausted",
+        grpc::Code::FailedPrecondition => "FailedPrecondition",
+        grpc::Code::Aborted => "Aborted",
+        grpc::Code::OutOfRange => "OutOfRange",
+        grpc::Code::Unimplemented => "Unimplemented",
+        grpc::Code::Internal => "Internal",
+        grpc::Code::Unavailable => "Unavailable",
+        grpc::Code::DataLoss => "DataLoss",
+        grpc::Code::Unauthenticated => "Unauthenticated",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_call_is_counted_and_measured_under_daprs_names() {
+        let buckets = Some(vec![50.0, 5.0, 5.0, f64::NAN]);
+        let spec = MetricsSpec { latency_distribution_buckets: buckets, ..MetricsSpec::default() };
+        let metrics = Metrics::new("shop", &spec);
+        let (method, path) = (&Method::from_bytes(b"BREW").unwrap(), "/v1.0/invoke/shop/method/tea");
+        let (status, took) = (StatusCode::IM_A_TEAPOT, Duration::from_millis(20));
+        let call = HttpCall { method, path, status, asked: 10, answered: 2_000, took };
+        metrics.http.record(&call);
+        metrics.http.record(&HttpCall { method: &Method::GET, ..call });
+        metrics.http.record(&HttpCall { method: &Method::GET, ..call });
+        metrics.grpc.record("/dapr.proto.runtime.v1.Dapr/GetState", grpc::Code::Ok, Some([10, 2_000]), took);
+        let app = AppCalls::new(&MetricsSpec::default());
+        app.register(&metrics);
+        app.probed(StatusCode::OK, took);
+        app.probed_grpc(grpc::Code::Unavailable, took);
+        app.record(&call);
+        app.record_grpc("/dapr.proto.runtime.v1.AppCallback/OnInvoke", grpc::Code::NotFound, Some([7, 0]), took);
+        let text = metrics.render();
+        let labels = |method| format!("method=\"{method}\",path=\"{path}\",status=\"418\"");
+        for line in [
+            format!("dapr_http_server_request_count{{{},app_id=\"shop\"}} 2", labels("GET")),
+            format!("dapr_http_server_response_count{{{},app_id=\"shop\"}} 1", labels("_")),
+            format!("dapr_http_server_latency_bucket{{{},app_id=\"shop\",le=\"5\"}} 0", labels("GET")),
+            format!("dapr_http_server_latency_bucket{{{},app_id=\"shop\",le=\"50\"}} 2", labels("GET")),
+            "dapr_http_server_response_bytes_bucket{app_id=\"shop\",le=\"1024\"} 0".to_owned(),
+            "dapr_http_server_request_bytes_sum{app_id=\"shop\"} 30".to_owned(),
+            "dapr_grpc_io_server_completed_rpcs{grpc_server_method=\"/dapr.proto.runtime.v1.Dapr/GetState\",\
+             grpc_server_status=\"OK\",app_id=\"shop\"} 1"
+                .to_owned(),
+            "dapr_grpc_io_server_sent_bytes_per_rpc_sum{grpc_server_method=\"/dapr.proto.runtime.v1.Dapr/GetState\",\
+             app_id=\"shop\"} 2000"
+                .to_owned(),
+            "dapr_grpc_io_client_sent_bytes_per_rpc_sum{\
+             grpc_client_method=\"/dapr.proto.runtime.v1.AppCallback/OnInvoke\",app_id=\"shop\"} 7"
+                .to_owned(),
+            "dapr_grpc_io_client_completed_rpcs{grpc_client_method=\"/dapr.proto.runtime.v1.AppCallback/OnInvoke\",\
+             grpc_client_status=\"NotFound\",app_id=\"shop\"} 1"
+                .to_owned(),
+            "dapr_http_healthprobes_completed_count{status=\"200\",app_id=\"shop\"} 1".to_owned(),
+            "dapr_grpc_io_healthprobes_completed_count{grpc_client_status=\"Unavailable\",app_id=\"shop\"} 1"
+                .to_owned(),
+            format!("dapr_http_client_sent_bytes_sum{{method=\"_\",path=\"{path}\",app_id=\"shop\"}} 10"),
+        ] {
+            assert!(text.lines().any(|other| other == line), "{line}\n{text}");
+        }
+    }
+
+    #[test]
+    fn invented_paths_and_methods_leave_the_labels_to_real_ones() {
+        let metrics = Metrics::new("shop", &MetricsSpec::default());
+        let record = |path: &str, status: StatusCode, code: grpc::Code| {
+            let took = Duration::ZERO;
+            metrics.http.record(&HttpCall { method: &Method::GET, path, status, asked: 0, answered: 0, took });
+            metrics.grpc.record(path, code, None, took);
+        };
+        record(&"/long".repeat(1_000), StatusCode::OK, grpc::Code::Ok);
+        (0..1_000).for_each(|n| record(&format!("/junk{n}"), StatusCode::NOT_FOUND, grpc::Code::Unimplemented));
+        record("/real", StatusCode::OK, grpc::Code::Ok);
+        record("/real", StatusCode::BAD_GATEWAY, grpc::Code::Internal);
+        let page = metrics.render();
+        assert!(page.contains(r#"path="/real",status="502""#));
+        assert!(page.contains(r#"grpc_server_method="/real",grpc_server_status="Internal""#));
+        assert!(!page.contains("/long") && !page.contains("/junk100"));
+    }
+}

@@ -1,0 +1,71 @@
+//! Operations on stores: of state, of configuration, of secrets. Names and labels are those of Dapr.
+
+use callboard_base::clock;
+use callboard_engine::Instant;
+use prometheus::HistogramVec;
+
+use super::Metrics;
+use super::calls::{latencies, milliseconds, register_counts};
+use super::spec::MetricsSpec;
+
+/// What a component stores.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ComponentKind {
+    /// Counted in `dapr_component_state_*`.
+    State,
+    /// Counted in `dapr_component_configuration_*`.
+    Configuration,
+    /// Counted in `dapr_component_secret_*`.
+    Secret,
+}
+
+/// The number and the latency of operations, by component.
+pub struct ComponentCalls {
+    namespace: String,
+    state: HistogramVec,
+    configuration: HistogramVec,
+    secret: HistogramVec,
+}
+
+impl ComponentCalls {
+    /// Empty metrics for the components of `namespace`. The page shows them after [`ComponentCalls::register`].
+    pub fn new(spec: &MetricsSpec, namespace: &str) -> Self {
+        let of = |name| latencies(spec, name, &["component", "namespace", "operation", "success"]);
+        Self {
+            namespace: namespace.to_owned(),
+            state: of("dapr_component_state_latencies"),
+            configuration: of("dapr_component_configuration_latencies"),
+            secret: of("dapr_component_secret_latencies"),
+        }
+    }
+
+    /// Adds them to the page.
+    pub fn register(&self, metrics: &Metrics) {
+        for (latency, count, help) in [
+            (&self.state, "dapr_component_state_count", "Operations on state stores."),
+            (&self.configuration, "dapr_component_configuration_count", "Operations on configuration stores."),
+            (&self.secret, "dapr_component_secret_count", "Operations on secret stores."),
+        ] {
+            metrics.register(Ok(latency.clone()));
+            register_counts(metrics, latency, &[(count, help)]);
+        }
+    }
+
+    /// Counts an operation that began at `begun` and has ended now. There must be a component with this name.
+    pub fn record<T, E>(
+        &self,
+        kind: ComponentKind,
+        (component, operation): (&str, &str),
+        begun: Instant,
+        result: &Result<T, E>,
+    ) {
+        let latency = match kind {
+            ComponentKind::State => &self.state,
+            ComponentKind::Configuration => &self.configuration,
+            ComponentKind::Secret => &self.secret,
+        };
+        let success = if result.is_ok() { "true" } else { "false" };
+        let took = clock::monotonic().saturating_since(begun);
+        latency.with_label_values(&[component, &*self.namespace, operation, success]).observe(milliseconds(took));
+    }
+}

@@ -1,0 +1,314 @@
+//! The statistics of one node. Each table is split into shards, so that calls seldom wait for each other.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::time::Duration;
+
+use callboard_base::clock;
+use callboard_engine::Instant;
+use callboard_types::{ActorKey, Timestamp};
+use parking_lot::{Mutex, MutexGuard};
+use prometheus::proto::{Bucket, Histogram, MetricFamily, MetricType};
+use tokio::sync::Notify;
+
+use super::counts::{CallCounts, CalleeKind, EndedCall, SLOT_SECONDS, SLOTS, SeriesName, SeriesTable, key_of, slot_of};
+use super::reports::{ReportedCall, ReportedCounts, ReportedStep, ReportedSteps, ReportedTurn};
+use super::steps::{CallStep, NotableStep, StepContext, StepLog, TraceNotice};
+use super::text::cut;
+use super::turns::TurnMemory;
+use crate::metrics::{Metrics, computed_by};
+
+/// A call that takes this long is slow: the nodes keep its steps.
+pub const SLOW: Duration = Duration::from_millis(250);
+/// Calls that take this long form a group of their own, so that many slightly slow ones do not push them out.
+const VERY_SLOW: Duration = Duration::from_secs(2);
+
+const SHARDS: usize = 8;
+/// How many counters of running steps there are. Traces that share one only keep their steps a little longer.
+const RUNNING_COUNTERS: usize = 4_096;
+/// How many notices may wait to be sent.
+const NOTICES: usize = 512;
+/// How many calls are guessed to be made by one turn.
+const GUESSES: u32 = 16;
+
+/// The statistics of a node. Clones share them.
+#[derive(Clone)]
+pub struct CallStats(Arc<StatsShards>);
+
+struct StatsShards {
+    /// The start, on both clocks. Slots follow the monotonic clock from there.
+    started: (Instant, Timestamp),
+    /// By callee.
+    series: [Mutex<SeriesTable>; SHARDS],
+    /// By trace.
+    steps: [Mutex<StepLog>; SHARDS],
+    running_steps: Vec<AtomicU32>,
+    /// By actor.
+    turns: [Mutex<TurnMemory>; SHARDS],
+    /// How many requests the app handles, and the XOR of their keys. If there is one, that is its key.
+    in_app: AtomicU32,
+    keys_in_app: AtomicU64,
+    /// The guesses since the app was last idle.
+    guesses: AtomicU32,
+    notices: Mutex<Vec<TraceNotice>>,
+    noticed: Notify,
+}
+
+impl Default for CallStats {
+    fn default() -> Self {
+        Self(Arc::new(StatsShards {
+            started: clock::both(),
+            series: Default::default(),
+            steps: Default::default(),
+            running_steps: (0..RUNNING_COUNTERS).map(|_| AtomicU32::new(0)).collect(),
+            turns: Default::default(),
+            in_app: AtomicU32::new(0),
+            keys_in_app: AtomicU64::new(0),
+            guesses: AtomicU32::new(0),
+            notices: Mutex::default(),
+            noticed: Notify::new(),
+        }))
+    }
+}
+
+/// What the path of a call writes.
+impl CallStats {
+    pub(super) fn turns(&self, key: u64) -> MutexGuard<'_, TurnMemory> {
+        self.0.turns[key as usize % SHARDS].lock()
+    }
+
+    fn log(&self, trace: u128) -> MutexGuard<'_, StepLog> {
+        self.0.steps[spread(trace) % SHARDS].lock()
+    }
+
+    /// Counts the steps of this trace that have not ended.
+    pub(super) fn running(&self, trace: u128) -> &AtomicU32 {
+        &self.0.running_steps[spread(trace) % RUNNING_COUNTERS]
+    }
+
+    /// Whether a step of this trace runs on this node. Traces share counters, so a yes may be wrong.
+    pub fn is_running(&self, trace: u128) -> bool {
+        self.running(trace).load(Ordering::Relaxed) > 0
+    }
+
+    pub(super) fn add(&self, step: CallStep) {
+        self.log(step.context.trace).add(step, |trace| self.is_running(trace));
+    }
+
+    /// Counts a call that has ended. If it was slow or has failed, its trace is kept.
+    pub(super) fn count(&self, name: SeriesName<&str>, step: &CallStep) {
+        let (callee, now, is_failed) = (name.callee_key(), step.began.saturating_add(step.took), step.error.is_some());
+        let call = EndedCall { slot: slot_of(self.steady(now)), took: step.took, is_failed };
+        self.0.series[callee as usize % SHARDS].lock().count(callee, name, call);
+        if !is_failed && step.took < SLOW {
+            return;
+        }
+        let group = key_of((callee, is_failed, step.took >= VERY_SLOW));
+        let notice = TraceNotice { trace: step.context.trace, group };
+        if let Some(kept) = self.log(notice.trace).keep(notice, now) {
+            let [namespace, callee] = [name.namespace, name.callee].map(|name| cut(name, 256).to_owned());
+            kept.show(NotableStep { step: step.clone(), namespace, callee });
+            self.announce(kept.notices());
+        }
+    }
+
+    fn announce(&self, notices: impl Iterator<Item = TraceNotice>) {
+        let mut waiting = self.0.notices.lock();
+        let room = NOTICES.saturating_sub(waiting.len());
+        waiting.extend(notices.take(room));
+        if !waiting.is_empty() {
+            self.0.noticed.notify_one();
+        }
+    }
+
+    /// The app begins to handle a request. Returns the one that ran under this key before.
+    pub(super) fn enter_app(&self, key: u64, context: StepContext) -> Option<StepContext> {
+        self.0.keys_in_app.fetch_xor(key, Ordering::Relaxed);
+        if self.0.in_app.fetch_add(1, Ordering::Relaxed) == 0 {
+            self.0.guesses.store(0, Ordering::Relaxed);
+        }
+        self.turns(key).begin(key, context)
+    }
+
+    pub(super) fn leave_app(&self, key: u64, outer: Option<StepContext>) {
+        self.0.in_app.fetch_sub(1, Ordering::Relaxed);
+        self.0.keys_in_app.fetch_xor(key, Ordering::Relaxed);
+        self.turns(key).end(key, outer);
+    }
+
+    /// The only request that the app handles, with its key. It has probably made a call that comes in now.
+    pub(super) fn guess_cause(&self) -> Option<(u64, StepContext)> {
+        if self.0.in_app.load(Ordering::Relaxed) != 1 || self.0.guesses.fetch_add(1, Ordering::Relaxed) >= GUESSES {
+            return None;
+        }
+        let key = self.0.keys_in_app.load(Ordering::Relaxed);
+        self.turns(key).running(key).map(|context| (key, context))
+    }
+
+    fn steady(&self, at: Instant) -> Timestamp {
+        let (started, wall) = self.0.started;
+        wall.saturating_add(at.saturating_since(started))
+    }
+}
+
+/// What other nodes and operators read.
+impl CallStats {
+    /// Waits until this node keeps traces of which the other nodes may have steps. They forget those soon.
+    pub async fn next_notices(&self) -> Vec<TraceNotice> {
+        loop {
+            let notices = std::mem::take(&mut *self.0.notices.lock());
+            if !notices.is_empty() {
+                return notices;
+            }
+            self.0.noticed.notified().await;
+        }
+    }
+
+    /// Keeps those of the traces in which this node has taken part.
+    pub fn keep(&self, notices: &[TraceNotice]) {
+        let now = clock::monotonic();
+        for notice in notices.iter().take(NOTICES) {
+            let mut log = self.log(notice.trace);
+            let has_part = self.is_running(notice.trace) || !log.steps(notice.trace).0.is_empty();
+            // Only the first notice is followed by others. Otherwise two traces could announce each other without end.
+            if has_part
+                && !log.is_kept(notice.trace)
+                && let Some(kept) = log.keep(*notice, now)
+            {
+                self.announce(kept.notices().filter(|linked| linked.trace != notice.trace));
+            }
+        }
+    }
+
+    /// The calls of at least the last `seconds`, and the history. Only series that are `wanted` count.
+    pub fn counts(&self, seconds: u64, wanted: impl Fn(&SeriesName<String>) -> bool) -> ReportedCounts {
+        let now = self.steady(clock::monotonic());
+        let (slot, up) = (slot_of(now), now.saturating_since(self.0.started.1).as_secs_f64());
+        let slots = seconds.div_ceil(SLOT_SECONDS).min(SLOTS as u64 - 1) as usize + 1;
+        let in_slot = now.as_micros() as f64 / 1e6 - (slot * SLOT_SECONDS) as f64;
+        // For how long the node has counted in the latest `slots` slots.
+        let length = |slots: usize| (in_slot + (slots as f64 - 1.0) * SLOT_SECONDS as f64).min(up).max(0.0);
+        let empty = |age: usize| (CallCounts::default(), length(age + 1) - length(age));
+        let mut history: Vec<_> = (0..SLOTS).map(empty).collect();
+        let mut listed = Vec::new();
+        for shard in &self.0.series {
+            for series in shard.lock().series().filter(|series| wanted(&series.name)) {
+                let mut sum = CallCounts::default();
+                for (age, counts) in series.recent(slot) {
+                    history[age].0.add(counts);
+                    if age < slots {
+                        sum.add(counts);
+                    }
+                }
+                if sum.calls() > 0 {
+                    listed.push((series.name.clone(), sum));
+                }
+            }
+        }
+        ReportedCounts { series: listed, seconds: length(slots), history }
+    }
+
+    /// The last turns of an actor at the owners of this node, in no order.
+    pub fn last_turns(&self, actor: &ActorKey) -> Vec<ReportedTurn> {
+        let (key, now) = (key_of(actor), clock::both());
+        let memory = self.turns(key);
+        let turns = memory.last(key).map(|turn| ReportedTurn {
+            trace: turn.trace,
+            method: turn.method.as_str().to_owned(),
+            arrived: wall_micros(turn.arrived, now),
+            waited: micros(turn.waited),
+            ran: micros(turn.ran),
+            status: turn.status.map(|status| status.as_u16()),
+        });
+        turns.collect()
+    }
+
+    /// The slow and failed calls that came in at this node, in no order.
+    pub fn notable_calls(&self) -> Vec<ReportedCall> {
+        let (now, mut calls) = (clock::both(), Vec::new());
+        for shard in &self.0.steps {
+            calls.extend(shard.lock().notable(now.0).map(|call| ReportedCall {
+                step: reported(&call.step, now),
+                namespace: call.namespace.clone(),
+                callee: call.callee.clone(),
+            }));
+        }
+        calls
+    }
+
+    /// The steps that this node has of these traces.
+    pub fn steps(&self, traces: &[u128]) -> ReportedSteps {
+        let (now, mut found) = (clock::both(), ReportedSteps::default());
+        for trace in traces {
+            let log = self.log(*trace);
+            let (steps, is_truncated) = log.steps(*trace);
+            found.steps.extend(steps.into_iter().map(|step| reported(step, now)));
+            found.is_truncated |= is_truncated;
+        }
+        found
+    }
+
+    /// Adds `callboard_turn_seconds` to the page.
+    pub fn register(&self, metrics: &Metrics) {
+        let stats = self.clone();
+        metrics.compute(move || vec![stats.turn_seconds()]);
+    }
+
+    fn turn_seconds(&self) -> MetricFamily {
+        let mut methods = BTreeMap::<(String, String), CallCounts>::new();
+        for shard in &self.0.series {
+            for series in shard.lock().series().filter(|series| series.name.kind == CalleeKind::Actor) {
+                methods.entry((series.name.callee.clone(), series.name.method.clone())).or_default().add(&series.total);
+            }
+        }
+        let labels = methods.keys().cloned().map(|(kind, method)| ([("actor_type", kind), ("method", method)], 0.0));
+        let help = "Time from the request for a turn to its answer or its failure.";
+        let mut family = computed_by(MetricType::HISTOGRAM, "callboard_turn_seconds", help, labels);
+        for (metric, counts) in family.mut_metric().iter_mut().zip(methods.values()) {
+            metric.set_histogram(histogram(counts));
+        }
+        family
+    }
+}
+
+fn histogram(counts: &CallCounts) -> Histogram {
+    let bucket = |(bound, calls): (f64, u64)| {
+        let mut bucket = Bucket::default();
+        bucket.set_upper_bound(bound);
+        bucket.set_cumulative_count(calls);
+        bucket
+    };
+    let mut histogram = Histogram::default();
+    histogram.set_sample_count(counts.calls());
+    histogram.set_sample_sum(counts.seconds());
+    histogram.set_bucket(counts.cumulative().map(bucket).collect());
+    histogram
+}
+
+fn reported(step: &CallStep, now: (Instant, Timestamp)) -> ReportedStep {
+    ReportedStep {
+        trace: step.context.trace,
+        span: step.context.span,
+        kind: step.kind,
+        name: step.name.as_str().to_owned(),
+        began: wall_micros(step.began, now),
+        took: micros(step.took),
+        error: step.error.as_deref().map(str::to_owned),
+        link: step.link,
+    }
+}
+
+/// What the wall clock showed at an earlier instant.
+fn wall_micros(at: Instant, (now, wall): (Instant, Timestamp)) -> i64 {
+    wall.as_micros().saturating_sub_unsigned(micros(now.saturating_since(at)))
+}
+
+fn micros(span: Duration) -> u64 {
+    u64::try_from(span.as_micros()).unwrap_or(u64::MAX)
+}
+
+/// Mixes the bits of a trace's id, which a client may have chosen (Knuth's multiplicative hashing).
+fn spread(trace: u128) -> usize {
+    (((trace >> 64) as u64 ^ trace as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40) as usize
+}

@@ -1,0 +1,33 @@
+//! What a node remembers of recent calls: their counts, the last turns of actors, the steps of slow and failed calls.
+//! It needs neither Prometheus nor a collector of traces, and its memory is limited.
+//!
+//! ```text
+//!   watch       the values that measure a call, a wait, a turn or a write         <- the path of a call uses these
+//!   memory      the tables below in shards, each with a lock; what operators read
+//!   waterfall   arranges the steps that all nodes have of one trace
+//!   reports     what a node tells others
+//!   turns       which turns run, and the last ones of each actor
+//!   steps       recent steps, and the traces that are kept
+//!   counts      calls by caller, callee, method and duration
+//! ```
+//!
+//! A call counts once, at the node where it came in. The metric `callboard_turn_seconds` is read from the same counts.
+//! Steps belong to the trace that `traceparent` names, which every request of the API has. They are not
+//! [spans](crate::traces::span): a span exists only if its trace was sampled at its beginning, when it is not known
+//! yet whether the call will be slow. An ordinary call allocates nothing here.
+
+mod counts;
+mod memory;
+mod reports;
+mod steps;
+mod text;
+mod turns;
+mod watch;
+pub mod waterfall;
+
+pub use counts::{CallCounts, CalleeKind, OTHER, SLOT_SECONDS, SLOTS, SeriesName};
+pub use memory::{CallStats, SLOW};
+pub use reports::{ReportedCall, ReportedCounts, ReportedStep, ReportedSteps, ReportedTurn};
+pub use steps::{CallStepKind, StepLink, TraceNotice};
+pub use turns::TURNS_OF_ACTOR;
+pub use watch::{AppWatch, CallWatch, MailboxWatch, StepWatch, method_of, status_of};

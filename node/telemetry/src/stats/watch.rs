@@ -1,0 +1,420 @@
+//! Values that measure one step of a call. A step ends when its value is dropped, so a caller that leaves ends it, too.
+
+use std::borrow::Cow;
+use std::fmt::Display;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use callboard_base::clock;
+use callboard_http::trace_context::{SpanContext, TRACEPARENT};
+use callboard_types::ActorKey;
+use http::{HeaderMap, Response, StatusCode};
+
+use super::counts::{CalleeKind, OTHER, SeriesName, key_of};
+use super::memory::CallStats;
+use super::steps::{CallStep, CallStepKind, StepContext, StepLink};
+use super::text::{ShortText, cut};
+use super::turns::RememberedTurn;
+
+/// The text of an error is cut to this many bytes.
+const ERROR_BYTES: usize = 400;
+/// An actor's type and id are cut, so that the method has room in the name of a step.
+const PART_BYTES: usize = 38;
+
+/// What follows `/actors/{type}/{id}/method/` in the path of a turn.
+fn after_method(path: &str) -> &str {
+    let mut slashes = path.bytes().enumerate().filter(|(_, byte)| *byte == b'/');
+    slashes.nth(4).map_or("", |(at, _)| &path[at + 1..])
+}
+
+/// The same, as the caller has written it.
+fn called(path: &str) -> Cow<'_, str> {
+    percent_encoding::percent_decode_str(after_method(path)).decode_utf8_lossy()
+}
+
+/// The method in the path of a turn, without the name of a reminder or timer.
+pub fn method_of(path: &str) -> &str {
+    without_name(after_method(path))
+}
+
+fn without_name(method: &str) -> &str {
+    match method.split_once('/') {
+        Some((callback @ ("remind" | "timer"), _)) => callback,
+        Some(_) | None => method,
+    }
+}
+
+/// The outcome of a request, as the watches take it.
+///
+/// # Errors
+///
+/// The error of the request.
+pub fn status_of<B, E>(answer: &Result<Response<B>, E>) -> Result<StatusCode, &E> {
+    answer.as_ref().map(Response::status)
+}
+
+/// The beginnings of steps.
+impl CallStats {
+    /// A call of an actor comes in at this node. `caller` is an app id, or empty for a reminder or a timer. `chain` is
+    /// the reentrancy id of the call. If the headers name no trace, they get one that is not recorded.
+    pub fn actor_call<'a>(
+        &self,
+        caller: &'a str,
+        actor: &'a ActorKey,
+        method: &'a str,
+        chain: Option<&str>,
+        headers: &mut HeaderMap,
+    ) -> CallWatch<'a> {
+        let context = context_of(headers).unwrap_or_else(|| {
+            let context = fresh_context();
+            let header = SpanContext { trace: context.trace, span: context.span, is_sampled: false }.to_header();
+            // If there is no room for it, only this node has steps of the call.
+            let _ = headers.try_insert(TRACEPARENT, header);
+            context
+        });
+        let certain = chain.map(key_of).and_then(|key| self.turns(key).running(key));
+        // Other callers of a busy actor are more likely than the actor itself.
+        let guess = || self.guess_cause().filter(|(key, _)| *key != key_of(actor)).map(|(_, turn)| (turn, true));
+        let cause = if caller.is_empty() { None } else { certain.map(|turn| (turn, false)).or_else(guess) };
+        let (namespace, callee, method) = (&*actor.namespace, &*actor.actor_type, without_name(method));
+        CallWatch {
+            name: Some(SeriesName { kind: CalleeKind::Actor, caller, namespace, callee, method }),
+            step: self.begin(CallStepKind::Call, context, name_of(actor, method)),
+            cause,
+            is_known: None,
+        }
+    }
+
+    /// An invocation of `callee` comes in at this node.
+    pub fn invocation<'a>(
+        &self,
+        (namespace, caller): (&'a str, &'a str),
+        callee: &'a str,
+        path: &str,
+        headers: &HeaderMap,
+    ) -> CallWatch<'a> {
+        let context = context_of(headers).unwrap_or_else(fresh_context);
+        CallWatch {
+            name: Some(SeriesName { kind: CalleeKind::App, caller, namespace, callee, method: "" }),
+            step: self.begin(CallStepKind::Invoke, context, name_in_app(callee, path)),
+            cause: self.guess_cause().map(|(_, turn)| (turn, true)),
+            is_known: None,
+        }
+    }
+
+    /// A request for a turn reaches the actor's mailbox. `path` and `headers` are those for the app.
+    pub fn mailbox(&self, actor: &ActorKey, path: &str, headers: &HeaderMap) -> MailboxWatch {
+        let context = context_of(headers).unwrap_or_else(fresh_context);
+        let method = called(path);
+        let wait = self.begin(CallStepKind::Mailbox, context, name_of(actor, &method));
+        let (method, arrived) = (ShortText::of(&[&*method]), wait.step.began);
+        let (waited, ran) = (Duration::ZERO, Duration::ZERO);
+        let turn = RememberedTurn { trace: context.trace, method, arrived, waited, ran, status: None };
+        MailboxWatch { wait, actor: key_of(actor), turn }
+    }
+
+    /// A turn goes to this node's app. `chain` is the reentrancy id that the app gets.
+    pub fn turn(&self, actor: &ActorKey, path: &str, chain: Option<&str>, headers: &HeaderMap) -> AppWatch {
+        let context = context_of(headers).unwrap_or_else(fresh_context);
+        let key = key_of(actor);
+        let outer = self.enter_app(key, context);
+        let chain = chain.map(key_of).map(|chain| (chain, self.turns(chain).begin(chain, context)));
+        AppWatch { step: self.begin(CallStepKind::Turn, context, name_of(actor, &called(path))), key, outer, chain }
+    }
+
+    /// An invocation goes to this node's app.
+    pub fn invoked(&self, app_id: &str, path: &str, headers: &HeaderMap) -> AppWatch {
+        let context = context_of(headers).unwrap_or_else(fresh_context);
+        let outer = self.enter_app(context.span, context);
+        let step = self.begin(CallStepKind::App, context, name_in_app(app_id, path));
+        AppWatch { step, key: context.span, outer, chain: None }
+    }
+
+    /// The app writes an actor's state. `None`: no turn of the actor runs. The write needs no trace context.
+    pub fn write(&self, actor: &ActorKey) -> Option<StepWatch> {
+        let key = key_of(actor);
+        let context = self.turns(key).running(key)?;
+        Some(self.begin(CallStepKind::Write, context, name_of(actor, "")))
+    }
+
+    fn begin(&self, kind: CallStepKind, context: StepContext, name: ShortText<104>) -> StepWatch {
+        self.running(context.trace).fetch_add(1, Ordering::Relaxed);
+        let (began, took) = (clock::monotonic(), Duration::ZERO);
+        let step = CallStep { context, kind, name, began, took, error: None, link: None };
+        StepWatch { stats: self.clone(), step, has_ended: false }
+    }
+}
+
+/// One step.
+#[must_use = "a step ends when it is dropped"]
+pub struct StepWatch {
+    stats: CallStats,
+    step: CallStep,
+    has_ended: bool,
+}
+
+impl StepWatch {
+    /// Ends the step. `error`: why it has failed.
+    pub fn end(mut self, error: Option<impl Display>) {
+        self.finish(error);
+    }
+
+    fn finish(&mut self, error: Option<impl Display>) {
+        self.step.took = clock::monotonic().saturating_since(self.step.began);
+        self.step.error = error.map(|error| cut(&error.to_string(), ERROR_BYTES).into());
+        self.has_ended = true;
+        self.stats.add(self.step.clone());
+    }
+
+    /// An actor fails with any status but 2xx. An app that is invoked fails only with 5xx: other statuses are answers.
+    fn answered(&mut self, outcome: Result<StatusCode, impl Display>) {
+        let is_invoked = matches!(self.step.kind, CallStepKind::Invoke | CallStepKind::App);
+        match outcome {
+            Ok(status) if status.is_success() || (is_invoked && !status.is_server_error()) => self.finish(None::<&str>),
+            Ok(status) => self.finish(Some(format!("the answer has the status {status}"))),
+            Err(error) => self.finish(Some(error)),
+        }
+    }
+
+    fn finish_if_abandoned(&mut self) {
+        if !self.has_ended {
+            self.finish(Some("the caller has stopped waiting"));
+        }
+    }
+}
+
+impl Drop for StepWatch {
+    fn drop(&mut self) {
+        self.finish_if_abandoned();
+        self.stats.running(self.step.context.trace).fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// A whole call, at the node where it came in. It counts when it is dropped.
+#[must_use = "a call ends when it is dropped"]
+pub struct CallWatch<'a> {
+    /// `None`: the call does not count.
+    name: Option<SeriesName<&'a str>>,
+    step: StepWatch,
+    /// The turn that has made the call, and whether that is a guess.
+    cause: Option<(StepContext, bool)>,
+    /// Whether the callee exists. `None`: it does.
+    is_known: Option<&'a (dyn Fn() -> bool + Sync)>,
+}
+
+impl<'a> CallWatch<'a> {
+    /// Calls to callees that do not exist count under [`OTHER`], so that their names leave the room to real ones.
+    /// `is_known` is asked only if the call fails, or if its caller leaves.
+    pub fn named_if(mut self, is_known: &'a (dyn Fn() -> bool + Sync)) -> Self {
+        self.is_known = Some(is_known);
+        self
+    }
+
+    /// Ends the call with the status of its answer, or with the reason why it has none.
+    pub fn end(mut self, outcome: Result<StatusCode, impl Display>) {
+        self.step.answered(outcome);
+    }
+
+    /// The call does not count: a reminder or a timer has not fired after all.
+    pub fn discard(mut self) {
+        self.step.has_ended = true;
+        self.name = None;
+        drop(self);
+    }
+}
+
+impl Drop for CallWatch<'_> {
+    fn drop(&mut self) {
+        self.step.finish_if_abandoned();
+        let Some(name) = self.name else { return };
+        let StepWatch { stats, step, .. } = &self.step;
+        let is_unknown = step.error.is_some() && self.is_known.is_some_and(|is_known| !is_known());
+        stats.count(if is_unknown { SeriesName { callee: OTHER, method: OTHER, ..name } } else { name }, step);
+        // Most SDKs do not pass the trace context on. Then the turn's trace gets a copy of the call.
+        if let Some((turn, is_guess)) = self.cause.filter(|(turn, _)| turn.trace != step.context.trace) {
+            let link = Some(StepLink { trace: step.context.trace, turn: turn.span, is_guess });
+            stats.add(CallStep { context: StepContext { trace: turn.trace, ..step.context }, link, ..step.clone() });
+        }
+    }
+}
+
+/// A request for a turn, at the owner. The actor's last turns have it when it is dropped.
+#[must_use = "a turn ends when it is dropped"]
+pub struct MailboxWatch {
+    wait: StepWatch,
+    actor: u64,
+    turn: RememberedTurn,
+}
+
+impl MailboxWatch {
+    /// The wait is over. `refusal`: why the call gets no turn.
+    pub fn waited(&mut self, refusal: Option<impl Display>) {
+        self.wait.finish(refusal);
+    }
+
+    /// Ends the turn. `status` is that of the app's answer, if there is one.
+    pub fn end(mut self, status: Option<StatusCode>) {
+        self.turn.status = status;
+        drop(self);
+    }
+}
+
+impl Drop for MailboxWatch {
+    fn drop(&mut self) {
+        self.wait.finish_if_abandoned();
+        self.turn.waited = self.wait.step.took;
+        if self.wait.step.error.is_none() {
+            self.turn.ran = clock::monotonic().saturating_since(self.turn.arrived).saturating_sub(self.turn.waited);
+        }
+        self.wait.stats.turns(self.actor).remember(self.actor, self.turn);
+    }
+}
+
+/// A turn or an invocation in this node's app.
+#[must_use = "a step ends when it is dropped"]
+pub struct AppWatch {
+    step: StepWatch,
+    /// Under this key, writes and calls of the app find the step.
+    key: u64,
+    /// The step that they found there before.
+    outer: Option<StepContext>,
+    /// The same two for the reentrancy id.
+    chain: Option<(u64, Option<StepContext>)>,
+}
+
+impl AppWatch {
+    /// Ends the step with the status of the app's answer, or with the reason why there is none.
+    pub fn end(mut self, outcome: Result<StatusCode, impl Display>) {
+        self.step.answered(outcome);
+    }
+}
+
+impl Drop for AppWatch {
+    fn drop(&mut self) {
+        self.step.stats.leave_app(self.key, self.outer);
+        if let Some((chain, outer)) = self.chain {
+            self.step.stats.turns(chain).end(chain, outer);
+        }
+    }
+}
+
+fn context_of(headers: &HeaderMap) -> Option<StepContext> {
+    SpanContext::of(headers).map(|context| StepContext { trace: context.trace, span: context.span })
+}
+
+fn fresh_context() -> StepContext {
+    StepContext { trace: rand::random::<u128>().max(1), span: rand::random::<u64>().max(1) }
+}
+
+fn name_of(actor: &ActorKey, method: &str) -> ShortText<104> {
+    let (dot, method) = (if method.is_empty() { "" } else { "." }, without_name(method));
+    ShortText::of(&[cut(&actor.actor_type, PART_BYTES), "/", cut(&actor.actor_id, PART_BYTES), dot, method])
+}
+
+fn name_in_app(app: &str, path: &str) -> ShortText<104> {
+    ShortText::of(&[app, "/", path.trim_start_matches('/')])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::metrics::Metrics;
+    use crate::metrics::spec::MetricsSpec;
+
+    const PATH: &str = "/actors/Cat/felix/method/purr";
+    const OK: Result<StatusCode, &str> = Ok(StatusCode::OK);
+
+    fn cat(id: &str) -> ActorKey {
+        ActorKey::new("default", "Cat", id)
+    }
+
+    fn kinds(stats: &CallStats, trace: u128) -> Vec<&'static str> {
+        stats.steps(&[trace]).steps.iter().map(|step| step.kind.name()).collect()
+    }
+
+    #[test]
+    fn the_method_of_a_turn_has_no_name_of_a_reminder() {
+        let methods = [("a/method/purr", "purr"), ("method/method/a/b", "a/b"), ("a/method/remind/x", "remind")];
+        for (rest, method) in methods {
+            assert_eq!(method_of(&format!("/actors/Cat/{rest}")), method);
+        }
+    }
+
+    #[tokio::test]
+    async fn each_node_keeps_its_steps_of_a_failed_call_without_a_traceparent() {
+        let ([entrance, owner, host], felix) = ([(); 3].map(|()| CallStats::default()), cat("felix"));
+        let mut headers = HeaderMap::new();
+        let call = entrance.actor_call("shop", &felix, "purr", None, &mut headers);
+        let mut wait = owner.mailbox(&felix, PATH, &headers);
+        wait.waited(None::<&str>);
+        let turn = host.turn(&felix, PATH, None, &headers);
+        host.write(&felix).unwrap().end(None::<&str>);
+        turn.end(OK);
+        assert!(host.write(&felix).is_none());
+        wait.end(Some(StatusCode::OK));
+        call.end(Err::<StatusCode, _>("the answer was lost"));
+
+        let (notices, listed) = (entrance.next_notices().await, entrance.notable_calls());
+        let trace = listed[0].step.trace;
+        assert_eq!((listed[0].step.name.as_str(), notices[0].trace), ("Cat/felix.purr", trace));
+        host.keep(&notices);
+        (0..20_000).for_each(|_| host.turn(&felix, PATH, None, &HeaderMap::new()).end(OK));
+        let all = [&entrance, &owner, &host].map(|node| kinds(node, trace));
+        assert_eq!(all, [vec!["call"], vec!["mailbox"], vec!["write", "turn"]]);
+        assert_eq!(owner.last_turns(&felix)[0].status, Some(200));
+    }
+
+    #[test]
+    fn a_call_without_the_context_is_linked_with_its_turn_by_the_chain_or_by_a_guess() {
+        let (stats, felix, tom) = (CallStats::default(), cat("felix"), cat("tom"));
+        let turn = stats.turn(&felix, PATH, Some("chain"), &HeaderMap::new());
+        let trace = turn.step.step.context.trace;
+        let call = |actor: &ActorKey, chain: Option<&str>| {
+            stats.actor_call("shop", actor, "purr", chain, &mut HeaderMap::new()).end(OK);
+        };
+        call(&tom, None);
+        call(&felix, None);
+        let _second = stats.turn(&tom, PATH, None, &HeaderMap::new());
+        call(&cat("anna"), None);
+        call(&tom, Some("chain"));
+        let guesses: Vec<_> = stats.steps(&[trace]).steps.iter().map(|step| step.link.unwrap().is_guess).collect();
+        assert_eq!(guesses, [true, false]);
+    }
+
+    #[test]
+    fn a_call_counts_once_for_statistics_and_metrics_also_if_its_caller_leaves() {
+        let (stats, felix, metrics) = (CallStats::default(), cat("felix"), Metrics::new("a", &MetricsSpec::default()));
+        stats.register(&metrics);
+        let call = || stats.actor_call("shop", &felix, "purr", None, &mut HeaderMap::new());
+        call().end(OK);
+        drop(call());
+        call().discard();
+        let series = stats.counts(60, |_| true).series;
+        assert_eq!((series.len(), series[0].1.calls(), series[0].1.errors), (1, 2, 1));
+        let line = r#"callboard_turn_seconds_count{actor_type="Cat",method="purr",app_id="a"} 2"#;
+        let page = metrics.render();
+        assert!(page.lines().any(|other| other == line), "{page}");
+    }
+
+    #[test]
+    fn calls_to_unknown_types_leave_the_room_to_real_ones() {
+        let stats = CallStats::default();
+        for number in 0..2_000 {
+            let junk = ActorKey::new("default", format!("Junk{number}"), "a");
+            let call = stats.actor_call("shop", &junk, "go", None, &mut HeaderMap::new()).named_if(&|| false);
+            // The other callers leave.
+            if number < 1_000 {
+                call.end(Err::<StatusCode, _>("no app hosts the type"));
+            }
+        }
+        let felix = cat("felix");
+        let call = || stats.actor_call("shop", &felix, "purr", None, &mut HeaderMap::new());
+        drop(call().named_if(&|| true));
+        call().named_if(&|| false).end(OK);
+        let series = stats.counts(60, |_| true).series;
+        let mut counted: Vec<_> =
+            series.iter().map(|(name, sum)| (&*name.callee, &*name.method, sum.calls())).collect();
+        counted.sort_unstable();
+        assert_eq!(counted, [(OTHER, OTHER, 2_000), ("Cat", "purr", 2)]);
+    }
+}

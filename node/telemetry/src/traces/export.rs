@@ -1,0 +1,339 @@
+//! Exports spans to the collectors. Each has a queue of its own, and a task that sends its spans in batches. So one that
+//! is away does not delay the other.
+//!
+//! Recording a span never waits. If the queue is full, the span is dropped and counted. A batch that the collector does
+//! not accept is sent again a few times, then dropped and counted. The log reports a collector that fails only once.
+//!
+//! The process has one exporter, as it has one log, so that every part of the program can record spans without a
+//! handle.
+
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use callboard_base::clock;
+use callboard_base::tasks::{TaskKind, Tasks};
+use callboard_http::body::Body;
+use callboard_http::client::http1::{Http1Pool, OPEN};
+use callboard_http::client::http2::Http2Pool;
+use callboard_http::client::net::{ServerAddress, TlsTarget};
+use callboard_http::client::{http1, tls};
+use callboard_http::grpc::status::GRPC;
+use callboard_http::grpc::{Code, GrpcStatus, frame};
+use futures_util::future::join_all;
+use http::header::{CONTENT_TYPE, HOST, HeaderValue, TE};
+use http::{HeaderMap, Method, Request, StatusCode, Uri};
+use prometheus::IntCounter;
+use tokio::sync::{mpsc, oneshot};
+
+use super::encoding::{self, TelemetryResource};
+use super::settings::{CollectorFormat, ExportSettings};
+use super::span::SpanRecord;
+use crate::metrics::Metrics;
+
+/// How many spans may wait in the queue.
+const QUEUE: usize = 8_192;
+/// How many spans one message contains at most.
+const BATCH: usize = 1_024;
+/// How long the first span of a batch waits for others.
+const GATHER: Duration = Duration::from_secs(1);
+/// How often a batch is sent, and the pause between two tries.
+const ATTEMPTS: usize = 3;
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// The largest answer of a collector in bytes.
+const ANSWER: u64 = 1 << 20;
+const HEAD: usize = 64 << 10;
+const CONNECTIONS: http1::PoolLimits =
+    http1::PoolLimits { connections: 2, idle: 1, idle_for: Duration::from_secs(30), head: HEAD };
+
+static EXPORTER: OnceLock<SpanExporter> = OnceLock::new();
+
+struct SpanExporter {
+    /// The share of new traces that is recorded, as the bits of an `f64`.
+    rate: AtomicU64,
+    /// One for each collector.
+    queues: Vec<SpanQueue>,
+    sent: IntCounter,
+    /// Spans that did not fit in the queue.
+    dropped: IntCounter,
+    /// Spans that the collector did not accept.
+    refused: IntCounter,
+}
+
+struct SpanQueue {
+    spans: mpsc::Sender<SpanRecord>,
+    flushes: mpsc::Sender<oneshot::Sender<()>>,
+}
+
+/// Whether spans are exported.
+pub fn is_on() -> bool {
+    EXPORTER.get().is_some()
+}
+
+/// Whether a new trace is recorded. The result depends only on the trace's id, so it is always the same for one trace.
+pub fn samples(trace: u128) -> bool {
+    let Some(exporter) = EXPORTER.get() else { return false };
+    let rate = f64::from_bits(exporter.rate.load(Ordering::Relaxed));
+    // An f64 holds 53 bits exactly.
+    ((trace as u64 >> 11) as f64) < rate * (1_u64 << 53) as f64
+}
+
+/// Changes the share of new traces that is recorded.
+pub fn set_rate(rate: f64) {
+    if let Some(exporter) = EXPORTER.get() {
+        exporter.rate.store(rate.to_bits(), Ordering::Relaxed);
+    }
+}
+
+pub(super) fn record(record: SpanRecord) {
+    let Some(exporter) = EXPORTER.get() else { return };
+    let Some((last, others)) = exporter.queues.split_last() else { return };
+    let add = |queue: &SpanQueue, record| {
+        if queue.spans.try_send(record).is_err() {
+            exporter.dropped.inc();
+        }
+    };
+    others.iter().for_each(|queue| add(queue, record.clone()));
+    add(last, record);
+}
+
+/// Starts to record spans, if there is a collector. Fails if the process records them already. The metrics page shows
+/// the counters.
+///
+/// # Errors
+///
+/// A text for the user: the host or the path of a collector is not valid, or the process records spans already.
+pub fn start(collectors: Vec<ExportSettings>, metrics: &Metrics, tasks: &Tasks) -> Result<(), String> {
+    let Some(rate) = collectors.first().map(|settings| settings.rate) else { return Ok(()) };
+    let (mut queues, mut exports) = (Vec::new(), Vec::new());
+    for settings in collectors {
+        let (spans, queue) = mpsc::channel(QUEUE);
+        let (flushes, asked) = mpsc::channel(1);
+        queues.push(SpanQueue { spans, flushes });
+        exports.push(export_spans(queue, asked, SpanCollector::new(settings, tasks)?, tasks.clone()));
+    }
+    let counter = |name, help| metrics.register(IntCounter::new(name, help));
+    let exporter = SpanExporter {
+        rate: AtomicU64::new(rate.to_bits()),
+        queues,
+        sent: counter("callboard_spans_sent_total", "Spans that the collector has taken."),
+        dropped: counter("callboard_spans_dropped_total", "Spans for which the queue had no room."),
+        refused: counter("callboard_spans_refused_total", "Spans that the collector did not take."),
+    };
+    if EXPORTER.set(exporter).is_err() {
+        return Err("spans are exported already".to_owned());
+    }
+    for export in exports {
+        tasks.spawn(TaskKind::Service, "spans", export);
+    }
+    Ok(())
+}
+
+/// Sends the waiting spans before the node stops. Gives up after `within`.
+pub async fn flush(within: Duration) {
+    let Some(exporter) = EXPORTER.get() else { return };
+    let flushed = exporter.queues.iter().map(|queue| async move {
+        let (done, sent) = oneshot::channel();
+        if queue.flushes.send(done).await.is_ok() {
+            let _ = sent.await;
+        }
+    });
+    if tokio::time::timeout(within, join_all(flushed)).await.is_err() {
+        tracing::debug!("the last spans may not have reached the collector");
+    }
+}
+
+/// Sends the queue's spans until the tasks stop.
+async fn export_spans(
+    mut queue: mpsc::Receiver<SpanRecord>,
+    mut asked: mpsc::Receiver<oneshot::Sender<()>>,
+    mut collector: SpanCollector,
+    tasks: Tasks,
+) {
+    let mut batch = Vec::new();
+    loop {
+        let first = tokio::select! {
+            biased;
+            () = tasks.stopping() => return,
+            Some(done) = asked.recv() => Err(done),
+            read = queue.recv_many(&mut batch, BATCH) => Ok(read),
+        };
+        let done = match first {
+            Err(done) => Some(done),
+            Ok(_) => fill_batch(&mut queue, &mut asked, &mut batch).await,
+        };
+        loop {
+            tokio::select! {
+                biased;
+                () = tasks.stopping() => return,
+                () = collector.export(&mut batch) => {}
+            }
+            // A caller of `flush` waits for the whole queue. Collectors refuse messages that are too large.
+            if done.is_none() || queue.is_empty() {
+                break;
+            }
+            while batch.len() < BATCH
+                && let Ok(record) = queue.try_recv()
+            {
+                batch.push(record);
+            }
+        }
+        // The caller of `flush` may have given up.
+        let _ = done.map(|done| done.send(()));
+    }
+}
+
+/// Waits until the batch is full or its time is over. Returns early if `flush` was called.
+async fn fill_batch(
+    queue: &mut mpsc::Receiver<SpanRecord>,
+    asked: &mut mpsc::Receiver<oneshot::Sender<()>>,
+    batch: &mut Vec<SpanRecord>,
+) -> Option<oneshot::Sender<()>> {
+    let over = clock::runtime() + GATHER;
+    while batch.len() < BATCH {
+        let room = BATCH - batch.len();
+        tokio::select! {
+            biased;
+            Some(done) = asked.recv() => return Some(done),
+            () = tokio::time::sleep_until(over) => return None,
+            read = queue.recv_many(batch, room) => if read == 0 { return None },
+        }
+    }
+    None
+}
+
+/// The collector, and how to reach it.
+struct SpanCollector {
+    connection: CollectorConnection,
+    format: CollectorFormat,
+    uri: Uri,
+    headers: HeaderMap,
+    timeout: Duration,
+    resource: TelemetryResource,
+    /// Whether the last batch failed. The log has already reported it.
+    is_away: bool,
+}
+
+enum CollectorConnection {
+    Http1(std::sync::Arc<Http1Pool>),
+    Http2(std::sync::Arc<Http2Pool>),
+}
+
+impl SpanCollector {
+    fn new(settings: ExportSettings, tasks: &Tasks) -> Result<Self, String> {
+        let ExportSettings { format, host, port, path, is_secure, mut headers, timeout, rate: _, resource } = settings;
+        let tls = match is_secure {
+            false => None,
+            true => {
+                let bare = host.trim_start_matches('[').trim_end_matches(']').to_owned();
+                let name = bare.clone().try_into().map_err(|_| format!("{bare:?} is not a host name"))?;
+                let config = if format == CollectorFormat::Grpc { tls::public_http2() } else { tls::public() };
+                Some(TlsTarget { config, name })
+            }
+        };
+        let address = ServerAddress { host, port, tls, timeout, is_external: false };
+        let uri = path.parse().map_err(|_| format!("{path:?} is not a valid path of a collector"))?;
+        let host = HeaderValue::try_from(address.authority()).map_err(|error| error.to_string())?;
+        headers.insert(HOST, host);
+        let kind = match format {
+            CollectorFormat::Grpc => GRPC,
+            CollectorFormat::Http => HeaderValue::from_static("application/x-protobuf"),
+            CollectorFormat::Zipkin => HeaderValue::from_static("application/json"),
+        };
+        headers.insert(CONTENT_TYPE, kind);
+        let connection = match format {
+            CollectorFormat::Grpc => {
+                headers.insert(TE, HeaderValue::from_static("trailers"));
+                CollectorConnection::Http2(
+                    Http2Pool::new(address, HEAD, Duration::MAX, tasks.clone()).map_err(|error| error.to_string())?,
+                )
+            }
+            CollectorFormat::Http | CollectorFormat::Zipkin => {
+                CollectorConnection::Http1(Http1Pool::new(address, CONNECTIONS))
+            }
+        };
+        Ok(Self { connection, format, uri, headers, timeout, resource, is_away: false })
+    }
+
+    /// Sends a batch, and drops it after the last failed try.
+    async fn export(&mut self, batch: &mut Vec<SpanRecord>) {
+        let Some(exporter) = EXPORTER.get() else { return };
+        let (count, body) = (batch.len() as u64, self.encoded(batch));
+        batch.clear();
+        if count == 0 {
+            return;
+        }
+        for tried in 1..=ATTEMPTS {
+            let sent = tokio::time::timeout(self.timeout, self.send_batch(body.clone())).await;
+            let error = match sent {
+                Ok(Ok(())) => {
+                    exporter.sent.inc_by(count);
+                    if std::mem::take(&mut self.is_away) {
+                        tracing::info!(collector = self.name(), "the collector accepts spans again");
+                    }
+                    return;
+                }
+                Ok(Err(error)) => error,
+                Err(_) => "no answer in time".to_owned(),
+            };
+            if !std::mem::replace(&mut self.is_away, true) {
+                tracing::warn!(
+                    collector = self.name(),
+                    why = error,
+                    "the collector does not accept spans; they are dropped and counted until it does"
+                );
+            }
+            if tried < ATTEMPTS {
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+        }
+        exporter.refused.inc_by(count);
+    }
+
+    /// Its host and port.
+    fn name(&self) -> &str {
+        self.headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default()
+    }
+
+    fn encoded(&self, batch: &[SpanRecord]) -> Bytes {
+        match self.format {
+            CollectorFormat::Grpc => frame::put(&encoding::otlp(&self.resource, batch)),
+            CollectorFormat::Http => prost::Message::encode_to_vec(&encoding::otlp(&self.resource, batch)).into(),
+            CollectorFormat::Zipkin => encoding::zipkin(&self.resource, batch).to_string().into(),
+        }
+    }
+
+    async fn send_batch(&self, body: Bytes) -> Result<(), String> {
+        let mut request = Request::new(Body::full(body));
+        (*request.method_mut(), *request.uri_mut()) = (Method::POST, self.uri.clone());
+        *request.headers_mut() = self.headers.clone();
+        match &self.connection {
+            CollectorConnection::Http1(pool) => {
+                let (head, answer) = pool.send(request, OPEN).await.map_err(|error| error.to_string())?.into_parts();
+                // The connection can be used again only if the answer is read to its end.
+                let _ = answer.collect(ANSWER).await;
+                if head.status.is_success() { Ok(()) } else { Err(head.status.to_string()) }
+            }
+            CollectorConnection::Http2(connections) => {
+                let sent = connections.send(request, OPEN).await.map_err(|error| error.to_string())?;
+                let (mut head, answer) = sent.into_parts();
+                if head.status != StatusCode::OK {
+                    return Err(head.status.to_string());
+                }
+                let mut status = GrpcStatus::take(&mut head.headers);
+                let mut body = answer.into_body(());
+                while let Some(frame) = http_body_util::BodyExt::frame(&mut body).await {
+                    let frame = frame.map_err(|error| error.to_string())?;
+                    status =
+                        frame.into_trailers().ok().and_then(|mut trailers| GrpcStatus::take(&mut trailers)).or(status);
+                }
+                match status {
+                    Some(status) if status.code == Code::Ok => Ok(()),
+                    Some(status) => Err(status.message),
+                    None => Err("the answer has no status".to_owned()),
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! A log line that could repeat thousands of times a second. It appears at most every 10 s, with a count of the rest.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use callboard_base::clock;
+
+const EVERY: Duration = Duration::from_secs(10);
+
+/// The state of one such line. It takes no lock, and can be a `static`.
+#[derive(Debug, Default)]
+pub struct RepeatedLine {
+    /// When the line may come again, in microseconds of the monotonic clock.
+    next: AtomicU64,
+    left_out: AtomicU64,
+}
+
+impl RepeatedLine {
+    /// A line that has not appeared yet.
+    pub const fn new() -> Self {
+        Self { next: AtomicU64::new(0), left_out: AtomicU64::new(0) }
+    }
+
+    /// How many lines were left out since the last one. `None`: leave out this one, too.
+    pub fn note(&self) -> Option<u64> {
+        let (now, next) = (clock::monotonic(), self.next.load(Ordering::Relaxed));
+        let comes = now.0 >= next
+            && self
+                .next
+                .compare_exchange(next, now.saturating_add(EVERY).0, Ordering::Relaxed, Ordering::Relaxed)
+                .is_ok();
+        if !comes {
+            self.left_out.fetch_add(1, Ordering::Relaxed);
+        }
+        comes.then(|| self.left_out.swap(0, Ordering::Relaxed))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_line_comes_and_the_next_ones_are_counted() {
+        let line = RepeatedLine::new();
+        assert_eq!([line.note(), line.note(), line.note()], [Some(0), None, None]);
+        line.next.store(0, Ordering::Relaxed);
+        assert_eq!([line.note(), line.note()], [Some(2), None]);
+    }
+}

@@ -1,0 +1,194 @@
+//! Trace spans. A [`Span`] begins when it is created and ends when it is dropped.
+//!
+//! The headers of a request name its trace and its parent span. A new span writes itself into the headers as the
+//! parent, so that later spans are below it, on this node or another. If the trace is not recorded, a span costs only
+//! two checks: whether there is an exporter, and what the header says.
+
+use std::borrow::Cow;
+use std::fmt::Display;
+use std::time::Duration;
+
+use callboard_base::clock;
+use callboard_engine::Instant;
+use callboard_http::trace_context::{SpanContext, TRACEPARENT, TRACESTATE, TraceContext};
+use callboard_types::Timestamp;
+use http::{HeaderMap, StatusCode};
+
+use super::export;
+
+/// A running span. Empty if the trace is not recorded.
+#[derive(Debug)]
+#[must_use = "a span ends when it is dropped"]
+pub struct Span(Option<Box<OpenSpan>>);
+
+#[derive(Debug)]
+struct OpenSpan {
+    record: SpanRecord,
+    began: Instant,
+}
+
+/// A span that has ended.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct SpanRecord {
+    pub context: SpanContext,
+    pub parent: Option<u64>,
+    pub name: String,
+    pub kind: SpanKind,
+    pub begun: Timestamp,
+    pub took: Duration,
+    pub attributes: Vec<(Cow<'static, str>, AttributeValue)>,
+    pub error: Option<String>,
+}
+
+/// Which side of a request the span describes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SpanKind {
+    /// Work inside the node.
+    Internal,
+    /// The node answers a request.
+    Server,
+    /// The node sends a request.
+    Client,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum AttributeValue {
+    Text(String),
+    Number(i64),
+}
+
+impl Span {
+    /// A span that is not recorded.
+    pub const fn none() -> Self {
+        Self(None)
+    }
+
+    /// The span of a request of the API. Its id is already in the trace context. As in Dapr, it is on the client side,
+    /// because the node acts for its app.
+    pub fn request(trace: &TraceContext, name: impl FnOnce() -> String) -> Self {
+        Self::begin(Some(trace.context), trace.parent, SpanKind::Client, name)
+    }
+
+    /// Whether the span will be exported. If not, its setters do nothing.
+    pub const fn is_recorded(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// A span below the one that the headers name. The headers then name the new span.
+    pub fn child(headers: &mut HeaderMap, kind: SpanKind, name: impl FnOnce() -> String) -> Self {
+        Self::below(headers, kind, name, SpanContext::child)
+    }
+
+    /// Like [`child`](Self::child), for the turn of an actor. Its id has a new mark.
+    pub fn turn(headers: &mut HeaderMap, name: impl FnOnce() -> String) -> Self {
+        Self::below(headers, SpanKind::Internal, name, SpanContext::turn)
+    }
+
+    /// Like [`child`](Self::child), for the delivery of an event. Its id has a new mark, because the turn that has
+    /// published the event does not wait for it.
+    pub fn delivery(headers: &mut HeaderMap, name: impl FnOnce() -> String) -> Self {
+        Self::below(headers, SpanKind::Server, name, SpanContext::turn)
+    }
+
+    fn below(
+        headers: &mut HeaderMap,
+        kind: SpanKind,
+        name: impl FnOnce() -> String,
+        derive: fn(SpanContext, u64) -> SpanContext,
+    ) -> Self {
+        if !is_recorded(headers) {
+            return Self(None);
+        }
+        let Some(parent) = SpanContext::of(headers) else { return Self(None) };
+        let context = derive(parent, rand::random());
+        headers.insert(TRACEPARENT, context.to_header());
+        Self::begin(Some(context), Some(parent.span), kind, name)
+    }
+
+    /// The span of a request from outside: below the span that its headers name, or the first one of a new trace. The
+    /// headers then name it.
+    pub fn received(headers: &mut HeaderMap, name: impl FnOnce() -> String) -> Self {
+        match SpanContext::of(headers) {
+            Some(_) => Self::child(headers, SpanKind::Server, name),
+            None => Self::first(headers, SpanKind::Server, name),
+        }
+    }
+
+    /// The first span of a new trace, for work that no request has started. The headers then name it.
+    pub fn root(headers: &mut HeaderMap, name: impl FnOnce() -> String) -> Self {
+        Self::first(headers, SpanKind::Internal, name)
+    }
+
+    fn first(headers: &mut HeaderMap, kind: SpanKind, name: impl FnOnce() -> String) -> Self {
+        if !export::is_on() {
+            return Self(None);
+        }
+        let trace = rand::random::<u128>().max(1);
+        let context = SpanContext { trace, span: rand::random::<u64>().max(1), is_sampled: export::samples(trace) };
+        headers.insert(TRACEPARENT, context.to_header());
+        // It belongs to another trace.
+        headers.remove(TRACESTATE);
+        Self::begin(Some(context), None, kind, name)
+    }
+
+    fn begin(context: Option<SpanContext>, parent: Option<u64>, kind: SpanKind, name: impl FnOnce() -> String) -> Self {
+        let Some(context) = context.filter(|context| context.is_sampled && export::is_on()) else { return Self(None) };
+        let (begun, took, attributes) = (clock::wall(), Duration::ZERO, Vec::new());
+        let record = SpanRecord { context, parent, name: name(), kind, begun, took, attributes, error: None };
+        Self(Some(Box::new(OpenSpan { record, began: clock::monotonic() })))
+    }
+
+    /// Replaces the name, where it is known only after the request has been read.
+    pub fn set_name(&mut self, name: String) {
+        if let Some(open) = &mut self.0 {
+            open.record.name = name;
+        }
+    }
+
+    /// Adds an attribute. `text` is formatted only if the span is recorded.
+    pub fn set_attribute(&mut self, name: impl Into<Cow<'static, str>>, text: impl Display) {
+        if let Some(open) = &mut self.0 {
+            open.record.attributes.push((name.into(), AttributeValue::Text(text.to_string())));
+        }
+    }
+
+    /// Records the HTTP status. A 5xx status marks the span as failed; on the client side, a 4xx status does, too.
+    pub fn set_status(&mut self, status: StatusCode) {
+        let Some(OpenSpan { record, .. }) = self.0.as_deref_mut() else { return };
+        record.attributes.push(("http.response.status_code".into(), AttributeValue::Number(status.as_u16().into())));
+        let is_error = status.is_server_error() || (record.kind == SpanKind::Client && status.is_client_error());
+        if is_error {
+            record.error = Some(status.to_string());
+        }
+    }
+
+    /// Marks the span as failed.
+    pub fn set_error(&mut self, why: &impl Display) {
+        if let Some(open) = &mut self.0 {
+            open.record.error = Some(why.to_string());
+        }
+    }
+
+    /// Records the status or the error.
+    pub fn set_outcome<B, E: Display>(&mut self, outcome: &Result<http::Response<B>, E>) {
+        match outcome {
+            Ok(response) => self.set_status(response.status()),
+            Err(error) => self.set_error(error),
+        }
+    }
+}
+
+/// Whether spans in the trace of these headers are recorded.
+pub fn is_recorded(headers: &HeaderMap) -> bool {
+    export::is_on() && SpanContext::of(headers).is_some_and(|context| context.is_sampled)
+}
+
+impl Drop for Span {
+    fn drop(&mut self) {
+        if let Some(open) = self.0.take() {
+            let OpenSpan { mut record, began } = *open;
+            record.took = clock::monotonic().saturating_since(began);
+            export::record(record);
+        }
+    }
+}
