@@ -1,4 +1,4 @@
-//! The life of a node from top to bottom: its start, and its end in the reverse order.
+//! The life of a node from top to bottom: its start, and its end in the reverse order. `wiring` starts its parts.
 //!
 //! The listeners are bound first. Early connections wait in the kernel's queue until the node's partitions are open.
 //! The node never waits for the app, because some SDKs open the app's port only when the node answers.
@@ -14,7 +14,9 @@ mod registered;
 mod servers;
 mod sources;
 mod stop;
+mod store_node;
 mod telemetry;
+mod wiring;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,12 +29,10 @@ use callboard_base::http::client::egress;
 use callboard_base::tasks::{ShutdownSignal, TaskKind, Tasks};
 use callboard_base::telemetry::export;
 use callboard_cluster::join::JoinMode;
-use callboard_cluster::joined_node::JoinedNode;
-use callboard_cluster::local_node::{LocalNode, ProcessContext};
+use callboard_cluster::local_node::{LocalSetup, ProcessContext};
 use callboard_cluster::shared_store::{self, SharedStore};
 use callboard_cluster::transport::SameProcess;
-use callboard_cluster::{ClusterMember, STORE, founding};
-use callboard_ingress_server::quotas::QuotaCounts;
+use callboard_cluster::{STORE, founding};
 use callboard_network::discovery::RunningNode;
 use callboard_sidecar::config::{Config, NodeRole};
 use callboard_sidecar::os::app_dir::HeldAppDir;
@@ -43,7 +43,9 @@ use ready::{LATE, announce_when_ready, warn_when_late};
 use servers::RunningServers;
 pub(crate) use sources::{read_traces, source};
 use stop::SupervisedApp;
+use store_node::StoreStarter;
 use tokio::sync::{Notify, watch};
+use wiring::WiredNode;
 
 /// The time for the last spans to reach the collector.
 const LAST_SPANS: Duration = Duration::from_secs(1);
@@ -89,22 +91,20 @@ pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u
             () = process.shutdown.graceful.cancelled() => return Ok(0),
         }
     }
-    let shared = join_shared_store(&data, &mut config, &process.nodes)?;
+    let starter = StoreStarter::default();
+    let store_blocks = starter.blocks.subscribe();
+    let shared = join_shared_store(&data, &mut config, &process.nodes, starter)?;
 
     let mode = shared.as_ref().map_or(JoinMode::Own, SharedStore::join_mode);
-    let member = async {
-        let local = LocalNode::open(config, data.path(), Some(entry), peer_listeners, process.clone()).await?;
-        let joined = JoinedNode::join(local, mode).await?;
-        let counts = QuotaCounts::new(joined.links.clone());
-        Ok((ClusterMember::start(joined, StoreHandover::default(), counts.handlers()).await?, counts))
-    };
-    let Some((member, counts)) = unless_stopped(member, shared.as_ref(), &listeners, &process).await? else {
-        return Ok(0);
-    };
+    let dir = data.path().to_owned();
+    let setup = LocalSetup { config, dir, running: Some(entry), listeners: peer_listeners, process: process.clone() };
+    let starting = wiring::start(setup, mode, StoreHandover::default());
+    let started = unless_stopped(starting, shared.as_ref(), &listeners, &process).await?;
+    let Some(WiredNode { member, blocks, counts }) = started else { return Ok(0) };
     // If this node alone holds the shared store, other nodes find it by this entry.
     let single_holder = shared_store::show_single_holder(&member.joined)?;
 
-    let node = Arc::new(NodeContext::new(member, shared, resources, listeners.ports));
+    let node = Arc::new(NodeContext::new(member, blocks, shared, store_blocks, resources, listeners.ports));
     exposure::log(&node.config, &node.ports, exposure::LinkProtection::of(&node.cluster.joined.local.peers));
     let metrics = telemetry::start(&node);
     let servers = RunningServers::start(&node, metrics, counts, listeners)?;
@@ -119,7 +119,8 @@ pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u
     data.drains();
     if let Some(shared) = &node.shared {
         // The apps of other processes still need the store while this process's app ends.
-        shared.hand_over(node.config.shutdown.grace).await;
+        let grace = node.config.shutdown.grace;
+        shared.hand_over(grace, callboard_actors::turns_by(grace)).await;
     }
     let code = stop::drain(&node, &servers, app).await.exit_code(code);
     export::flush(LAST_SPANS).await;
@@ -151,9 +152,10 @@ fn join_shared_store(
     data: &data_dir::HeldDataDir,
     config: &mut Config,
     nodes: &SameProcess,
+    starter: StoreStarter,
 ) -> anyhow::Result<Option<SharedStore>> {
     let Some(folder) = data.shared() else { return Ok(None) };
-    let shared = SharedStore::start(folder, config, nodes, |store| QuotaCounts::new(store.links.clone()).handlers())?;
+    let shared = SharedStore::start(folder, config, nodes, Box::new(starter))?;
     // With a shared store, the node itself stores nothing. It joins the cluster again at each start, so its old data is
     // deleted. It keeps its id, because it has never voted.
     callboard_storage::clear(&data.path().join(STORE)).context("forget the last cluster")?;

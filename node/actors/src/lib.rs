@@ -11,6 +11,9 @@
 //! only modules below it:
 //!
 //! ```text
+//!   actor_gossip       publishes the app's types and this node's partitions, and learns those of other nodes
+//!   peer_requests      the requests of other nodes, each with its handler
+//!   store_handover     keeps actors active when their whole store moves to another process
 //!   runtime            Actors: starts the parts, and has a method for each operation
 //!   drain              lets turns finish and removes the app's actors before the node stops
 //!   timers             runs each tick of a timer as a turn
@@ -34,6 +37,7 @@
 // The future of a request nests router, owner and log, which is deeper than the default allows.
 #![recursion_limit = "256"]
 
+mod actor_gossip;
 mod app_watcher;
 mod app_writes;
 mod call_watch;
@@ -51,13 +55,16 @@ pub mod owner;
 mod owner_cache;
 mod ownership_proof;
 mod partition_owners;
+pub mod peer_requests;
 pub mod protocol;
 mod router;
 mod runtime;
 mod stop_flags;
+pub mod store_handover;
 mod timers;
 mod type_registrar;
 
+pub use actor_gossip::ActorGossip;
 pub use app_writes::WriteSource;
 pub use drain::turns_by;
 pub use error::Error;

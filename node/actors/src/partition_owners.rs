@@ -2,15 +2,22 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use callboard_base::tasks::{TaskKind, Tasks};
+use callboard_engine::actor::drain::DrainCause;
 use callboard_machine::partition::PartitionEffect;
+use callboard_network::node_client::NodeClient;
 use callboard_raft::{ApplyObserver, HeldPartitions, PartitionReplica};
-use callboard_types::PartitionId;
+use callboard_types::{NodeId, PartitionId};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
-use crate::owner::{OwnerContext, OwnerState, PartitionOwner};
+use crate::owner::{HandoverNotice, OwnerContext, OwnerState, PartitionOwner};
+use crate::protocol::convert;
+
+/// The next owner gets the message of a hand-over within this time, or the activations end.
+const HANDOVER_LIMIT: Duration = Duration::from_millis(500);
 
 /// Handle of the owners; clones share them. As the [`ApplyObserver`] of the logs, it passes applied effects to the
 /// owners.
@@ -39,6 +46,26 @@ impl PartitionOwners {
     pub fn waiting_reminders(&self) -> BTreeMap<String, u64> {
         let any = self.by_partition.read().values().next().cloned();
         any.map(|owner| owner.waiting_reminders()).unwrap_or_default()
+    }
+
+    /// Runs [`PartitionOwner::hand_over`], and sends its notice to the node `to`. Without a replica, only `transfer` runs.
+    pub async fn hand_over<R>(
+        &self,
+        partition: PartitionId,
+        to: NodeId,
+        cause: DrainCause,
+        links: &Arc<dyn NodeClient>,
+        transfer: impl Future<Output = R>,
+    ) -> R {
+        let Some(owner) = self.get(partition) else { return transfer.await };
+        let announce = async |handed: &HandoverNotice| {
+            let message = convert::encode_handover(partition, handed);
+            let told = links.ask(to, &message, HANDOVER_LIMIT).await;
+            if let Err(error) = told {
+                tracing::info!(%partition, %error, "the next owner does not know of the hand-over: activations end");
+            }
+        };
+        owner.hand_over(cause, announce, transfer).await
     }
 
     /// Drops all owners, so that the store can close.

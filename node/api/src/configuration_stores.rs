@@ -1,9 +1,10 @@
 //! Which configuration stores the apps of the cluster have. Each node knows only those of its own resource files.
 
-use callboard_network::questions::{NodeQuestion, QuestionHandlers};
-use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 
-use crate::joined_node::JoinedNode;
+use callboard_network::questions::{NodeQuestion, QuestionHandlers};
+use callboard_sidecar::policy::resources::LiveResources;
+use serde::{Deserialize, Serialize};
 
 /// How many stores one node names.
 const MAX_STORES: usize = 100;
@@ -28,9 +29,8 @@ pub struct DefinedStore {
     pub is_encrypted: bool,
 }
 
-/// Adds the answer of this node.
-pub(crate) fn answer(handlers: QuestionHandlers, joined: &JoinedNode) -> QuestionHandlers {
-    let (resources, namespace) = (joined.local.process.resources.clone(), joined.local.config.namespace.clone());
+/// Adds the answer of this node. `namespace` is that of its app.
+pub fn answer(handlers: QuestionHandlers, resources: Arc<LiveResources>, namespace: String) -> QuestionHandlers {
     handlers.on(move |_: DefinedStoresQuestion| -> Vec<DefinedStore> {
         let mut defined = Vec::new();
         for store in resources.now().configurations.iter().take(MAX_STORES) {

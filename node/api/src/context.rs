@@ -1,9 +1,11 @@
 //! The parts of the node that API handlers use. Created once when the node starts.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use callboard_actors::Actors;
+use callboard_backup::capture::ClusterSource;
+use callboard_backup::continuous_backup::ContinuousBackup;
 use callboard_base::metrics::components::ComponentCalls;
 use callboard_base::metrics::publishes::PublishCounts;
 use callboard_base::tasks::{ShutdownSignal, Tasks};
@@ -11,7 +13,9 @@ use callboard_bindings::OutputBindings;
 use callboard_cluster::ClusterMember;
 use callboard_cluster::shared_store::SharedStore;
 use callboard_ingress_server::Ingress;
+use callboard_pubsub_server::broker::Broker;
 use callboard_pubsub_server::subscriber::Subscriber;
+use callboard_registry_server::ServiceRegistry;
 use callboard_sidecar::app::AppChannel;
 use callboard_sidecar::config::Config;
 use callboard_sidecar::os::listeners::BoundPorts;
@@ -22,20 +26,49 @@ use tokio::sync::watch;
 use super::http::console::LoginTickets;
 use super::operations::configuration::ConfigurationSubscriptions;
 
+/// The building blocks that run on every node, also on that of the shared store.
+pub struct BuildingBlocks {
+    /// The connection to the node's app. A node without an app has one, too.
+    pub app: AppChannel,
+    /// The router of actor calls, state, reminders and timers.
+    pub actors: Actors,
+    /// Publishes events, and delivers those of the partitions that this node owns.
+    pub broker: Broker,
+    /// The subscriptions of the node's app to topics.
+    pub subscriber: Subscriber,
+    /// This node's part of the service registry.
+    pub registry: Arc<ServiceRegistry>,
+    /// `None`: the node has no `--backup-to`.
+    pub backup: Option<ContinuousBackup>,
+    /// Reads the whole cluster for a backup.
+    pub backup_source: ClusterSource,
+}
+
 /// A node that is a member of its cluster. All handlers and the node's own tasks share one.
 pub struct NodeContext {
     /// The settings from flags and environment. They do not change while the node runs.
     pub config: Arc<Config>,
+    app: AppChannel,
     /// The router of actor calls, state, reminders and timers.
     pub actors: Actors,
+    /// Publishes events, and delivers those of the partitions that this node owns.
+    pub broker: Broker,
     /// The subscriptions of the node's app to topics.
     pub subscriber: Subscriber,
-    /// The node in its cluster, with everything that its start has opened.
+    /// This node's part of the service registry.
+    pub registry: Arc<ServiceRegistry>,
+    /// `None`: the node has no `--backup-to`.
+    pub backup: Option<ContinuousBackup>,
+    /// Reads the whole cluster for a backup.
+    pub backup_source: ClusterSource,
+    /// The node in its cluster: its store, its links, membership and placement.
     pub cluster: ClusterMember,
     /// The ports that the node has bound. They may differ from the preferred ones in `config`.
     pub ports: BoundPorts,
     /// The store that the node shares with others on this machine. `None`: it has its own store.
     pub shared: Option<SharedStore>,
+    /// The building blocks of the shared store's node. They live while this process holds the store.
+    pub(crate) store_blocks: watch::Receiver<Weak<BuildingBlocks>>,
     /// Components, policies and the Configuration. They change when their files do.
     pub resources: Arc<LiveResources>,
     /// The pairs that callers have added to the node's metadata.
@@ -60,37 +93,44 @@ impl NodeContext {
     /// Begins in [`NodePhase::Starting`], without an ingress.
     pub fn new(
         cluster: ClusterMember,
+        blocks: BuildingBlocks,
         shared: Option<SharedStore>,
+        store_blocks: watch::Receiver<Weak<BuildingBlocks>>,
         resources: Arc<LiveResources>,
         ports: BoundPorts,
     ) -> Self {
-        let (config, actors) = (cluster.joined.local.config.clone(), cluster.actors.clone());
-        let (extended, phase) = (RwLock::default(), watch::Sender::new(NodePhase::Starting));
-        let (subscriptions, ingress) = (ConfigurationSubscriptions::default(), OnceLock::new());
+        let BuildingBlocks { app, actors, broker, subscriber, registry, backup, backup_source } = blocks;
+        let config = cluster.joined.local.config.clone();
         let components = ComponentCalls::new(&config.metrics, &config.namespace);
         let publishes = PublishCounts::new(&config.metrics, &config.namespace);
         Self {
             config,
+            app,
             actors,
-            subscriber: cluster.subscriber.clone(),
+            broker,
+            subscriber,
+            registry,
+            backup,
+            backup_source,
             cluster,
             ports,
             shared,
+            store_blocks,
             resources,
-            extended,
-            phase,
-            subscriptions,
+            extended: RwLock::default(),
+            phase: watch::Sender::new(NodePhase::Starting),
+            subscriptions: ConfigurationSubscriptions::default(),
             components,
             publishes,
             login_tickets: LoginTickets::default(),
             bindings: OnceLock::new(),
-            ingress,
+            ingress: OnceLock::new(),
         }
     }
 
     /// The connection to the user's app. A node without an app has one, too.
     pub fn app(&self) -> &AppChannel {
-        &self.cluster.app
+        &self.app
     }
 
     /// Spawns tasks that the node waits for when it stops.

@@ -9,6 +9,7 @@
 //! rights       who may use a route, by its token
 //! operations   checks, calls and Dapr's errors, the same for both
 //! large_requests  handlers of large bodies begin in the compute pool
+//! statistics, configuration_stores  what the cluster API asks all nodes, and their answers
 //! context      the parts of the node that the operations use
 //! ```
 //!
@@ -20,6 +21,7 @@
 #![recursion_limit = "256"]
 
 mod admission;
+pub mod configuration_stores;
 mod context;
 mod filtered_scan;
 #[doc(hidden)]
@@ -31,9 +33,10 @@ pub mod node_metrics;
 mod operations;
 mod rights;
 pub mod startup_responder;
+pub mod statistics;
 
 pub use self::admission::RequestAdmission;
-pub use self::context::{NodeContext, NodePhase};
+pub use self::context::{BuildingBlocks, NodeContext, NodePhase};
 pub use self::grpc::GrpcApi;
 pub use self::http::actors::actor_caller;
 pub use self::http::registry::RegistryApi;

@@ -52,10 +52,12 @@ pub fn register(metrics: &Metrics, node: &Arc<NodeContext>) {
 /// Metrics of the shared store and its actors while this process has it open, else of the node's own store.
 fn store_and_actors(node: &NodeContext) -> Vec<MetricFamily> {
     let store = node.shared.as_ref().and_then(SharedStore::node);
-    let (groups, owners) = match &store {
-        Some(store) => (store.member.joined.groups(), store.member.joined.owners()),
-        None => (node.cluster.joined.groups(), node.cluster.joined.owners()),
+    let store_blocks = node.store_blocks.borrow().upgrade();
+    let (member, owners, broker) = match store.as_ref().zip(store_blocks.as_ref()) {
+        Some((store, blocks)) => (&store.member, blocks.actors.owners(), &blocks.broker),
+        None => (&node.cluster, node.actors.owners(), &node.broker),
     };
+    let groups = member.joined.groups();
     let log = groups.writer_stats();
     let log = [
         ("callboard_log_syncs_total", "Commits that the log has synced to disk.", log.syncs),
@@ -97,8 +99,7 @@ fn store_and_actors(node: &NodeContext) -> Vec<MetricFamily> {
         by_type("dapr_runtime_actor_pending_actor_calls", "Calls that wait for a turn at this node.", waiting),
         by_type("dapr_runtime_actor_timers", "Timers of the actors in this node's app.", node.actors.timers()),
     ];
-    let member = store.as_ref().map_or(&node.cluster, |store| &store.member);
-    let (replicas, topics) = (replicas(&groups.statuses(), owners), topics(&member.broker));
+    let (replicas, topics) = (replicas(&groups.statuses(), owners), topics(broker));
     [log.into(), gauges.into(), by_type.into(), replicas, health(member), backup(node), topics].concat()
 }
 
@@ -144,7 +145,7 @@ fn topics(broker: &Broker) -> Vec<MetricFamily> {
 /// A node without `--backup-to` has no sample.
 fn backup(node: &NodeContext) -> Vec<MetricFamily> {
     let help = "Age of the last good backup. Until the node knows one, the time since its start.";
-    let age = node.cluster.backup.as_ref().map(|backup| ([], backup.age().as_secs_f64()));
+    let age = node.backup.as_ref().map(|backup| ([], backup.age().as_secs_f64()));
     vec![computed_by(GAUGE, "callboard_backup_age_seconds", help, age)]
 }
 
@@ -237,7 +238,7 @@ fn resources(node: &NodeContext) -> Vec<MetricFamily> {
 
 /// Sizes of the whole service registry. The metrics have the names of ServiceComb's service center.
 fn registry(node: &NodeContext) -> Vec<MetricFamily> {
-    let rows = node.cluster.registry.rows();
+    let rows = node.registry.rows();
     let of_table = |name: &str, help: &str, table| {
         let counts = rows.count_by_domain(table).into_iter();
         computed_by(GAUGE, name, help, counts.map(|(domain, count)| ([("domain", domain)], count as f64)))

@@ -3,17 +3,16 @@
 //! Only the node where a call came in knows that it was slow or has failed. The others would soon forget their steps of
 //! it, so that node tells them which traces to keep. It sends nothing while all calls are fast and succeed.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::stats::{
     CallStats, CalleeKind, ReportedCall, ReportedCounts, ReportedSteps, ReportedTurn, TraceNotice,
 };
+use callboard_base::tasks::Tasks;
+use callboard_network::meta::MetaClient;
 use callboard_network::questions::{NodeQuestion, NodeQuestions, QuestionHandlers};
 use callboard_types::ActorKey;
 use serde::{Deserialize, Serialize};
-
-use crate::joined_node::JoinedNode;
 
 /// The pause between two notices, for each node that gets them. So a node sends 50 messages a second at most.
 const PAUSE_FOR_NODE: Duration = Duration::from_millis(20);
@@ -105,7 +104,7 @@ impl NodeQuestion for KeepQuestion {
 }
 
 /// Adds the answers of this node.
-pub(crate) fn answer(handlers: QuestionHandlers, stats: &CallStats) -> QuestionHandlers {
+pub fn answer(handlers: QuestionHandlers, stats: &CallStats) -> QuestionHandlers {
     let [counted, turns, notable, steps, kept] = [(); 5].map(|()| stats.clone());
     handlers
         .on(move |CountsQuestion { filter, seconds }: CountsQuestion| {
@@ -131,11 +130,11 @@ pub(crate) fn answer(handlers: QuestionHandlers, stats: &CallStats) -> QuestionH
 }
 
 /// Tells all nodes which traces to keep, until the tasks stop.
-pub(crate) async fn announce(stats: CallStats, questions: NodeQuestions, joined: Arc<JoinedNode>) {
+pub async fn announce(stats: CallStats, questions: NodeQuestions, meta: MetaClient, tasks: Tasks) {
     let announcing = async {
         loop {
             let question = KeepQuestion { notices: stats.next_notices().await };
-            let nodes = joined.meta.state().nodes.len().max(1);
+            let nodes = meta.state().nodes.len().max(1);
             if nodes <= NOTIFIED_NODES {
                 questions.ask_all(&question).await;
                 tokio::time::sleep(PAUSE_FOR_NODE * nodes as u32).await;
@@ -144,7 +143,7 @@ pub(crate) async fn announce(stats: CallStats, questions: NodeQuestions, joined:
     };
     tokio::select! {
         biased;
-        () = joined.tasks().stopping() => {}
+        () = tasks.stopping() => {}
         () = announcing => {}
     }
 }

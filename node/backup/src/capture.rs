@@ -13,7 +13,6 @@ use std::time::Duration;
 use async_trait::async_trait;
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
-use callboard_backup::source::{BackupSource, BasePage, BaseScan, ChangePage, ChangeRange, ClusterCut, SourceError};
 use callboard_base::clock;
 use callboard_engine::cluster::view::{ClusterView, NodePresence};
 use callboard_machine::cut::{LeaderMark, cut_ends};
@@ -28,8 +27,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::joined_node::JoinedNode;
-use crate::restore_watch::led_holds;
+use crate::source::{BackupSource, BasePage, BaseScan, ChangePage, ChangeRange, ClusterCut, SourceError};
 
 /// How long nodes keep their changes after a cut. A driver that fails is replaced within this time.
 const CAPTURE_LEASE: Duration = Duration::from_secs(120);
@@ -121,9 +119,14 @@ impl BackupSource for ClusterSource {
 }
 
 impl ClusterSource {
-    pub(crate) fn new(joined: &JoinedNode, view: watch::Receiver<Arc<ClusterView>>) -> Self {
-        let generation = joined.local.peers.identity().recovery_generation;
-        Self { links: joined.links.clone(), meta: joined.meta.watch(), view, generation, leaders: Arc::default() }
+    /// `generation` is the recovery generation with which this node has started. `links` must reach this node, too.
+    pub fn new(
+        links: Arc<dyn NodeClient>,
+        meta: watch::Receiver<Arc<MetaState>>,
+        view: watch::Receiver<Arc<ClusterView>>,
+        generation: u64,
+    ) -> Self {
+        Self { links, meta, view, generation, leaders: Arc::default() }
     }
 
     /// One attempt of a cut. `None`: it is void.
@@ -282,14 +285,14 @@ fn decode_mark(mark: &wire::CutMark) -> (PartitionId, LeaderMark) {
 }
 
 /// Adds the requests that the [`ClusterSource`] of any node sends to the replicas of this one.
-pub(crate) fn serve(handlers: PeerHandlers, groups: &Groups) -> PeerHandlers {
+pub fn serve(handlers: PeerHandlers, groups: &Groups) -> PeerHandlers {
     handlers.serve(groups, answer_step).serve(groups, answer_scan).serve(groups, answer_changes)
 }
 
 async fn answer_step(groups: Groups, step: wire::CutStep) -> Result<wire::CutMarks, PeerFailure> {
     let limit = Duration::from_millis(step.limit_ms.into());
     // This is read first: the restore may end as soon as the cut is released.
-    let is_restoring = led_holds(&groups).iter().any(|hold| hold.scope == HoldScope::Whole);
+    let is_restoring = groups.led_holds().iter().any(|hold| hold.scope == HoldScope::Whole);
     let marks = match step.phase() {
         wire::CutPhase::Prepare => groups.prepare_cut(limit).await,
         wire::CutPhase::Hold if groups.hold_for_cut(step.cut, limit) => Vec::new(),

@@ -14,19 +14,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use callboard_backup::driver::{self, DriverProgress};
-use callboard_backup::source::BackupSource;
-use callboard_backup::{BackupKey, BackupStore, BackupUrl};
 use callboard_base::clock;
 use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
+use callboard_base::tasks::Tasks;
 use callboard_engine::Instant;
 use callboard_network::questions::{NodeQuestion, NodeQuestions, QuestionHandlers};
 use callboard_sidecar::config::BackupConfig;
-use callboard_types::{NodeId, Timestamp};
+use callboard_types::{ClusterId, NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
-use crate::joined_node::JoinedNode;
+use crate::driver::{self, DriverProgress};
+use crate::source::BackupSource;
+use crate::{BackupKey, BackupStore, BackupUrl};
 
 /// How often a node asks the one that runs the driver.
 const ASK_DRIVER: Duration = Duration::from_secs(1);
@@ -111,7 +111,7 @@ impl ContinuousBackup {
     /// # Errors
     ///
     /// The URL or the key is wrong.
-    pub fn open(config: &BackupConfig) -> Result<Self, callboard_backup::Error> {
+    pub fn open(config: &BackupConfig) -> Result<Self, crate::Error> {
         let key = BackupKey::load(config.key_file.as_deref(), |_: &str| config.key.clone())?;
         Ok(Self(Arc::new(BackupDuty {
             store: BackupStore::open(&BackupUrl::parse(&config.url)?, key)?,
@@ -125,7 +125,11 @@ impl ContinuousBackup {
     }
 
     /// See [`BackupStore::prepare_folder`].
-    pub(crate) fn prepare_folder(&self) -> Result<(), callboard_backup::Error> {
+    ///
+    /// # Errors
+    ///
+    /// The folder cannot be used.
+    pub fn prepare_folder(&self) -> Result<(), crate::Error> {
         self.0.store.prepare_folder()
     }
 
@@ -145,7 +149,7 @@ impl ContinuousBackup {
     }
 
     /// Brings the node's list up to date.
-    pub(crate) fn list_problems(&self, problems: &NodeProblems) {
+    pub fn list_problems(&self, problems: &NodeProblems) {
         let report = self.report();
         problems.set(ProblemKind::BackupFailing, failure(&report));
         // Only the driver asks the others regularly.
@@ -170,13 +174,18 @@ impl ContinuousBackup {
     }
 
     /// Runs the driver, or follows the node that does, until the tasks stop.
-    pub(crate) async fn run(self, joined: Arc<JoinedNode>, questions: NodeQuestions, source: impl BackupSource) {
+    pub async fn run(
+        self,
+        me: NodeId,
+        cluster: ClusterId,
+        questions: NodeQuestions,
+        source: impl BackupSource,
+        tasks: Tasks,
+    ) {
         if !self.0.store.is_encrypted() {
             tracing::warn!("backups are not encrypted, so secrets are left out of them: give --backup-key-file");
         }
-        let me = joined.node();
-        // A member always knows its cluster.
-        let cluster = joined.cluster().map(|id| id.to_string()).unwrap_or_default();
+        let cluster = cluster.to_string();
         let roles = async {
             loop {
                 let drives = match self.role(me, &questions).await {
@@ -184,13 +193,13 @@ impl ContinuousBackup {
                     BackupRole::Follow(node) => self.follow(node, &questions).await,
                 };
                 if drives {
-                    self.drive(me, &questions, &source, &cluster, joined.tasks().problems()).await;
+                    self.drive(me, &questions, &source, &cluster, tasks.problems()).await;
                 }
             }
         };
         tokio::select! {
             biased;
-            () = joined.tasks().stopping() => {}
+            () = tasks.stopping() => {}
             () = roles => {}
         }
     }
@@ -294,7 +303,7 @@ fn chosen(reports: &BTreeMap<NodeId, BackupReport>) -> Option<NodeId> {
 }
 
 /// Adds the answer of this node.
-pub(crate) fn answer(handlers: QuestionHandlers, backup: Option<ContinuousBackup>) -> QuestionHandlers {
+pub fn answer(handlers: QuestionHandlers, backup: Option<ContinuousBackup>) -> QuestionHandlers {
     handlers.on(move |_: BackupQuestion| backup.as_ref().map(ContinuousBackup::report))
 }
 

@@ -4,6 +4,8 @@
 //! each *cut* that has a manifest, and at the moments in between. `deploy/docs/backup-format.md` has the format.
 //!
 //! ```text
+//!   continuous_backup  which node runs the driver for `--backup-to`, and how old its backups are
+//!   capture    a running cluster as a source
 //!   source     what a cluster offers: cuts, pages of rows, changes
 //!   driver     takes them from a source, and gives them to writers
 //!   record     rows and changes; `lines` is their JSON
@@ -16,9 +18,11 @@
 //!   fold       base and changes -> the rows of one moment (`sort`)
 //! ```
 //!
-//! This crate knows neither partitions nor nodes.
+//! Only the first two know partitions and nodes.
 
+pub mod capture;
 mod catalog;
+pub mod continuous_backup;
 pub mod driver;
 mod error;
 mod fold;

@@ -22,12 +22,12 @@ use callboard_network::discovery::LocalNodes;
 use callboard_network::meta::MetaClient;
 use callboard_network::peer::{NodeLinks, PeerFailure, PeerHandlers};
 use callboard_proto::calls as wire;
+use callboard_sidecar::os::small_files::{read_line, write_line};
 use callboard_types::{ClusterId, NodeId};
 use futures_util::{StreamExt, stream};
 use tokio::sync::Mutex;
 
 use crate::address::resolved;
-use crate::disk::{read_line, write_line};
 
 /// The file of the node's promise, in its data directory.
 const FILE: &str = "forming";

@@ -10,7 +10,6 @@ use std::time::Duration;
 use callboard_base::clock::{self, OwnClock};
 use callboard_base::problems::{Problem, ProblemKind};
 use callboard_engine::cluster::clocks::{ClockSetBack, ClockSetForward, DOUBT};
-use futures_util::future::join_all;
 
 use crate::clock_offsets::{clocks_off, describe_offset};
 use crate::joined_node::JoinedNode;
@@ -38,7 +37,7 @@ pub async fn follow(own: OwnClock, joined: Arc<JoinedNode>, leadership: GroupLea
                     describe_offset(by)
                 );
                 // A reminder that is due by this clock may not be due yet.
-                joined.owners().serving().iter().for_each(|state| state.stop_firing());
+                joined.owners().stop_firing();
                 // Other nodes take over what they can. The verdict then ends the ownership of the rest.
                 let _ = tokio::time::timeout(HAND_OVER, leadership.leave_all()).await;
                 own.set_off(by);
@@ -58,8 +57,7 @@ pub async fn follow(own: OwnClock, joined: Arc<JoinedNode>, leadership: GroupLea
                 }
                 // If only this clock was set back, it is found off meanwhile.
                 if clock::monotonic().saturating_since(told_at) >= DOUBT {
-                    let owners = joined.owners().all();
-                    join_all(owners.iter().map(|owner| owner.lower_log_clock())).await;
+                    joined.owners().lower_log_clocks().await;
                 }
             }
             (None, _) => {

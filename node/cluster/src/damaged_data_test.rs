@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use callboard_actors::protocol::report::{GroupReport, StatusReport};
 use callboard_raft::{ReplicaRole, StartError};
 use callboard_storage::Error;
 use callboard_types::{ClusterId, GroupId, NodeId, ReplicaId};
@@ -12,6 +11,7 @@ use super::place::{DAMAGED, LEFT, kept_stores, may_reset, read_place, write_plac
 use super::redundancy::have_applied;
 use super::*;
 use crate::disk::STORE;
+use crate::status_report::{GroupReport, StatusReport};
 
 #[test]
 fn the_type_of_an_error_says_whether_data_is_damaged() {

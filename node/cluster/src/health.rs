@@ -11,7 +11,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use callboard_actors::protocol::report::{GroupReport, ReplicaReport, StatusReport};
 use callboard_engine::cluster::view::{ClusterView, NodePresence};
 use callboard_machine::meta::{MetaState, PartitionRecord};
 use callboard_network::peer::LinkRoute;
@@ -19,6 +18,7 @@ use callboard_raft::GroupStatus;
 use callboard_types::{GroupId, NodeId, ReplicaId};
 
 use crate::meta_records::is_replaced;
+use crate::status_report::{GroupReport, ReplicaReport, StatusReport};
 
 /// A disk is slow, or hangs, if a sync takes this long.
 pub const SLOW_SYNC: Duration = Duration::from_secs(1);

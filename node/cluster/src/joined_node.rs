@@ -5,9 +5,9 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Context;
-use callboard_actors::PartitionOwners;
 use callboard_base::tasks::Tasks;
 use callboard_machine::meta::{MetaState, NodeRecord, StoredRole};
 use callboard_network::discovery::{LocalEntry, LocalNodes};
@@ -23,7 +23,8 @@ use crate::bootstrap::ClusterBootstrap;
 use crate::join::{self, ClusterJoin, JoinMode};
 use crate::keyring::KeySource;
 use crate::local_node::{LocalNode, ProcessContext};
-use crate::meta_records::{check_settings, cluster_settings, node_record};
+use crate::meta_records::{HOST_LEASE_MS, MAX_CLOCK_OFFSET_MS, check_settings, cluster_settings, node_record};
+use crate::owners::LocalOwners;
 use crate::transport::PeerLinks;
 use crate::{copied_data, damaged_data};
 
@@ -38,7 +39,7 @@ pub struct JoinedNode {
     /// Where others reach it.
     pub(crate) address: AdvertisedAddress,
     /// Where it finds the other nodes of this machine. `None` with `--standalone`.
-    pub(crate) neighbours: Option<LocalNodes>,
+    pub neighbours: Option<LocalNodes>,
     /// What the other nodes of this machine see of this one.
     pub(crate) entry: LocalEntry,
     /// The handlers that answered other nodes while this one had no cluster.
@@ -133,13 +134,30 @@ impl JoinedNode {
     }
 
     /// The partitions of this node, each with its owner.
-    pub fn owners(&self) -> &PartitionOwners {
+    pub(crate) fn owners(&self) -> &Arc<dyn LocalOwners> {
         &self.local.store.owners
     }
 
     /// Spawns tasks that end before the node's store closes.
     pub fn tasks(&self) -> &Tasks {
         &self.local.process.tasks
+    }
+
+    /// The IP address at which other nodes reach this one.
+    pub fn advertised_ip(&self) -> IpAddr {
+        self.address.gossip.ip()
+    }
+
+    /// How far the wall clocks of the cluster's nodes may differ.
+    pub fn max_clock_offset(&self) -> Duration {
+        let state = self.groups().meta().state();
+        Duration::from_millis(state.settings.as_ref().map_or(MAX_CLOCK_OFFSET_MS, |all| all.max_clock_offset_ms))
+    }
+
+    /// How long a host's lease lasts in this cluster.
+    pub fn host_lease(&self) -> Duration {
+        let state = self.groups().meta().state();
+        Duration::from_millis(state.settings.as_ref().map_or(HOST_LEASE_MS, |all| all.host_lease_ms))
     }
 
     /// The id that the cluster got when it was made.

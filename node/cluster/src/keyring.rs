@@ -38,6 +38,7 @@ use callboard_network::mtls::{SecuredLinks, SpiffeId, TlsMaterial, token};
 use callboard_network::peer::NodeLinks;
 use callboard_proto::calls::BootstrapMessage;
 use callboard_sidecar::config::{Config, MtlsConfig};
+use callboard_sidecar::os::small_files::write_secret;
 use callboard_sidecar::policy::resources;
 use callboard_types::{ClusterId, NodeId, Timestamp};
 use futures_util::future::join_all;
@@ -45,7 +46,6 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::address::{MemberScope, is_of_machine};
-use crate::disk::write_secret;
 
 /// The file of the join token, in the data directory.
 pub const TOKEN: &str = "join-token";

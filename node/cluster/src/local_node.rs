@@ -1,20 +1,19 @@
 //! The first phase of a node's start: what it opens by itself, before it knows its cluster.
 //!
 //! The node's id, its store and what earlier recoveries have left lie in the data directory. An open store blocks that
-//! directory, so the later phases close it when they fail (`JoinedNode::join`, `ClusterMember::start`).
+//! directory, so the later phases close it when they fail (`JoinedNode::join`, `StartingMember::start`).
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context;
-use callboard_actors::host::{FolderAge, LeftActors};
 use callboard_base::clock;
 use callboard_base::tasks::{ShutdownSignal, Tasks};
-use callboard_engine::actor::fence::FenceLimits;
 use callboard_machine::meta::{OperatorSecret, PROTOCOL_1};
 use callboard_network::discovery::{LocalEntry, LocalNodes, LocalRegistration, RunningNode, this_place};
 use callboard_network::peer::{AddressDirectory, NodeIdentity, NodeLinks, PeerConfig};
 use callboard_sidecar::config::{Config, PortPurpose};
+use callboard_sidecar::os::app_dir::FolderAge;
 use callboard_sidecar::os::listeners::PeerListeners;
 use callboard_sidecar::os::port_holder;
 use callboard_sidecar::policy::resources::LiveResources;
@@ -23,6 +22,7 @@ use parking_lot::Mutex;
 use crate::damaged_data::{self, FormerPlace};
 use crate::disk::node_id;
 use crate::keyring::Keyring;
+use crate::owners::LocalOwners;
 use crate::recovery::RecoveryMarks;
 use crate::store::{OpenedStore, open_store};
 use crate::transport::SameProcess;
@@ -43,6 +43,20 @@ pub struct ProcessContext {
     pub resources: Arc<LiveResources>,
     /// Where the node notes what it has given to its app. `None`: in its data directory.
     pub app_dir: Option<PathBuf>,
+}
+
+/// What a node starts with.
+pub struct LocalSetup {
+    /// Its settings.
+    pub config: Config,
+    /// Its data directory. The process has the lock.
+    pub dir: PathBuf,
+    /// What commands need to know. `None`: they do not find the node.
+    pub running: Option<RunningNode>,
+    /// Its port for other nodes.
+    pub listeners: PeerListeners,
+    /// What it shares with the rest of its process.
+    pub process: ProcessContext,
 }
 
 /// A node with everything that it has on this machine, and without its cluster.
@@ -66,24 +80,24 @@ pub struct LocalNode {
     pub(crate) entry: LocalEntry,
     /// Others see the node until this is dropped. `None`: a standalone node could not write its entry.
     registration: Mutex<Option<LocalRegistration>>,
-    /// What an earlier process of this node may have left in its app. `None` as soon as the host has it.
-    pub(crate) left: Option<std::io::Result<LeftActors>>,
 }
 
 impl LocalNode {
-    /// Registers the node whose data is in `dir` on this machine, and opens its store and links. `running` is what commands
-    /// need to know; `None`: they do not find the node.
+    /// Registers the node on this machine, and opens its store and links.
+    ///
+    /// `read_notes` gets the folder of the notes about the app. They may be large, so it runs on a blocking thread while the
+    /// store opens. Its result is returned beside the node.
     ///
     /// # Errors
     ///
     /// No node can start from the content of the directory, or this one cannot look for others on this machine.
-    pub async fn open(
-        config: Config,
-        dir: &Path,
-        running: Option<RunningNode>,
-        listeners: PeerListeners,
-        process: ProcessContext,
-    ) -> anyhow::Result<Self> {
+    pub async fn open<N: Send + 'static>(
+        setup: LocalSetup,
+        owners: Arc<dyn LocalOwners>,
+        read_notes: impl FnOnce(PathBuf, FolderAge) -> N + Send + 'static,
+    ) -> anyhow::Result<(Self, N)> {
+        let LocalSetup { config, dir, running, listeners, process } = setup;
+        let dir = dir.as_path();
         let app_dir = process.app_dir.clone().unwrap_or_else(|| dir.to_owned());
         let age = age_of(&app_dir, dir);
         let former_place = damaged_data::set_aside(dir)?;
@@ -117,11 +131,9 @@ impl LocalNode {
             !damaged_data::decide_requested_reset(dir, &peers, &keyring, &process.shutdown).await?,
             "its data was damaged when it ended"
         );
-        // There may be a million, so they are read while the store opens.
-        let limits = FenceLimits { activations: config.limits.activations };
-        let app = config.app.clone();
-        let reading = tokio::task::spawn_blocking(move || LeftActors::read(&app_dir, age, app.as_ref(), limits));
-        let (store, left) = tokio::join!(open_store(&config, dir, marks.alone(node), &peers, &process.tasks), reading);
+        let reading = tokio::task::spawn_blocking(move || read_notes(app_dir, age));
+        let opening = open_store(&config, dir, marks.alone(node), owners, &peers, &process.tasks);
+        let (store, notes) = tokio::join!(opening, reading);
         if let (Some(app_dir), FolderAge::New) = (&process.app_dir, age)
             && let Err(error) = std::fs::write(dir.join(LAST_APP_DIR), app_dir.as_os_str().as_encoded_bytes())
         {
@@ -137,10 +149,9 @@ impl LocalNode {
             }
             opened => opened?,
         };
-        let (config, dir, left) = (Arc::new(config), dir.to_owned(), Some(left?));
-        Ok(Self {
-            config,
-            dir,
+        let local = Self {
+            config: Arc::new(config),
+            dir: dir.to_owned(),
             former_place,
             store,
             peers,
@@ -150,8 +161,8 @@ impl LocalNode {
             process,
             entry,
             registration,
-            left,
-        })
+        };
+        Ok((local, notes?))
     }
 
     /// Refuses links of other users of this machine if tokens are asked for. `secret`: that of the operators' tokens.

@@ -1,61 +1,34 @@
-//! The third phase of a node's start: the running member of its cluster, with its actors, its gossip and its placement.
+//! The third phase of a node's start: the running member of its cluster, with its gossip and its placement.
 //!
-//! From here on the node serves other nodes, and they rely on it. The node beside an app adds the APIs for callers
-//! (`boot`); the node of the store that a machine's nodes share has neither app nor APIs (`shared_store`).
+//! From here on the node serves other nodes, and they rely on it. So the phase has steps, between which the caller starts
+//! the other parts of the node: [`StartingMember::start`], [`StartingMember::serve`] and [`ClusterMember::start_tasks`].
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use anyhow::Context;
-use callboard_actors::Actors;
-use callboard_actors::host::service::HostService;
-use callboard_actors::host::sessions::HostSessions;
-use callboard_actors::host::{ActorHost, HostLimits, LeftActors};
-use callboard_actors::owner::host_client::HostClient;
-use callboard_actors::owner::{OwnerContext, OwnerServices, StoreHandover};
 use callboard_base::clock::{self, OwnClock};
-use callboard_base::metrics::calls::AppCalls;
-use callboard_base::shares::PermitShares;
 use callboard_base::sockets::{BoundTcp, BoundUdp};
 use callboard_base::tasks::TaskKind;
 use callboard_engine::Instant;
-use callboard_engine::actor::fence::SessionConfig;
 use callboard_engine::cluster::view::{NodePresence, ViewRole};
-use callboard_invoke::ServiceInvoker;
-use callboard_invoke::headers::CallerMachine;
-use callboard_invoke::identity::INGRESS_APP;
-use callboard_invoke::remote::{AppService, RemoteApps};
-use callboard_invoke::services::ServiceDirectory;
 use callboard_machine::meta::{NodeRecord, StoredRole};
 use callboard_network::gossip::{AnnouncedPhase, ClusterKeys, GossipHandle, MembershipConfig};
+use callboard_network::known_cluster::ClusterUpdates;
 use callboard_network::peer::PeerHandlers;
 use callboard_network::questions::{NodeQuestions, QuestionHandlers};
-use callboard_pubsub_server::broker::Broker;
-use callboard_pubsub_server::subscriber::Subscriber;
-use callboard_registry_core::cluster::EngineCluster;
-use callboard_registry_core::{RegistrySettings, SidecarCaller};
-use callboard_registry_server::{RegistryContext, ServiceRegistry};
-use callboard_sidecar::app::{AppChannel, ChannelLimits};
-use callboard_sidecar::config::NodeLimits;
 use callboard_sidecar::os::disk_room::DiskRoom;
 use callboard_sidecar::os::listeners::PeerListeners;
 use callboard_storage::StateDb;
 use callboard_types::NodeId;
-use parking_lot::Mutex;
-use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::address::AdvertisedAddress;
-use crate::capture::{self, ClusterSource};
-use crate::continuous_backup::{self, ContinuousBackup};
 use crate::damaged_data::DataCheck;
 use crate::departure::{self, NodeDeparture, RemainingData};
 use crate::disk_upkeep::DiskUpkeep;
 use crate::gossip_sync::{self, GossipSync};
-use crate::group_claims::GroupClaims;
 use crate::joined_node::JoinedNode;
-use crate::local_node::ProcessContext;
-use crate::meta_records::{HOST_LEASE_MS, MAX_CLOCK_OFFSET_MS, node_record};
+use crate::meta_records::node_record;
 use crate::operators::OperatorTokens;
 use crate::placement::{self, GroupLeadership};
 use crate::recovery::{self, RecoveryCoordinator, RecoveryLosses, RecoveryParticipant};
@@ -65,10 +38,9 @@ use crate::shared_folder::SHARED_STORE;
 use crate::short_disks::ShortDiskWatch;
 use crate::status::{
     ClusterProblem, ClusterSummary, ClusterSurvey, ClusterSurveyor, GroupMoves, OwnProblemWatch, PastEventFile,
-    ProblemsFirstSeen,
+    ProblemLister, ProblemsFirstSeen,
 };
-use crate::subscribers::{self, PublishedOffers, SubscriberSync};
-use crate::{clocks, handlers, key_rotation, keyring, known_routes, second_cluster, statistics, type_claims};
+use crate::{clocks, disk_usage, handlers, key_rotation, keyring, second_cluster};
 
 /// What a node publishes by gossip has reached the others by then.
 const HEARD_WITHIN: Duration = Duration::from_millis(250);
@@ -82,16 +54,6 @@ const LOOK_FOR_ENTRY: Duration = Duration::from_secs(10);
 pub struct ClusterMember {
     /// What the earlier phases have opened: the store, the links and the meta group.
     pub joined: Arc<JoinedNode>,
-    /// The connection to the node's app. A node without an app has one, too.
-    pub app: AppChannel,
-    /// Takes actor calls, and brings them to their owners.
-    pub actors: Actors,
-    /// Publishes events, and delivers those of the partitions that this node owns.
-    pub broker: Broker,
-    /// The subscriptions of the node's app to topics.
-    pub subscriber: Subscriber,
-    /// This node's part of the service registry.
-    pub registry: Arc<ServiceRegistry>,
     /// What this node publishes, and its view of the others.
     pub gossip: GossipHandle,
     /// Whether this node's wall clock agrees with the others'.
@@ -102,10 +64,8 @@ pub struct ClusterMember {
     pub operator_tokens: Arc<OperatorTokens>,
     /// Asks all nodes what they have in memory.
     pub questions: NodeQuestions,
-    /// `None`: the node has no `--backup-to`.
-    pub backup: Option<ContinuousBackup>,
-    /// Reads the whole cluster for a backup.
-    pub backup_source: ClusterSource,
+    /// This node's row in the registry of the cluster, as of its start.
+    record: NodeRecord,
     leadership: GroupLeadership,
     departure: NodeDeparture,
     surveyor: ClusterSurveyor,
@@ -113,69 +73,55 @@ pub struct ClusterMember {
     data_check: DataCheck,
 }
 
-impl ClusterMember {
-    /// Serves the other nodes, gossips, and follows the placement table, until the node's tasks stop.
-    ///
-    /// `handover`: the state of the partitions, from the process that has just closed this store.
-    /// `handlers`: the requests of other nodes that crates above this one answer.
+/// A node that has its cluster, and does not answer other nodes yet.
+pub struct StartingMember {
+    /// What the earlier phases have opened: the store, the links and the meta group.
+    pub joined: Arc<JoinedNode>,
+    /// Whether this node's wall clock agrees with the others'. The running member keeps it up to date.
+    pub clock: OwnClock,
+    listeners: PeerListeners,
+    bootstrap_handlers: Option<PeerHandlers>,
+}
+
+impl StartingMember {
+    /// Checks that the node may run, and lets `start_parts` start it.
     ///
     /// # Errors
     ///
-    /// A part of the node cannot be started. The store is closed then.
-    pub async fn start(joined: JoinedNode, handover: StoreHandover, handlers: PeerHandlers) -> anyhow::Result<Self> {
-        let (store, process) = (joined.local.store.clone(), joined.local.process.clone());
+    /// Another cluster claims the node's address, or `start_parts` fails. The store is closed then.
+    pub async fn start<T>(
+        joined: JoinedNode,
+        start_parts: impl FnOnce(Self) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        let store = joined.local.store.clone();
+        let nodes = joined.local.process.nodes.clone();
         let unclaimed = second_cluster::refuse_if_still_claimed(&joined).await;
-        match unclaimed.and_then(|()| Self::start_parts(joined, handover, handlers)) {
-            Ok(member) => Ok(member),
-            Err(error) => {
-                // Otherwise the store would stay open, and its directory could not be opened again.
-                process.nodes.remove(store.node);
-                store.owners.clear();
-                store.groups.shutdown().await;
-                Err(error)
-            }
+        let started = unclaimed.and_then(|()| start_parts(Self::new(joined)));
+        if started.is_err() {
+            // Otherwise the store would stay open, and its directory could not be opened again.
+            nodes.remove(store.node);
+            store.owners.clear();
+            store.groups.shutdown().await;
         }
+        started
     }
 
-    fn start_parts(mut joined: JoinedNode, handover: StoreHandover, handlers: PeerHandlers) -> anyhow::Result<Self> {
+    fn new(mut joined: JoinedNode) -> Self {
         let listeners = std::mem::take(&mut joined.local.listeners);
-        let backup = joined.local.config.backup.as_ref().map(ContinuousBackup::open).transpose()?;
-        backup.as_ref().map(ContinuousBackup::prepare_folder).transpose().context("--backup-to")?;
-        let left = joined.local.left.take().context("the node was started before")?;
-        let left = left.context("read the list of opened actors")?;
         // A name may stand for another address by now: the node may have waited long for its cluster.
         joined.address = AdvertisedAddress::of(&joined.local.config, &listeners);
         let bootstrap_handlers = joined.bootstrap_handlers.take();
-        let joined = Arc::new(joined);
+        Self { joined: Arc::new(joined), clock: OwnClock::default(), listeners, bootstrap_handlers }
+    }
 
-        let app = start_app(&joined);
-        app.grant_types(type_claims::first_grants(&joined));
-        let stores = joined.groups().clone();
-        let disk = DiskRoom::watch(joined.local.dir.clone(), move |plan| stores.compaction_debt(plan), joined.tasks());
-        let context = owner_context(&joined, start_host(&joined, app.clone(), left), handover, disk.clone())?;
-        let (hosts, clock, session) = (context.hosts.clone(), context.clock.clone(), context.session);
-        let actors = Actors::start(
-            &joined.local.config,
-            context,
-            joined.groups(),
-            joined.owners(),
-            joined.meta.clone(),
-            joined.links.clone(),
-            joined.neighbours.clone(),
-        );
-
+    /// Answers other nodes, and then begins to gossip. `handlers` and `answers` are those of the node's other parts.
+    ///
+    /// # Errors
+    ///
+    /// The tokens of operators cannot be written, or a socket cannot be used.
+    pub fn serve(self, handlers: PeerHandlers, answers: QuestionHandlers) -> anyhow::Result<ClusterMember> {
+        let Self { joined, clock, listeners, bootstrap_handlers } = self;
         let participant = RecoveryParticipant::new(&joined.local.dir, joined.local.process.shutdown.clone());
-        let owner_nodes = watch::Sender::new(Arc::default());
-        let sessions = HostSessions::start(
-            hosts.local().clone(),
-            joined.links.clone(),
-            session,
-            owner_nodes.subscribe(),
-            joined.tasks(),
-        );
-        let host = HostService { host: hosts.local().clone(), sessions, cluster: joined.cluster()? };
-        let handlers =
-            handlers::serve_actors(handlers::serve_groups(handlers, &joined), host, hosts.clone(), actors.clone());
         let reporter = OwnReporter {
             groups: joined.groups().clone(),
             owners: joined.owners().clone(),
@@ -184,87 +130,51 @@ impl ClusterMember {
             problems: joined.tasks().problems().clone(),
             gossip: Arc::default(),
         };
-        let handlers = participant.serve(handlers.serve(&reporter, handlers::answer_report));
-        let registry = ServiceRegistry::start(registry_context(&joined, disk.clone()), registry_settings(&joined)?);
-        let handlers = capture::serve(registry.answer_peers(handlers), joined.groups());
-        let broker = Broker::start(joined.node(), actors.clone(), joined.links.clone(), joined.tasks().clone());
-        let handlers = broker.answer_peers(handlers);
-        let published = PublishedOffers::new(Vec::new());
-        let answered = subscribers::answer(QuestionHandlers::default(), &published);
-        let answered = crate::configuration_stores::answer(answered, &joined);
-        let answered = crate::disk_usage::answer(answered, &joined);
-        let answered = continuous_backup::answer(answered, backup.clone());
-        let answered = statistics::answer(answered, app.stats());
         let first_seen = ProblemsFirstSeen::default();
-        let answered = first_seen.answer(answered);
-        let answered = actors.answer_live_calls(answered);
-        let handlers = answered.serve(handlers, holder_of_store(&joined));
-        let PeerListeners { links, gossip, .. } = listeners;
+        let answers = first_seen.answer(disk_usage::answer(answers, &joined));
+        let handlers = handlers::serve_groups(handlers, &joined).serve(&reporter, handlers::answer_report);
+        let handlers = answers.serve(participant.serve(handlers), holder_of_store(&joined));
         let record = node_record(&joined.local.config, joined.groups(), joined.node(), joined.address.peer.clone());
         let operator_tokens = OperatorTokens::start(joined.clone(), &record)?;
-        accept_links(&joined, links, handlers, bootstrap_handlers)?;
+        accept_links(&joined, listeners.links, handlers, bootstrap_handlers)?;
 
-        let gossip = start_gossip(&joined, &record, gossip)?;
-        let (view, moves) = (gossip.view(), GroupMoves::default());
+        let gossip = start_gossip(&joined, &record, listeners.gossip)?;
+        let view = gossip.view();
+        let moves = GroupMoves::default();
         let reports = ReportClient::new(joined.links.clone(), view.clone());
         let questions = NodeQuestions::new(joined.node(), joined.links.clone(), joined.meta.clone(), view.clone());
         let leadership = GroupLeadership::new(joined.clone(), view.clone());
         reporter.gossip.get_or_init(|| gossip.clone());
         let surveyor = ClusterSurveyor::new(joined.clone(), view, reports.clone(), reporter, moves.clone(), first_seen);
-        let resources = joined.local.process.resources.clone();
-        let subscriber =
-            Subscriber::start(&joined.local.config, app.clone(), actors.clone(), resources, joined.tasks());
-        let member = Self {
-            broker,
-            subscriber,
+        Ok(ClusterMember {
             departure: NodeDeparture::new(joined.clone(), surveyor.clone(), leadership.clone()),
             recovery: recovery_coordinator(&joined, &gossip, reports.clone(), participant),
-            data_check: data_check(&joined, &gossip, reports.clone()),
-            backup_source: ClusterSource::new(&joined, gossip.view()),
-            surveyor,
-            joined: joined.clone(),
-            gossip: gossip.clone(),
-            actors: actors.clone(),
-            leadership: leadership.clone(),
-            app,
-            registry,
+            data_check: data_check(&joined, &gossip, reports),
+            joined,
+            gossip,
             clock,
             moves,
             operator_tokens,
             questions,
-            backup,
-        };
-        let subscriptions = SubscriberSync {
-            joined: joined.clone(),
-            gossip: gossip.clone(),
-            questions: member.questions.clone(),
-            broker: member.broker.clone(),
-            subscriber: member.subscriber.clone(),
-            claims: GroupClaims {
-                joined: joined.clone(),
-                names: member.registry.names().clone(),
-                broker: member.broker.clone(),
-            },
-            published,
-        };
-        subscriptions.start();
-        member.spawn_tasks(record);
-        GossipSync::new(joined.clone(), gossip.clone(), actors, hosts, owner_nodes).start();
-        DiskUpkeep { joined: joined.clone(), disk: disk.clone() }.start();
-        ShortDiskWatch { joined, gossip, leadership, disk }.start();
-        Ok(member)
+            record,
+            leadership,
+            surveyor,
+        })
     }
+}
 
-    /// Starts the tasks that follow the cluster's state.
-    fn spawn_tasks(&self, record: NodeRecord) {
-        let (joined, local, tasks) = (&self.joined, &self.joined.local, self.joined.tasks());
-        placement::start(joined, record.node_start, self.gossip.view(), self.leadership.clone());
+impl ClusterMember {
+    /// Registers the node, and follows the placement table and the cluster's state until the node's tasks stop. Call it once.
+    pub fn start_tasks(&self, disk: DiskRoom, list_others: ProblemLister) -> ClusterUpdates {
+        let joined = &self.joined;
+        let local = &joined.local;
+        let tasks = joined.tasks();
+        placement::start(joined, self.record.node_start, self.gossip.view(), self.leadership.clone());
         tasks.spawn(
             TaskKind::Service,
             "clocks",
             clocks::follow(self.clock.clone(), joined.clone(), self.leadership.clone()),
         );
-        self.actors.watch_calls(self.questions.clone());
         tasks.spawn(TaskKind::Service, "meta-follow", joined.meta.clone().follow(tasks.clone()));
         let generation = recovery::follow_generation(
             self.recovery.participant.clone(),
@@ -278,15 +188,8 @@ impl ClusterMember {
         tasks.spawn(TaskKind::Service, "health", self.surveyor.clone().follow_health());
         let past_events = PastEventFile::restore(&local.dir, tasks.problems());
         tasks.spawn(TaskKind::Service, "past-events", past_events.follow(tasks.clone()));
-        let problems = OwnProblemWatch {
-            joined: joined.clone(),
-            gossip: self.gossip.clone(),
-            broker: self.broker.clone(),
-            backup: self.backup.clone(),
-        };
+        let problems = OwnProblemWatch { joined: joined.clone(), gossip: self.gossip.clone(), list_others };
         tasks.spawn(TaskKind::Service, "problems", problems.run());
-        let notices = statistics::announce(self.app.stats().clone(), self.questions.clone(), joined.clone());
-        tasks.spawn(TaskKind::Service, "kept-traces", notices);
         tasks.spawn(TaskKind::Service, "check-data", self.data_check.clone().run(tasks.clone()));
         if let Some(secured) = local.peers.secured() {
             let (keyring, peers, scope) = (local.keyring.clone(), local.peers.clone(), second_cluster::scope(joined));
@@ -297,45 +200,16 @@ impl ClusterMember {
             tasks.spawn(TaskKind::Service, "second-cluster", second_cluster::watch(joined.clone()));
         }
         tasks.spawn(TaskKind::Service, "operator-tokens", self.operator_tokens.clone().follow());
-        let claims = type_claims::follow(joined.clone(), self.registry.names().clone(), self.app.clone());
-        tasks.spawn(TaskKind::Service, "type-claims", claims);
         tasks.spawn(TaskKind::Service, "protocol", crate::upgrade::follow(joined.clone()));
-        let restores = crate::restore_watch::follow(
-            self.registry.clone(),
-            joined.groups().clone(),
-            self.actors.clone(),
-            tasks.clone(),
-        );
-        tasks.spawn(TaskKind::Service, "restore", restores);
-        if let Some(backup) = self.backup.clone() {
-            let duty = backup.run(joined.clone(), self.questions.clone(), self.backup_source.clone());
-            tasks.spawn(TaskKind::Service, "backup", duty);
-        }
         tasks.spawn(TaskKind::Service, "entry", keep_entry(joined.clone()));
         let finish = recovery::finish(local.marks.clone(), local.store.clone(), joined.meta.clone(), tasks.clone());
         tasks.spawn(TaskKind::Work, "recovery", finish);
-        tasks.spawn(TaskKind::Work, "register", register(joined.clone(), record, self.departure.clone()));
-    }
-
-    /// Lets this node invoke the apps of other nodes, and lets them invoke this node's app.
-    ///
-    /// # Errors
-    ///
-    /// As [`JoinedNode::cluster`].
-    pub fn serve_invocations(&self, invoker: &ServiceInvoker) -> anyhow::Result<()> {
-        let (joined, peers) = (&self.joined, &self.joined.local.peers);
-        let machine =
-            CallerMachine::new(joined.address.gossip.ip(), &rustix::system::uname().nodename().to_string_lossy());
-        let (node, cluster) = (joined.node(), joined.cluster()?);
-        invoker.connect(RemoteApps::new(node, machine, cluster, self.gossip.view(), peers, joined.tasks()));
-        let config = &joined.local.config;
-        let directory_of = |caller: &str| {
-            ServiceDirectory::new(self.registry.clone(), config.registry.scope.clone(), caller.to_owned())
-        };
-        invoker.connect_services([&*config.app_id, INGRESS_APP].map(directory_of));
-        let limit = config.http.max_body;
-        peers.serve_requests(Arc::new(AppService { invoker: invoker.clone(), limit }));
-        Ok(())
+        tasks.spawn(TaskKind::Work, "register", register(joined.clone(), self.record.clone(), self.departure.clone()));
+        let updates = GossipSync::new(joined.clone(), self.gossip.clone()).start();
+        DiskUpkeep { joined: joined.clone(), disk: disk.clone() }.start();
+        let leadership = self.leadership.clone();
+        ShortDiskWatch { joined: joined.clone(), gossip: self.gossip.clone(), leadership, disk }.start();
+        updates
     }
 
     /// Asks all registered nodes for their reports. It waits up to 1.5 seconds for each answer.
@@ -464,7 +338,7 @@ impl ClusterMember {
         let mut end = clock::monotonic().saturating_add(limit);
         while clock::monotonic() < end {
             tokio::time::sleep(LOOK_FOR_TURNS).await;
-            if self.actors.owners().serving().iter().any(|state| state.is_busy()) {
+            if self.joined.owners().is_busy() {
                 end = end.max(clock::monotonic().min(turns_by).saturating_add(limit / 4));
             }
         }
@@ -510,59 +384,6 @@ fn holder_of_store(joined: &JoinedNode) -> impl Fn() -> Option<NodeId> + Send + 
     move || nodes.neighbour_of(node).filter(|_| is_store).map(|other| other.node)
 }
 
-fn start_app(joined: &JoinedNode) -> AppChannel {
-    let config = &joined.local.config;
-    let limits = ChannelLimits::of(config);
-    let (token, counted) = (config.app_token.clone(), AppCalls::new(&config.metrics));
-    let app = AppChannel::start(config.app.clone(), &config.app_id, token, joined.tasks(), limits, counted)
-        .with_commit_at_turn_end(config.commit_at_turn_end.clone())
-        .with_pipeline_of(joined.local.process.resources.clone());
-    if config.app.as_ref().is_some_and(|app| app.read_subscriptions && !app.protocol.is_grpc()) {
-        let dir = joined.local.process.app_dir.as_ref().unwrap_or(&joined.local.dir);
-        known_routes::keep(app.callback_routes(), &config.app_id, dir, joined.tasks());
-    }
-    app
-}
-
-fn start_host(joined: &JoinedNode, app: AppChannel, left: LeftActors) -> ActorHost {
-    let NodeLimits { timers, turn, orphan_timeout, .. } = joined.local.config.limits;
-    ActorHost::start(app, left, joined.node(), HostLimits { timers, turn, orphan_timeout }, joined.tasks().clone())
-}
-
-/// What the owners of this node's partitions share.
-fn owner_context(
-    joined: &JoinedNode,
-    host: ActorHost,
-    handover: StoreHandover,
-    disk: DiskRoom,
-) -> anyhow::Result<OwnerContext> {
-    let (config, cluster, node) = (&joined.local.config, joined.cluster()?, joined.node());
-    let meta = joined.groups().meta().state();
-    let offset = meta.settings.as_ref().map_or(MAX_CLOCK_OFFSET_MS, |settings| settings.max_clock_offset_ms);
-    let host_lease = meta.settings.as_ref().map_or(HOST_LEASE_MS, |settings| settings.host_lease_ms);
-    let (links, limits) = (joined.links.clone(), Arc::new(config.limits.clone()));
-    Ok(OwnerContext {
-        cluster,
-        node,
-        recovery_generation: joined.local.peers.identity().recovery_generation,
-        max_clock_offset: Duration::from_millis(offset),
-        clock: OwnClock::default(),
-        session: SessionConfig { host_lease: Duration::from_millis(host_lease), ..SessionConfig::default() },
-        hosts: HostClient::new(node, cluster, &config.namespace, host, links, joined.groups().meta(), handover.types),
-        handovers: Arc::new(Mutex::new(handover.partitions)),
-        deactivations: Arc::new(PermitShares::new(limits.deactivations)),
-        reminder_turns: Arc::new(PermitShares::new(limits.reminder_turns)),
-        reminder_shares: Arc::default(),
-        services: OwnerServices::default(),
-        late_reminder_turns: Arc::new(Semaphore::new(limits.late_reminder_turns)),
-        limits,
-        reads: config.reads,
-        missed_firings: config.missed_firings.as_str().into(),
-        disk,
-        tasks: joined.tasks().clone(),
-    })
-}
-
 fn recovery_coordinator(
     joined: &JoinedNode,
     gossip: &GossipHandle,
@@ -592,47 +413,6 @@ fn data_check(joined: &JoinedNode, gossip: &GossipHandle, reports: ReportClient)
         view: gossip.view(),
         shutdown: joined.local.process.shutdown.clone(),
     }
-}
-
-fn registry_context(joined: &JoinedNode, disk: DiskRoom) -> RegistryContext {
-    let ProcessContext { shutdown, tasks, .. } = joined.local.process.clone();
-    RegistryContext {
-        node: joined.node(),
-        recovery_generation: joined.local.peers.identity().recovery_generation,
-        groups: joined.groups().clone(),
-        meta: joined.meta.clone(),
-        links: joined.links.clone(),
-        tasks,
-        stops: shutdown.graceful,
-        accounts: joined.local.config.registry.accounts.clone(),
-        disk,
-        proxies: joined.local.config.registry.proxies,
-        calls_instances: joined.local.config.registry.calls_instances,
-        is_configuration_open: joined.local.config.registry.is_configuration_open,
-        app: SidecarCaller {
-            namespace: joined.local.config.namespace.clone(),
-            app_id: joined.local.config.app_id.clone(),
-        },
-        wants_name_owners: joined.local.config.wants_name_owners,
-    }
-}
-
-fn registry_settings(joined: &JoinedNode) -> anyhow::Result<RegistrySettings> {
-    let generation = joined.local.peers.identity().recovery_generation;
-    let registry = &joined.local.config.registry;
-    Ok(RegistrySettings {
-        quotas: registry.quotas.clone(),
-        schemas_editable: registry.schemas_editable,
-        methods_double_encoded: registry.methods_double_encoded,
-        shared_services: registry.shared_services.clone(),
-        instance_properties: registry.instance_properties.clone(),
-        history: format!("{}-{generation}", joined.cluster()?),
-        recovery_generation: generation,
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        // Until the node has seen the others.
-        cluster: EngineCluster { writable: false, ..EngineCluster::default() },
-        ..RegistrySettings::default()
-    })
 }
 
 /// Answers the requests of other nodes from here on, those of this process among them.

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use callboard_actors::protocol::report::{GroupReport, ReplicaReport, StatusReport};
 use callboard_base::tasks::ShutdownSignal;
 use callboard_engine::placement::holding::{self, PlacementRow, ReplicaAction};
 use callboard_machine::meta::{
@@ -16,6 +15,7 @@ use super::marks::{FILE, read_marks, write_recovery};
 use super::settle::next;
 use super::*;
 use crate::damaged_data::redundancy::{GroupsAre, can_spare};
+use crate::status_report::{GroupReport, ReplicaReport, StatusReport};
 
 const P0: PartitionId = PartitionId(0);
 const P1: PartitionId = PartitionId(1);
@@ -271,7 +271,7 @@ fn a_node_that_has_met_a_higher_generation_does_not_start_unless_it_takes_part()
     let dir = tempfile::tempdir().unwrap();
     let marks = || RecoveryMarks::read(dir.path()).unwrap();
     assert_eq!(marks().recovery_generation(0).unwrap(), 0);
-    crate::disk::write_line(&dir.path().join(marks::GENERATION), "77").unwrap();
+    callboard_sidecar::os::small_files::write_line(&dir.path().join(marks::GENERATION), "77").unwrap();
     let refused = marks().recovery_generation(5).unwrap_err().to_string();
     assert!(refused.contains("generation 77") && refused.contains("empty data directory"), "{refused}");
     let recovery = found(&[1]).unwrap().message(&five());

@@ -6,8 +6,6 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use callboard_actors::PartitionOwners;
-use callboard_actors::protocol::report::{self, GroupReport, StatusReport};
 use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 use callboard_engine::cluster::view::ClusterView;
 use callboard_network::gossip::GossipHandle;
@@ -19,6 +17,8 @@ use callboard_types::{GroupId, NodeId};
 use tokio::sync::watch;
 
 use crate::health::SLOW_SYNC;
+use crate::owners::LocalOwners;
+use crate::status_report::{self, GroupReport, StatusReport};
 use crate::transport::SameProcess;
 
 /// A node sends its report within this time. It may first wait [`SLOW_SYNC`] for its disk.
@@ -49,7 +49,7 @@ impl ReportClient {
     /// Asks once. `None`: the node has not answered in time, or its answer cannot be read.
     pub async fn ask(&self, node: NodeId) -> Option<StatusReport> {
         let limit = if self.view.borrow().is_up(node) { ANSWER_LIMIT } else { ANSWER_LIMIT_IF_DOWN };
-        report::decode(self.request(node, limit).await?).ok()
+        status_report::decode(self.request(node, limit).await?).ok()
     }
 
     /// Asks several times, for a caller that takes a silent node for lost.
@@ -59,7 +59,7 @@ impl ReportClient {
                 break;
             }
             if let Some(message) = self.request(node, TRY_LIMIT).await {
-                return report::decode(message).ok();
+                return status_report::decode(message).ok();
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }
@@ -75,7 +75,7 @@ impl ReportClient {
 #[derive(Clone)]
 pub struct OwnReporter {
     pub groups: Groups,
-    pub owners: PartitionOwners,
+    pub owners: Arc<dyn LocalOwners>,
     pub peers: NodeLinks,
     pub process: SameProcess,
     pub problems: NodeProblems,
@@ -97,7 +97,7 @@ impl OwnReporter {
 
     /// `waited`: what [`Self::try_disk`] has just returned.
     pub fn report(&self, waited: Duration) -> StatusReport {
-        let own = own_report(&self.groups, &self.owners);
+        let own = own_report(&self.groups, &*self.owners);
         let mut report = StatusReport {
             slowest_sync: self.groups.slowest_sync().max(waited),
             routes: self.peers.routes().into_iter().filter(|(_, route)| *route != LinkRoute::Direct).collect(),
@@ -115,10 +115,10 @@ impl OwnReporter {
 }
 
 /// The report of this node on its replicas.
-pub fn own_report(groups: &Groups, owners: &PartitionOwners) -> StatusReport {
+pub fn own_report(groups: &Groups, owners: &dyn LocalOwners) -> StatusReport {
     let epoch = |group| match group {
         GroupId::Meta => None,
-        GroupId::Partition(partition) => owners.get(partition)?.serving_state().ok().map(|state| state.epoch()),
+        GroupId::Partition(partition) => owners.epoch(partition),
     };
     let keys = groups.meta().state().keys.as_ref().map_or(0, |keys| keys.version);
     let advice = "stop no other node while this one checks its data";

@@ -10,9 +10,9 @@ use anyhow::Context;
 use callboard_base::tasks::Tasks;
 use callboard_network::foreign::ForeignContact;
 use callboard_sidecar::config::PortPurpose;
+use callboard_sidecar::os::small_files::{read_line, write_line};
 
 use crate::address::MemberScope;
-use crate::disk::{read_line, write_line};
 use crate::founding::{ClaimInquiry, FounderStage, OwnAddresses};
 use crate::joined_node::JoinedNode;
 

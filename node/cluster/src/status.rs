@@ -18,6 +18,7 @@ pub use lines::{
 };
 pub use moves::GroupMoves;
 pub(crate) use own_problems::OwnProblemWatch;
+pub use own_problems::ProblemLister;
 pub(crate) use past_events::PastEventFile;
 pub use problems::ClusterProblem;
 pub(crate) use surveyor::ClusterSurveyor;

@@ -11,7 +11,10 @@ use callboard_proto::calls as wire;
 use callboard_raft::{DataAlarms, GroupStatus, ReplicaRole};
 use callboard_types::{Epoch, GroupId, NodeId, PartitionId, ReplicaId, Timestamp};
 
-use super::convert::InvalidMessage;
+/// Why a report cannot be decoded.
+#[derive(Debug, thiserror::Error)]
+#[error("the role of a replica is missing")]
+pub struct MissingRole;
 
 /// What one node says about itself, at the moment when it is asked.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -239,8 +242,8 @@ fn encode_group(report: &GroupReport) -> wire::GroupReport {
 ///
 /// # Errors
 ///
-/// [`InvalidMessage::Missing`] if a replica has no role, or one that this version does not know.
-pub fn decode(message: wire::Report) -> Result<StatusReport, InvalidMessage> {
+/// A replica has no role, or one that this version does not know.
+pub fn decode(message: wire::Report) -> Result<StatusReport, MissingRole> {
     let groups = message.groups.into_iter().map(decode_group).collect::<Result<_, _>>()?;
     let waiting_reminders = message.waiting_reminders.into_iter().collect();
     Ok(StatusReport {
@@ -261,13 +264,13 @@ pub fn decode(message: wire::Report) -> Result<StatusReport, InvalidMessage> {
     })
 }
 
-fn decode_group(message: wire::GroupReport) -> Result<GroupReport, InvalidMessage> {
+fn decode_group(message: wire::GroupReport) -> Result<GroupReport, MissingRole> {
     let role = match message.role() {
         wire::GroupRole::Leader => ReplicaRole::Leader,
         wire::GroupRole::Candidate => ReplicaRole::Candidate,
         wire::GroupRole::Follower => ReplicaRole::Follower,
         wire::GroupRole::Learner => ReplicaRole::Learner,
-        wire::GroupRole::Unspecified => return Err(InvalidMessage::Missing("role")),
+        wire::GroupRole::Unspecified => return Err(MissingRole),
     };
     let member = |member: wire::GroupMember| ReplicaReport {
         replica: ReplicaId(member.replica),

@@ -7,7 +7,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anyhow::Context;
-use callboard_actors::PartitionOwners;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_base::{clock, descriptors};
 use callboard_network::peer::NodeLinks;
@@ -18,6 +17,7 @@ use callboard_storage::{DiskPlan, StateDb};
 use callboard_types::{GroupId, NodeId};
 
 use crate::disk::STORE;
+use crate::owners::LocalOwners;
 use crate::transport::GroupTransport;
 
 /// Memory of the store of a gateway, which keeps only copies of small rows.
@@ -35,7 +35,7 @@ const TELL_TIME_EVERY: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub struct OpenedStore {
     pub groups: Groups,
-    pub owners: PartitionOwners,
+    pub owners: Arc<dyn LocalOwners>,
     pub node: NodeId,
     /// The disk had little room, so the store was opened without compactions. `DiskUpkeep` resumes them.
     pub pauses_compactions: bool,
@@ -48,6 +48,7 @@ pub async fn open_store(
     config: &Config,
     dir: &Path,
     alone: BTreeSet<GroupId>,
+    owners: Arc<dyn LocalOwners>,
     peers: &NodeLinks,
     tasks: &Tasks,
 ) -> anyhow::Result<OpenedStore> {
@@ -74,11 +75,10 @@ pub async fn open_store(
     let stores = stores.with_context(unusable)?;
     let state = Arc::downgrade(&stores.state);
     tasks.spawn(TaskKind::Service, "store-clock", tell_time(wall_clock, tasks.clone()));
-    let owners = PartitionOwners::default();
     let transport = Arc::new(GroupTransport(peers.clone()));
     let flush_bytes = FLUSH_BYTES.min(disk.flush());
     let sized = GroupsConfig { kept_log_bytes: disk.kept_log(), flush_bytes, ..groups_config(node) };
-    let groups = Groups::recover(sized, stores, alone, Arc::new(owners.clone()), transport).await;
+    let groups = Groups::recover(sized, stores, alone, owners.observer(), transport).await;
     let groups = groups.map_err(|error| with_way_out(error, dir)).with_context(unusable)?;
     Ok(OpenedStore { groups, owners, node, pauses_compactions, state })
 }

@@ -43,7 +43,6 @@ mod repeat;
 mod replay;
 mod request;
 mod resolver;
-pub mod restarting;
 mod search;
 pub mod services;
 mod shares;

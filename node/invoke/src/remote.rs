@@ -24,6 +24,7 @@ use callboard_base::sockets::TcpStream;
 use callboard_base::tasks::Tasks;
 use callboard_base::telemetry::span::{self, Span};
 use callboard_engine::Instant;
+use callboard_engine::cluster::restarting::RestartingSet;
 use callboard_engine::cluster::view::{AppInstance, ClusterView, NodePresence, NodeReport};
 use callboard_engine::placement::choice::invoke::{InstanceId, InvokeCandidate, keyed, pick};
 use callboard_engine::policy::resiliency::ejection::OutlierDetector;
@@ -41,7 +42,6 @@ use tokio::sync::watch;
 use super::ejection::CALLEE_EJECTION;
 use super::headers::{CALLER_APP_ID, CallerMachine, forwarded_by};
 use super::local::access_of;
-use super::restarting::RestartingSet;
 use super::{ServiceInvoker, identity};
 
 /// Calls with the same key go to the same instance.

@@ -8,6 +8,7 @@
 //! | [`foreign`] | whether another cluster of this name sends to this node's address |
 //! | [`mtls`] | the certificates of links, and join tokens |
 //! | [`meta`] | commands for the meta group and a copy of its state, on any node |
+//! | [`known_cluster`] | gossip, the meta state and the links at one moment |
 //! | [`node_client`] | the small interface through which actors and the registry call other nodes |
 //! | [`questions`] | asks all nodes what they have in memory, and gathers their answers |
 //!
@@ -16,6 +17,7 @@
 pub mod discovery;
 pub mod foreign;
 pub mod gossip;
+pub mod known_cluster;
 pub mod meta;
 pub mod mtls;
 pub mod node_client;

@@ -38,7 +38,7 @@ pub fn start(
         invoker: invoker.for_ingress(),
         actors: actor_caller(node),
         store: node.actors.clone(),
-        registry: node.cluster.registry.clone(),
+        registry: node.registry.clone(),
         quotas: SharedQuotas {
             node: node.cluster.joined.node(),
             counts,

@@ -28,7 +28,7 @@ use callboard_types::{GroupId, NodeId, PartitionId};
 ///
 /// The app's contract cannot be read.
 pub fn start(node: &Arc<NodeContext>, app_endpoint: &[BoundTcp], invoker: &ServiceInvoker) -> anyhow::Result<()> {
-    if node.cluster.registry.names().is_on() && !node.config.registry.scope.is_within(&node.config.namespace) {
+    if node.registry.names().is_on() && !node.config.registry.scope.is_within(&node.config.namespace) {
         tracing::warn!("the cluster has --name-owners, so the namespace replaces the domain of --registry-scope");
     }
     let own = node.config.listen_addresses(PortPurpose::Registry);
@@ -48,7 +48,7 @@ pub fn start(node: &Arc<NodeContext>, app_endpoint: &[BoundTcp], invoker: &Servi
             );
         }
         let scope = node.config.registry.scope.clone();
-        node.cluster.registry.connect_app(DescribedApp {
+        node.registry.connect_app(DescribedApp {
             service: [scope.domain, scope.project, scope.environment, scope.application, node.config.app_id.clone()],
             given: contract.clone().map(Into::into),
             call: invoker.own_app_call(),
@@ -88,7 +88,7 @@ fn register_app(node: &Arc<NodeContext>, endpoint: Option<String>, contract: Opt
     let registration = move |status, now| registered.registration(status, now);
     let status = move |view: &AppView| app.status(view.healthy);
     let own = OwnInstance { tenant, instance_id, registration, contract, kind: OwnInstanceKind::App };
-    let kept = node.cluster.registry.clone().keep_registered(own, node.app().watch(), status);
+    let kept = node.registry.clone().keep_registered(own, node.app().watch(), status);
     node.tasks().spawn(TaskKind::Service, "registry-app", kept);
 }
 
@@ -103,7 +103,7 @@ fn register_port(node: &Arc<NodeContext>, endpoint: String) {
     let registration = move |_status, now| self_registration(&this, now);
     let kind = if node.config.is_sidecar() { OwnInstanceKind::SidecarPort } else { OwnInstanceKind::RegistryPort };
     let own = OwnInstance { tenant: registry_tenant(), instance_id, registration, contract: None, kind };
-    let kept = node.cluster.registry.clone().keep_registered(own, node.phase.subscribe(), |_| RegisteredStatus::Up);
+    let kept = node.registry.clone().keep_registered(own, node.phase.subscribe(), |_| RegisteredStatus::Up);
     node.tasks().spawn(TaskKind::Service, "registry-port", kept);
 }
 
@@ -127,7 +127,7 @@ async fn follow_cluster(node: Arc<NodeContext>, host: String) {
                 writable: is_led && has_majority(&meta.borrow_and_update(), &view, node.cluster.joined.node()),
             }
         };
-        node.cluster.registry.change_settings(|settings: &mut RegistrySettings| settings.cluster = cluster);
+        node.registry.change_settings(|settings: &mut RegistrySettings| settings.cluster = cluster);
         let is_last = tokio::select! {
             biased;
             () = node.tasks().stopping() => return,

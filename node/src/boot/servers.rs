@@ -15,14 +15,13 @@ use callboard_base::metrics::bindings::BindingMetrics;
 use callboard_bindings::{OutputBindings, start_ticks};
 use callboard_console::ConsoleServer;
 use callboard_ingress_server::quotas::QuotaCounts;
-use callboard_invoke::ServiceInvoker;
 use callboard_invoke::endpoint::AppEndpoint;
 use callboard_sidecar::os::listeners::{BoundListeners, UnixSocket};
 use http::header::ACCEPT_LANGUAGE;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 
-use super::registered;
+use super::{registered, wiring};
 
 /// Everything that accepts connections of callers.
 pub struct RunningServers {
@@ -47,8 +46,7 @@ impl RunningServers {
         listeners: BoundListeners,
     ) -> anyhow::Result<Self> {
         let config = &node.config;
-        let invoker = ServiceInvoker::start(config, node.app().clone(), node.resources.clone(), node.tasks());
-        node.cluster.serve_invocations(&invoker)?;
+        let invoker = wiring::start_invoker(node)?;
         invoker.counted().register(&metrics);
         let counted = BindingMetrics::register(&config.metrics, &config.namespace, &metrics);
         let bindings = Arc::new(OutputBindings::new(node.resources.clone(), invoker.clone(), counted));
@@ -64,7 +62,7 @@ impl RunningServers {
         let ports = ports.into_iter().flatten().chain(of_app.map(|address| address.port())).collect();
         let sites = Arc::new(SiteRules::new(&config.http.allowed_origins, &config.http.allowed_hosts, ports));
         let (limit, client) = (config.http.max_body, Ipv4Addr::LOCALHOST.into());
-        let registry = node.cluster.registry.clone();
+        let registry = node.registry.clone();
         let endpoint = AppEndpoint { invoker: invoker.clone(), registry, limit, sites: sites.clone(), client };
         let invoker_of_ingress = invoker.clone();
         let api = HttpApi::new(node.clone(), invoker, sites, metrics.clone());

@@ -184,7 +184,7 @@ pub async fn drain(node: &NodeContext, servers: &RunningServers, child: Option<S
 }
 
 async fn flush_backup(node: &NodeContext, limit: Duration) {
-    if let Some(backup) = &node.cluster.backup {
+    if let Some(backup) = &node.backup {
         backup.flush(limit).await;
     }
 }

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use callboard_backup::continuous_backup::ContinuousBackup;
 use callboard_backup::{BackupUrl, KEY_VARIABLE};
-use callboard_cluster::continuous_backup::ContinuousBackup;
 use callboard_sidecar::config::BackupConfig;
 
 use super::flag_reader::FlagReader;

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_machine::meta::{ClusterSettings, MetaState, NodeRecord};
+use callboard_machine::partition::RestoreHold;
 use callboard_storage::{
     CompactionRoom, DiskPlan, Error, LogDb, LogWrite, LogWriter, StorePair, WriterConfig, WriterStats,
 };
@@ -280,6 +281,11 @@ impl Groups {
     /// The replicas of the partitions of actors on this node, by partition.
     pub fn partitions(&self) -> Vec<PartitionReplica> {
         self.inner.partitions.borrow().values().cloned().collect()
+    }
+
+    /// The holds of the partitions that this node leads. A follower may be far behind.
+    pub fn led_holds(&self) -> Vec<Arc<RestoreHold>> {
+        self.partitions().iter().filter(|partition| *partition.leading().borrow()).map(PartitionReplica::hold).collect()
     }
 
     /// The partitions of this node; the receiver wakes when one is added or removed.

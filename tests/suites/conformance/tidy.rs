@@ -110,6 +110,37 @@ fn rocksdb_openraft_and_chitchat_have_one_owner_each() {
     }
 }
 
+/// A part that needs one beside it names a trait, and `node/src/boot/wiring.rs` connects the two.
+#[test]
+fn the_cluster_and_the_building_blocks_stand_side_by_side() {
+    // Each part, with the other parts that it reaches: it calls actors, or finds and calls services.
+    const PARTS: [(&str, &[&str]); 8] = [
+        ("cluster", &[]),
+        ("actors", &[]),
+        ("backup", &[]),
+        ("registry-server", &[]),
+        ("pubsub-server", &["actors"]),
+        ("invoke", &["registry-server"]),
+        ("bindings", &["actors", "registry-server", "invoke"]),
+        ("ingress-server", &["actors", "registry-server", "invoke"]),
+    ];
+    let direct = direct(Value::is_null);
+    for (part, expected) in PARTS {
+        let mut reached = BTreeSet::new();
+        let mut next = Vec::from_iter(&direct[&format!("callboard-{part}")]);
+        while let Some(name) = next.pop() {
+            if reached.insert(name.clone()) {
+                next.extend(direct.get(name).into_iter().flatten());
+            }
+        }
+        let others = PARTS.into_iter().map(|(other, _)| other);
+        let used: Vec<_> = others.filter(|other| reached.contains(&format!("callboard-{other}"))).collect();
+        assert_eq!(used, expected, "the parts below {part}");
+    }
+    let core = direct["callboard-cluster"].iter().find(|name| name.starts_with("callboard") && name.ends_with("-core"));
+    assert_eq!(core, None, "the cluster uses the rules of a building block");
+}
+
 #[test]
 fn pure_crates_reach_neither_runtime_nor_io() {
     let selection: Vec<_> = PURE.into_iter().flat_map(|pure| ["--package", pure]).chain(["--edges=normal"]).collect();

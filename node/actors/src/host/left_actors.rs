@@ -6,6 +6,7 @@ use std::path::Path;
 use callboard_engine::actor::fence::{ActivationFence, FenceLimits};
 use callboard_engine::actor::handlers::{ActorDigest, AppHandler, HandlerState, TurnContext};
 use callboard_sidecar::config::AppConfig;
+use callboard_sidecar::os::app_dir::FolderAge;
 use callboard_sidecar::os::port_holder;
 
 use super::activation_journal::ActivationJournal;
@@ -13,15 +14,6 @@ use super::handler_file::{HandlerFile, RecordedHandlers};
 
 const JOURNAL: &str = "opened";
 const HANDLERS: &str = "handlers";
-
-/// Whether a node has run with a folder before.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FolderAge {
-    /// Nothing shows that.
-    New,
-    /// A node has. So a file that it lacks is lost.
-    Used,
-}
 
 /// The content of the host's two files, and the open files.
 pub struct LeftActors {

@@ -37,5 +37,5 @@ pub(crate) mod write_lock;
 
 pub use actor_host::{ActorHost, HostLimits};
 pub(crate) use dispatch::TurnDispatch;
-pub use left_actors::{FolderAge, LeftActors};
+pub use left_actors::LeftActors;
 pub(crate) use removal::OngoingTurns;

@@ -27,6 +27,7 @@ use callboard_raft::{ApplyObserver, Groups, GroupsConfig, NoPeers, PartitionRepl
 use callboard_sidecar::app::call::AppCall;
 use callboard_sidecar::app::{AppChannel, ChannelLimits};
 use callboard_sidecar::config::{AppConfig, HealthCheck, NodeLimits, ReadMode};
+use callboard_sidecar::os::app_dir::FolderAge;
 use callboard_sidecar::os::disk_room::DiskRoom;
 use callboard_storage::MemoryDisk;
 use callboard_tests::app::{App, Reply};
@@ -37,7 +38,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::host_client::{HeardNodes, HostClient, HostDirectory, TypeHosts};
 use super::{Error, OwnerContext, OwnerServices, OwnerState, PartitionOwner};
-use crate::host::{ActorHost, FolderAge, HostLimits, LeftActors};
+use crate::host::{ActorHost, HostLimits, LeftActors};
 use crate::protocol::{ActorTurn, EventMark};
 
 pub const NODE: NodeId = NodeId(7);

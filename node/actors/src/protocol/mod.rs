@@ -14,7 +14,6 @@ pub(crate) mod handover;
 pub(crate) mod host_error;
 pub mod load;
 pub(crate) mod owner_error;
-pub mod report;
 pub mod scan;
 
 use std::borrow::Cow;

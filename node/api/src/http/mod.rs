@@ -92,7 +92,7 @@ impl HttpApi {
     /// The registry for its own ports.
     pub fn registry(&self) -> RegistryApi {
         let node = &self.inner.node;
-        RegistryApi::new(node.cluster.registry.clone(), &self.inner.middleware, &node.config)
+        RegistryApi::new(node.registry.clone(), &self.inner.middleware, &node.config)
     }
 
     /// The cluster API for the console of the same node.
@@ -209,7 +209,7 @@ impl HttpApiInner {
             Ok(ApiRoute::Shutdown) => shutdown(node, request.headers()),
             Ok(ApiRoute::Admin(path)) => Box::pin(admin::handle(node, path, request)).await,
             Ok(ApiRoute::Registry) => {
-                Box::pin(registry::handle(&node.cluster.registry, RegistryAudience::OwnApp, client, request)).await
+                Box::pin(registry::handle(&node.registry, RegistryAudience::OwnApp, client, request)).await
             }
             Ok(ApiRoute::Ingress(subject)) => match node.ingress.get() {
                 Some(ingress) => Box::pin(ingress.manage(subject, request)).await,

@@ -243,8 +243,8 @@ impl<'a> PublishCall<'a> {
         }
         let topic = self.topic_key();
         let failures = match key {
-            Some(key) => Box::pin(node.cluster.broker.publish_once(&topic, &component.settings, events, key)).await,
-            None => node.cluster.broker.publish(&topic, &component.settings, events).await,
+            Some(key) => Box::pin(node.broker.publish_once(&topic, &component.settings, events, key)).await,
+            None => node.broker.publish(&topic, &component.settings, events).await,
         };
         let unstored = failures
             .into_iter()

@@ -4,7 +4,6 @@
 //! the organization of the ingress, and OAuth tokens. All values that flows write into maps count too, because flows
 //! keep tokens there. The values of apps, of kie and of bundles do not count, whatever they contain.
 
-use callboard_backup::{BackupRecord, CommandChanges, RecordChange, RecordName};
 use callboard_engine::placement::bucket::has_secret_values;
 use callboard_machine::meta::MetaState;
 use callboard_proto::calls::{CapturedCommand, CapturedWrite};
@@ -12,6 +11,8 @@ use callboard_raft::{CapturedRow, RegistryRow};
 use callboard_registry_core::keys;
 use callboard_storage::Error;
 use callboard_types::{PartitionId, Timestamp};
+
+use crate::{BackupRecord, CommandChanges, RecordChange, RecordName};
 
 /// The records of a page of a scan.
 pub fn of_rows(log: PartitionId, rows: &[CapturedWrite], has_secrets: bool) -> Result<Vec<BackupRecord>, Error> {

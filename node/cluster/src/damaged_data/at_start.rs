@@ -6,20 +6,20 @@ use std::time::Duration;
 
 use anyhow::Context;
 use bytes::Bytes;
-use callboard_actors::protocol::report;
 use callboard_base::tasks::ShutdownSignal;
 use callboard_network::peer::{Kind, NodeIdentity, NodeLinks};
 use callboard_proto::calls as wire;
 use callboard_raft::{MetaUpdate, StartError, Storable};
 use callboard_sidecar::os::checked::DamagedFile;
+use callboard_sidecar::os::small_files::write_line;
 use callboard_types::{ClusterId, NodeId};
 use futures_util::future::join_all;
 use prost::Message;
 
 use super::place::{FOUND, FormerPlace, KEPT, LEFT, PLACE, may_reset, read_place};
 use super::redundancy::{GroupsAre, can_spare, have_applied};
-use crate::disk::write_line;
 use crate::keyring::{self, KeySource, Keyring};
+use crate::status_report;
 
 /// A running node answers a node that starts within this time.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(2);
@@ -134,7 +134,7 @@ async fn have_everything(place: &FormerPlace, node: NodeId, peers: &NodeLinks) -
     let Some((_, state)) = states.max_by_key(|(index, _)| *index) else { return false };
     let answers = ask(Kind::Admin, Vec::new()).await.into_iter();
     let reports = answers
-        .filter_map(|(peer, answer)| Some((peer.node, report::decode(wire::Report::decode(answer).ok()?).ok()?)))
+        .filter_map(|(peer, answer)| Some((peer.node, status_report::decode(wire::Report::decode(answer).ok()?).ok()?)))
         .collect();
     have_applied(&place.applied, &reports) && can_spare(&state, node, &reports, GroupsAre::Moved)
 }

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use callboard_actors::protocol::report::StatusReport;
 use callboard_base::clock;
 use callboard_base::problems::{NodeProblems, ProblemKind};
 use callboard_base::tasks::{ShutdownSignal, Tasks};
@@ -15,6 +14,7 @@ use callboard_machine::meta::StoredRole;
 use callboard_network::meta::MetaClient;
 use callboard_raft::Groups;
 use callboard_sidecar::config::{Config, DataDir};
+use callboard_sidecar::os::small_files::write_line;
 use callboard_storage::StateDb;
 use callboard_types::NodeId;
 use futures_util::future::join_all;
@@ -24,8 +24,8 @@ use super::place::{
     DAMAGED, FOUND, FormerPlace, KEPT, PLACE, REOPENED, ignore_missing, kept_stores, may_reset, write_place,
 };
 use super::redundancy::{DamageRemedy, GroupsAre, can_spare};
-use crate::disk::write_line;
 use crate::reports::{ReportClient, damage_problem};
+use crate::status_report::StatusReport;
 
 /// How often the node checks whether a read has found damage.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);

@@ -6,11 +6,12 @@ use std::path::Path;
 
 use anyhow::Context;
 use callboard_sidecar::os::checked::DamagedFile;
+use callboard_sidecar::os::small_files::{read_line, write_line};
 use callboard_sidecar::os::{data_dir, disk_room};
 use callboard_types::ClusterId;
 use serde::{Deserialize, Serialize};
 
-use crate::disk::{STORE, read_line, write_line};
+use crate::disk::STORE;
 
 /// The file with the node's [`FormerPlace`].
 pub const PLACE: &str = "place";

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use callboard_actors::protocol::report::StatusReport;
 use callboard_machine::meta::MetaState;
 use callboard_types::NodeId;
 
 use crate::recovery::{self, losses};
+use crate::status_report::StatusReport;
 
 /// Whether a node has given its groups away.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -64,11 +64,10 @@ impl GroupDriver {
                 let now = clock::monotonic();
                 let led = now.saturating_since(*leads_since.entry(group).or_insert(now));
                 let successor = self.sound_successor(&status, &off);
-                if let GroupId::Partition(partition) = group
-                    && let Some(owner) = self.joined.owners().get(partition)
-                {
+                if let GroupId::Partition(partition) = group {
                     let is_sound = |node| self.gossip.is_live(node) && self.can_own(node, &off);
-                    owner.set_sound_copy(successor.is_some() || awaits_sound_copy(&status, led, is_sound));
+                    let has_sound_copy = successor.is_some() || awaits_sound_copy(&status, led, is_sound);
+                    self.joined.owners().set_sound_copy(partition, has_sound_copy);
                 }
                 if let Some((node, replica)) = successor {
                     let leadership = self.leadership.clone();

@@ -7,8 +7,6 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use callboard_actors::owner::HandoverNotice;
-use callboard_actors::protocol::convert;
 use callboard_engine::Instant;
 use callboard_engine::actor::drain::DrainCause;
 use callboard_engine::cluster::view::{ClusterView, NodePresence};
@@ -26,8 +24,6 @@ const HEARD_LATELY: Duration = Duration::from_millis(500);
 /// How long a quiesced partition waits for an answer of its next owner, and how often it looks.
 const ANSWER_LIMIT: Duration = Duration::from_secs(1);
 const ANSWER_POLL: Duration = Duration::from_millis(20);
-/// The next owner gets the message of a hand-over within this time, or the activations end.
-const HANDOVER_LIMIT: Duration = Duration::from_millis(500);
 
 /// Gives away groups that this node leads. Clones share it.
 #[derive(Clone)]
@@ -102,23 +98,11 @@ impl GroupLeadership {
         &self,
         group: GroupId,
         to: NodeId,
-        transfer: impl Future<Output = Result<(), ChangeError>>,
+        transfer: impl Future<Output = Result<(), ChangeError>> + Send,
     ) -> Result<(), ChangeError> {
-        let owner = match group {
-            GroupId::Meta => None,
-            GroupId::Partition(partition) => self.joined.owners().get(partition),
-        };
-        let Some(owner) = owner else { return transfer.await };
-        let partition = owner.id();
-        let announce = async |handed: &HandoverNotice| {
-            let message = convert::encode_handover(partition, handed);
-            let told = self.joined.links.ask(to, &message, HANDOVER_LIMIT).await;
-            if let Err(error) = told {
-                tracing::info!(%partition, %error, "the next owner does not know of the hand-over: activations end");
-            }
-        };
+        let GroupId::Partition(partition) = group else { return transfer.await };
         let cause = self.turns_by.get().map_or(DrainCause::OwnerMove, |by| DrainCause::Shutdown { by: *by });
-        owner.hand_over(cause, announce, transfer).await
+        self.joined.owners().hand_over(partition, to, cause, &self.joined.links, Box::pin(transfer)).await
     }
 
     /// Hands over all groups that this node leads to nodes that can lead at once. A group without such a node stays.

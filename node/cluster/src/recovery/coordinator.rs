@@ -58,7 +58,7 @@ impl RecoveryCoordinator {
         let answers =
             join_all(others.into_iter().map(|node| async move { (node, self.reports.ask_with_retries(node).await) }))
                 .await;
-        let mut reports = BTreeMap::from([(me, own_report(&self.store.groups, &self.store.owners))]);
+        let mut reports = BTreeMap::from([(me, own_report(&self.store.groups, &*self.store.owners))]);
         reports.extend(answers.into_iter().filter_map(|(node, report)| Some((node, report?))));
         let seen = self.peers.identity().recovery_generation.max(*self.peers.generation_seen().borrow());
         // The first answers are seconds old by now: their leaders may have heard a node just before it was lost.

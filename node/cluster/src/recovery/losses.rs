@@ -4,13 +4,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use callboard_actors::protocol::report::StatusReport;
 use callboard_engine::cluster::recovery::{GroupFate, ReplicaCopy, decide};
 use callboard_machine::meta::{MetaState, StoredRole};
 use callboard_proto::calls as wire;
 use callboard_types::{GroupId, NodeId, PartitionId, ReplicaId};
 
 use super::error::Error;
+use crate::status_report::StatusReport;
 
 /// What is lost, and how a recovery continues without it.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -7,10 +7,9 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use callboard_proto::calls as wire;
 use callboard_sidecar::os::checked;
+use callboard_sidecar::os::small_files::{read_line, write_line, write_whole};
 use callboard_types::{GroupId, NodeId, PartitionId};
 use prost::Message;
-
-use crate::disk::{read_line, write_line, write_whole};
 
 /// The file of the recovery in which the node takes part, until that is complete.
 pub const FILE: &str = "recovery";

@@ -31,7 +31,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_actors as actors;
 use callboard_base::clock;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_engine::Instant;
@@ -41,7 +40,7 @@ use callboard_sidecar::os::{data_dir, port_holder};
 use callboard_types::NodeId;
 use other_machines::OtherMachines;
 use parking_lot::Mutex;
-pub use store_node::{StoreHandlers, StoreNode};
+pub use store_node::{StoreNode, StoreParts, StoreWiring};
 use tokio::sync::watch;
 
 use crate::departure;
@@ -73,7 +72,7 @@ struct SharedStoreInner {
     config: Config,
     /// The nodes of this process: the one beside the app calls the store's node directly.
     process: SameProcess,
-    handlers: StoreHandlers,
+    wiring: Box<dyn StoreWiring>,
     /// The store's node, while this process serves the store.
     node: Mutex<Option<Arc<StoreNode>>>,
     /// Whether this process has the store's lock.
@@ -107,7 +106,12 @@ impl SharedStore {
     /// # Errors
     ///
     /// The folder cannot be written.
-    pub fn start(path: &Path, config: &Config, process: &SameProcess, handlers: StoreHandlers) -> anyhow::Result<Self> {
+    pub fn start(
+        path: &Path,
+        config: &Config,
+        process: &SameProcess,
+        wiring: Box<dyn StoreWiring>,
+    ) -> anyhow::Result<Self> {
         let folder = SharedStoreFolder::open(path, &config.cluster)?;
         let me = LocalEntry {
             node: NodeId(rand::random()),
@@ -131,7 +135,7 @@ impl SharedStore {
                 folder,
                 config: store_config(config),
                 process: process.clone(),
-                handlers,
+                wiring,
                 node: Mutex::new(None),
                 holds: watch::Sender::new(false),
                 goal: watch::Sender::new(StoreGoal::Hold),
@@ -208,13 +212,12 @@ impl SharedStore {
     }
 
     /// For a process that is told to stop: it does not try to take the store any more. If it holds the store and another process
-    /// can take it, this waits until that one serves it, `limit` at most.
-    pub async fn hand_over(&self, limit: Duration) {
+    /// can take it, this waits until that one serves it, `limit` at most. Running turns have until `turns_by`.
+    pub async fn hand_over(&self, limit: Duration, turns_by: Instant) {
         *self.inner.taker.lock() = None;
         if !self.holds() {
             return;
         }
-        let turns_by = actors::turns_by(limit);
         tokio::time::sleep(TOLD_TOGETHER).await;
         if self.has_successor() {
             self.leave_to_successor(turns_by, limit).await;
@@ -339,10 +342,10 @@ impl SharedStore {
     ///
     /// This process cannot open the store.
     async fn serve(&self, taken: &TakenStore, offered: &BTreeSet<NodeId>) -> anyhow::Result<()> {
-        let SharedStoreInner { config, process, handlers, goal, trouble, folder, .. } = &*self.inner;
+        let SharedStoreInner { config, process, wiring, goal, trouble, folder, .. } = &*self.inner;
         let mut goal = goal.subscribe();
         // Not cancelled when this process is told to stop: a store that is half open could not be closed.
-        let mut node = match StoreNode::open(config, process, *handlers, taken, folder).await {
+        let mut node = match StoreNode::open(config, process, &**wiring, taken, folder).await {
             Ok(node) => Arc::new(node),
             Err(error) if error.is::<OtherCluster>() => return Ok(()),
             Err(error) => return Err(error),

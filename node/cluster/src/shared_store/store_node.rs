@@ -1,38 +1,25 @@
 //! The node of the shared store: a storage node of the cluster, without an app and without APIs for callers, inside the process
 //! that holds the store.
 
-use std::collections::BTreeMap;
 use std::fs;
-use std::io;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
-use callboard_actors::owner::{HandoverNotice, OwnerState, StoreHandover};
-use callboard_actors::protocol::convert;
+use async_trait::async_trait;
 use callboard_base::clock;
 use callboard_base::tasks::{ShutdownSignal, Tasks};
 use callboard_engine::Instant;
-use callboard_engine::actor::drain::DrainCause;
 use callboard_network::discovery::LocalRegistration;
-use callboard_network::peer::PeerHandlers;
-use callboard_proto::calls as wire;
 use callboard_sidecar::config::{Config, PortChoice, PortConfig};
-use callboard_sidecar::os::checked;
 use callboard_sidecar::os::listeners::{self, PeerListeners};
-use futures_util::future::join_all;
-use parking_lot::Mutex;
-use prost::Message;
 
 use crate::join::JoinMode;
-use crate::joined_node::JoinedNode;
-use crate::local_node::{LocalNode, ProcessContext};
+use crate::local_node::{LocalSetup, ProcessContext};
 use crate::member::ClusterMember;
 use crate::shared_folder::{SharedStoreFolder, TakenStore};
 use crate::transport::SameProcess;
 
-/// The file in which the last holder has described the partitions that it has quiesced.
-const HANDED: &str = "handed";
 /// The file of the port on which the store's node was last reached.
 const PORT: &str = "port";
 /// All partitions are handed over within this time. Their turns have ended before that, or are cut off.
@@ -43,13 +30,37 @@ const HEARD_WITHIN: Duration = Duration::from_millis(200);
 const ENDS_WITHIN: Duration = Duration::from_secs(5);
 const LOOK_AGAIN: Duration = Duration::from_millis(5);
 
-/// Makes the handlers that crates above this one add to the store's node, each time it starts.
-pub type StoreHandlers = fn(&JoinedNode) -> PeerHandlers;
+/// Starts the store's node in the same way as any other, each time this process takes the store.
+#[async_trait]
+pub trait StoreWiring: Send + Sync {
+    /// Opens the node, joins its cluster, and starts its parts.
+    ///
+    /// # Errors
+    ///
+    /// One of these steps fails. The store is closed then.
+    async fn start(
+        &self,
+        setup: LocalSetup,
+        mode: JoinMode<'_>,
+    ) -> anyhow::Result<(ClusterMember, Box<dyn StoreParts>)>;
+}
+
+/// The parts that serve the partitions of the store. The store cannot close until they are dropped.
+#[async_trait]
+pub trait StoreParts: Send + Sync {
+    /// Waits until no turn runs in any partition, and lets no other begin. False: turns still run at `turns_by`.
+    async fn at_rest(&self, turns_by: Instant) -> bool;
+
+    /// Quiesces all partitions within `limit`, and writes their state into `dir` for the next holder. Turns that run after
+    /// `turns_by` are cut off.
+    async fn hand_over(&self, dir: &Path, turns_by: Instant, limit: Duration);
+}
 
 /// The node, as long as this process holds the store.
 pub struct StoreNode {
     /// It has the groups and the owners of all partitions in the store.
     pub member: ClusterMember,
+    parts: Box<dyn StoreParts>,
     /// Other processes see the node until this is dropped.
     shown: Option<LocalRegistration>,
 }
@@ -63,7 +74,7 @@ impl StoreNode {
     pub(super) async fn open(
         config: &Config,
         process: &SameProcess,
-        handlers: StoreHandlers,
+        wiring: &dyn StoreWiring,
         taken: &TakenStore,
         folder: &SharedStoreFolder,
     ) -> anyhow::Result<Self> {
@@ -75,22 +86,17 @@ impl StoreNode {
             resources: Default::default(),
         };
         let listeners = bind(config, taken.path())?;
-        let handed = take_handover(taken.path()).context("read what the last holder has written down")?;
         let tasks = process.tasks.clone();
-        let started = async {
-            let local = LocalNode::open(config.clone(), taken.path(), None, listeners, process).await?;
-            let joined = JoinedNode::join(local, JoinMode::SharedStore(folder)).await?;
-            let handlers = handlers(&joined);
-            ClusterMember::start(joined, handed, handlers).await
-        };
-        let member = match started.await {
-            Ok(member) => member,
+        let setup =
+            LocalSetup { config: config.clone(), dir: taken.path().to_owned(), running: None, listeners, process };
+        let (member, parts) = match wiring.start(setup, JoinMode::SharedStore(folder)).await {
+            Ok(started) => started,
             Err(error) => {
                 let _ = tokio::time::timeout(ENDS_WITHIN, tasks.join()).await;
                 return Err(error);
             }
         };
-        let mut node = Self { member, shown: None };
+        let mut node = Self { member, parts, shown: None };
         match folder.show_holder(&node.member.joined.entry) {
             Ok(shown) => {
                 node.shown = Some(shown);
@@ -121,7 +127,7 @@ impl StoreNode {
         if self.member.has_other_storage_nodes() {
             return;
         }
-        if !OwnerState::at_rest(&self.member.actors.owners().serving(), turns_by).await {
+        if !self.parts.at_rest(turns_by).await {
             tracing::info!("turns outlive the end of this holder of the store: they run again at the next one");
         }
     }
@@ -129,7 +135,7 @@ impl StoreNode {
     /// Quiesces all partitions, writes down their state, and closes the store. The next holder reads that state, so apps keep
     /// their active actors. Turns that run after `turns_by` are cut off.
     pub(super) async fn close(self, taken: &TakenStore, turns_by: Instant) {
-        let Self { member, shown } = self;
+        let Self { member, parts, shown } = self;
         let ProcessContext { nodes, tasks, .. } = member.joined.local.process.clone();
         if member.has_other_storage_nodes() {
             member.hand_over(QUIESCES_WITHIN / 2, turns_by).await;
@@ -137,19 +143,7 @@ impl StoreNode {
         // The long wait for turns is over. A turn that has begun since must be cut off before the links close, because its
         // caller would not call again after a broken link.
         let by = turns_by.min(clock::monotonic().saturating_add(QUIESCES_WITHIN / 2));
-        let handed = Mutex::new(BTreeMap::new());
-        let owners = member.actors.owners().all();
-        let quiesced = join_all(owners.iter().map(|owner| {
-            let announce = async |notice: &HandoverNotice| drop(handed.lock().insert(owner.id(), notice.clone()));
-            owner.hand_over(DrainCause::Shutdown { by }, announce, async { owner.retire() })
-        }));
-        if tokio::time::timeout(QUIESCES_WITHIN, quiesced).await.is_err() {
-            tracing::info!("some partitions of the shared store are not handed over: their active actors end");
-        }
-        let handover = StoreHandover { partitions: handed.into_inner(), types: member.actors.configured_types() };
-        if let Err(error) = write_handover(taken.path(), &handover) {
-            tracing::warn!(%error, "the state of the partitions cannot be written down: active actors end");
-        }
+        parts.hand_over(taken.path(), by, QUIESCES_WITHIN).await;
         tokio::time::sleep(HEARD_WITHIN).await;
         drop(shown);
         nodes.remove(member.joined.node());
@@ -157,7 +151,7 @@ impl StoreNode {
         if tokio::time::timeout(ENDS_WITHIN, tasks.join()).await.is_err() {
             tracing::warn!("some tasks of the shared store did not end in time");
         }
-        drop(owners);
+        drop(parts);
         let store = member.close().await;
         let closed = async {
             while store.strong_count() > 0 {
@@ -183,48 +177,4 @@ fn bind(config: &Config, path: &Path) -> anyhow::Result<PeerListeners> {
         fs::write(&file, bound.port.to_string()).context("write down the port of the shared store")?;
     }
     Ok(bound)
-}
-
-/// Reads and removes what the last holder has written down: it is valid for the next epoch only.
-fn take_handover(path: &Path) -> io::Result<StoreHandover> {
-    let file = path.join(HANDED);
-    let bytes = match fs::read(&file) {
-        Ok(bytes) => bytes,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(StoreHandover::default()),
-        Err(error) => return Err(error),
-    };
-    fs::remove_file(&file)?;
-    // If this cannot be read, the active actors end, which is always safe.
-    let handover = checked::open_bytes(&bytes).and_then(|bytes| wire::StoreHandover::decode(bytes).ok());
-    Ok(handover.map(convert::decode_store_handover).unwrap_or_default())
-}
-
-fn write_handover(path: &Path, handover: &StoreHandover) -> io::Result<()> {
-    fs::write(path.join(HANDED), checked::seal_bytes(convert::encode_store_handover(handover).encode_to_vec()))
-}
-
-#[cfg(test)]
-mod tests {
-    use callboard_actors::owner::DrainOutcome;
-    use callboard_engine::actor::actor_config::ActorTypeConfig;
-    use callboard_engine::actor::fence::ExpiredHosts;
-    use callboard_types::{Epoch, PartitionId};
-
-    use super::*;
-
-    #[test]
-    fn the_handover_of_a_holder_is_read_once() {
-        let dir = tempfile::tempdir().unwrap();
-        let notice = |epoch| HandoverNotice {
-            epoch: Epoch(epoch),
-            drain: DrainOutcome::Drained,
-            expired: ExpiredHosts::default(),
-        };
-        let partitions = BTreeMap::from([(PartitionId(0), notice(3)), (PartitionId(9), notice(70_000))]);
-        let types = [(("default".into(), "Cat".into()), ActorTypeConfig::default())].into();
-        let handover = StoreHandover { partitions, types };
-        write_handover(dir.path(), &handover).unwrap();
-        assert_eq!(take_handover(dir.path()).unwrap(), handover);
-        assert_eq!(take_handover(dir.path()).unwrap(), StoreHandover::default());
-    }
 }

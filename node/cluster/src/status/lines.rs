@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_actors::protocol::report::{GroupReport, StatusReport};
 use callboard_engine::cluster::view::{ClusterView, NodePresence, NodeReport, ViewApp};
 use callboard_machine::meta::{MetaState, NodeRecord, PartitionRecord, StoredRole};
 use callboard_network::questions::distinct_name;
@@ -13,6 +12,7 @@ use callboard_types::{Epoch, GroupId, NodeId, PartitionId, ReplicaId, Timestamp}
 
 use crate::health::{ClusterHealth, CopyFlaw, leader_of, running_nodes};
 use crate::shared_folder::SHARED_STORE;
+use crate::status_report::{GroupReport, StatusReport};
 
 /// Whether the group is a partition with actors.
 const fn is_of_actors(group: GroupId) -> bool {

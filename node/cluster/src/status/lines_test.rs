@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use callboard_actors::protocol::report::ReplicaReport;
 use callboard_base::problems::{Problem, ProblemKind};
 use callboard_engine::cluster::view::{ClusterView, ViewRole as SeenRole};
 use callboard_machine::meta::{ClusterSettings, MetaState, ReplicaPlacement};
@@ -14,6 +13,7 @@ use crate::departure::{self, check_removal};
 use crate::health::{ProbeHistory, SLOW_SYNC};
 use crate::replica_count::ReplicaProgress;
 use crate::status::problems::problems_of;
+use crate::status_report::ReplicaReport;
 
 const P0: GroupId = GroupId::Partition(PartitionId(0));
 

@@ -4,24 +4,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_base::problems::{Problem, ProblemKind};
+use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 use callboard_network::gossip::GossipHandle;
 use callboard_network::peer::LinkRoute;
-use callboard_pubsub_server::broker::Broker;
 
-use crate::continuous_backup::ContinuousBackup;
 use crate::joined_node::JoinedNode;
 
 /// Other nodes must learn of damage before they hand a group back to this one.
 const ANNOUNCE_EVERY: Duration = Duration::from_millis(400);
 const READ_FIGURES_EVERY: Duration = Duration::from_millis(1_200);
 
+/// Brings the list up to date for the parts of the node that this crate does not know.
+pub type ProblemLister = Box<dyn Fn(&NodeProblems) + Send + Sync>;
+
 /// The task that does both.
 pub struct OwnProblemWatch {
     pub joined: Arc<JoinedNode>,
     pub gossip: GossipHandle,
-    pub broker: Broker,
-    pub backup: Option<ContinuousBackup>,
+    pub list_others: ProblemLister,
 }
 
 impl OwnProblemWatch {
@@ -41,12 +41,8 @@ impl OwnProblemWatch {
 
     fn read_figures(&self) {
         let problems = self.joined.tasks().problems();
-        problems.set(ProblemKind::EventsParked, self.parked_events());
-        problems.set(ProblemKind::GroupAbsent, self.broker.absent_groups());
+        (self.list_others)(problems);
         problems.set(ProblemKind::UnsafeSetting, self.unsynced_log());
-        if let Some(backup) = &self.backup {
-            backup.list_problems(problems);
-        }
         let has_problems = !problems.list().is_empty() || self.has_blocked_link();
         self.gossip.publish(|me| me.has_problems = has_problems);
     }
@@ -62,18 +58,5 @@ impl OwnProblemWatch {
         let mut routes = self.joined.local.peers.routes().into_iter();
         routes.any(|(node, route)| route != LinkRoute::Direct && view.is_up(node))
             || !self.gossip.unheard_by_udp().is_empty()
-    }
-
-    fn parked_events(&self) -> Vec<Problem> {
-        let mut parked = Vec::new();
-        for line in self.broker.owned_topics().topics {
-            for group in line.groups.iter().filter(|group| group.parked > 0) {
-                let what = format!("the group {} has given up events of the topic {}", group.group, line.topic);
-                let advice = "deliver them again or discard them: see `callboard topics`";
-                let subject = format!("{}/{}/{}/{}", line.namespace, line.pubsub, line.topic, group.group);
-                parked.push(Problem::new(ProblemKind::EventsParked, what, advice).about(subject));
-            }
-        }
-        parked
     }
 }

@@ -12,10 +12,9 @@ use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 use callboard_base::tasks::Tasks;
 use callboard_base::telemetry::repeated::RepeatedLine;
 use callboard_sidecar::os::checked;
+use callboard_sidecar::os::small_files::read_line;
 use callboard_types::Timestamp;
 use serde::{Deserialize, Serialize};
-
-use crate::disk::read_line;
 
 /// The file in the data directory. It exists only while there are past events.
 const PAST_EVENTS: &str = "past-events";

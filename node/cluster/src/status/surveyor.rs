@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_actors::protocol::report::StatusReport;
 use callboard_base::clock;
 use callboard_base::problems::ProblemKind;
 use callboard_engine::Instant;
@@ -25,6 +24,7 @@ use crate::clock_offsets::clocks_off;
 use crate::health::{ClusterHealth, CopyFlaw, ProbeHistory};
 use crate::joined_node::JoinedNode;
 use crate::reports::{OwnReporter, ReportClient};
+use crate::status_report::StatusReport;
 
 /// How often the node checks the health of the cluster, and how long after its start it begins.
 const CHECK_EVERY: Duration = Duration::from_secs(5);

@@ -3,6 +3,7 @@
 pub mod bootstrap;
 pub mod clocks;
 pub mod recovery;
+pub mod restarting;
 pub mod seek;
 pub mod view;
 pub mod voters;

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::hash::Hash;
 use std::time::Duration;
 
-use callboard_engine::Instant;
+use crate::Instant;
 
 /// How long calls wait after the last node has stopped.
 const RESTARTED_WITHIN: Duration = Duration::from_secs(10);

@@ -238,6 +238,11 @@ impl ClusterView {
         self.nodes.values()
     }
 
+    /// All nodes but `me` that are not down.
+    pub fn running_except(&self, me: NodeId) -> impl Iterator<Item = &Arc<NodeReport>> {
+        self.nodes().filter(move |report| report.node != me && report.presence != NodePresence::Down)
+    }
+
     /// The report of the node's latest start, even if it is down. `None`: gossip does not know the node.
     pub fn node(&self, node: NodeId) -> Option<&Arc<NodeReport>> {
         self.nodes.get(&node)

@@ -12,17 +12,18 @@ use std::sync::Arc;
 
 use callboard_actors::Error;
 use callboard_base::clock;
-use callboard_base::problems::{Problem, ProblemKind};
+use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 use callboard_machine::limits::MAX_GROUPS;
 use callboard_machine::partition::topic::GroupRecord;
 use callboard_pubsub_core::shard::retention::GROUP_LIFE;
-use callboard_pubsub_server::broker::Broker;
-use callboard_registry_core::names::{ClaimVerdict, NameClaim, OwnedKind, OwnedName, OwnedPeriod};
-use callboard_registry_server::NameKeeper;
+use callboard_registry_core::names::{ClaimPreview, ClaimVerdict, NameClaim, OwnedKind, OwnedName, OwnedPeriod};
+use callboard_sidecar::policy::resources::LiveResources;
 use callboard_types::{Timestamp, TopicKey};
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use tokio::sync::watch;
 
-use crate::joined_node::JoinedNode;
+use crate::broker::Broker;
 
 /// The most records of one app in one Component.
 const APP_RECORDS: usize = 1_000;
@@ -32,36 +33,57 @@ const FEW_RECORDS: usize = 32;
 const SUBJECT: &str = "subscriptions";
 
 /// A consumer group of a topic.
-pub type RegisteredGroup = (TopicKey, String);
+pub(crate) type RegisteredGroup = (TopicKey, String);
 /// The groups of a node's subscriptions, and whether each has `initialPosition: now`.
-pub type WantedGroups = BTreeMap<RegisteredGroup, bool>;
+pub(crate) type WantedGroups = BTreeMap<RegisteredGroup, bool>;
+
+/// Knows which apps own which consumer groups.
+pub trait GroupOwners: Send + Sync {
+    /// Whether names have owners.
+    fn is_on(&self) -> bool;
+
+    /// Changes whenever a claim may get another verdict.
+    fn changes(&self) -> watch::Receiver<()>;
+
+    /// The groups that this node's app has or has had.
+    fn owned(&self) -> BTreeMap<String, OwnedPeriod>;
+
+    /// Claims groups for this node's app. `None`: names have no owners.
+    fn claim<'a>(&'a self, claims: &'a BTreeSet<NameClaim>) -> BoxFuture<'a, Option<ClaimPreview>>;
+}
 
 /// Removes the subscriptions that the app may not have.
-#[derive(Clone)]
 pub struct GroupClaims {
-    pub joined: Arc<JoinedNode>,
-    pub names: Arc<NameKeeper>,
+    /// The id of this node's app.
+    pub app_id: String,
+    /// Its Components may name groups.
+    pub resources: Arc<LiveResources>,
+    /// Decides the claims.
+    pub names: Box<dyn GroupOwners>,
+    /// Reads and removes the records of groups.
     pub broker: Broker,
+    /// Lists an app that has used its share.
+    pub problems: NodeProblems,
 }
 
 impl GroupClaims {
     /// Keeps the groups that the app owns. False: the leader has not stored all claims, so call this again.
-    pub async fn keep_owned(&self, wanted: &mut WantedGroups) -> bool {
-        let resources = self.joined.local.process.resources.now();
+    pub(crate) async fn keep_owned(&self, wanted: &mut WantedGroups) -> bool {
+        let resources = self.resources.now();
         let claim = |(topic, group): &RegisteredGroup| {
             let is_in_file = resources.pubsubs.iter().any(|file| *file.name == *topic.pubsub && file.group == *group);
             // A Component without a `consumerID` has the app id as its group.
-            let is_of_component = is_in_file && *group != self.joined.local.config.app_id;
+            let is_of_component = is_in_file && *group != self.app_id;
             NameClaim { name: OwnedName::new(OwnedKind::ConsumerGroup, group), is_of_component }
         };
         let claims = wanted.keys().map(claim).collect();
-        let Some(decided) = self.names.claim(OwnedKind::ConsumerGroup, &claims).await else { return true };
+        let Some(decided) = self.names.claim(&claims).await else { return true };
         wanted.retain(|group, _| decided.verdicts.get(&claim(group)) == Some(&ClaimVerdict::Granted));
         decided.is_stored
     }
 
     /// Takes the next `most` groups out of `due` that fit into the app's share. Those that do not fit go to `refused`.
-    pub async fn next_within_share(
+    pub(crate) async fn next_within_share(
         &self,
         due: &mut WantedGroups,
         most: usize,
@@ -74,10 +96,7 @@ impl GroupClaims {
         {
             if self.names.is_on() && !shares.contains_key(&topic.pubsub) {
                 let records = self.broker.registered(&topic).boxed().await?;
-                shares.insert(
-                    topic.pubsub.clone(),
-                    ComponentShare::new(records, self.names.owned(OwnedKind::ConsumerGroup)),
-                );
+                shares.insert(topic.pubsub.clone(), ComponentShare::new(records, self.names.owned()));
             }
             if shares.get_mut(&topic.pubsub).is_none_or(|share| share.take(&topic.name, &group)) {
                 next.insert((topic, group), starts_now);
@@ -90,9 +109,9 @@ impl GroupClaims {
 
     /// Makes room for a refused subscription: removes the app's expired records in the Component of `topic`. The broker
     /// does this only for topics that have events.
-    pub async fn remove_expired(&self, topic: &TopicKey) -> Result<(), Error> {
+    pub(crate) async fn remove_expired(&self, topic: &TopicKey) -> Result<(), Error> {
         let records = self.broker.registered(topic).boxed().await?;
-        let owned = self.names.owned(OwnedKind::ConsumerGroup);
+        let owned = self.names.owned();
         for record in expired(records, &owned, clock::wall()) {
             let topic = TopicKey::new(&*topic.namespace, &*topic.pubsub, record.topic.as_str());
             self.broker.unregister(&topic, &record.group).boxed().await?;
@@ -102,10 +121,10 @@ impl GroupClaims {
     }
 
     /// Lists the subscriptions that do not fit as one problem. Without any, it clears that problem.
-    pub fn list_refused(&self, refused: &[RegisteredGroup]) {
-        let problems = self.joined.tasks().problems();
+    pub(crate) fn list_refused(&self, refused: &[RegisteredGroup]) {
+        let problems = &self.problems;
         let Some((topic, _)) = refused.first() else { return problems.clear(ProblemKind::AppLimitReached, SUBJECT) };
-        let app_id = &self.joined.local.config.app_id;
+        let app_id = &self.app_id;
         let what = format!(
             "the app {app_id} has used its share of the subscriptions of {:?}, so it gets no events of {:?}",
             topic.pubsub, topic.name

@@ -9,16 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_base::tasks::TaskKind;
+use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_engine::Instant;
 use callboard_engine::cluster::view::NodePresence;
-use callboard_machine::meta::PROTOCOL_3;
 use callboard_network::gossip::GossipHandle;
 use callboard_network::questions::{NodeQuestion, NodeQuestions, QuestionHandlers};
 use callboard_pubsub_core::shard::directory::{SubscriberDirectory, SubscriberOffer};
 use callboard_pubsub_core::shard::retention::WATCHED_FOR;
-use callboard_pubsub_server::broker::Broker;
-use callboard_pubsub_server::subscriber::Subscriber;
 use callboard_types::{NodeId, TopicKey};
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
@@ -26,9 +23,9 @@ use futures_util::{FutureExt, StreamExt};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+use crate::broker::Broker;
 use crate::group_claims::{GroupClaims, RegisteredGroup, WantedGroups};
-use crate::joined_node::JoinedNode;
-use crate::upgrade;
+use crate::subscriber::Subscriber;
 
 /// A group is registered again after this time, so that the cluster knows that it still runs.
 const REGISTER_EVERY: Duration = Duration::from_secs(12 * 3_600);
@@ -51,34 +48,41 @@ impl NodeQuestion for OffersQuestion {
 }
 
 /// The offers of this node whose groups are registered.
-pub(crate) type PublishedOffers = watch::Sender<Vec<SubscriberOffer>>;
+pub type PublishedOffers = watch::Sender<Vec<SubscriberOffer>>;
 
 /// Adds the answer of this node.
-pub(crate) fn answer(handlers: QuestionHandlers, published: &PublishedOffers) -> QuestionHandlers {
+pub fn answer(handlers: QuestionHandlers, published: &PublishedOffers) -> QuestionHandlers {
     let published = published.subscribe();
     handlers.on(move |_: OffersQuestion| -> Vec<SubscriberOffer> { published.borrow().clone() })
 }
 
 /// What the loops of both directions need.
-#[derive(Clone)]
-pub(crate) struct SubscriberSync {
-    pub joined: Arc<JoinedNode>,
+pub struct SubscriberSync {
+    /// This node.
+    pub node: NodeId,
+    /// Carries the number of each node's offers.
     pub gossip: GossipHandle,
+    /// Asks other nodes for their offers.
     pub questions: NodeQuestions,
+    /// Gets the offers of all nodes.
     pub broker: Broker,
+    /// Makes the offers of this node.
     pub subscriber: Subscriber,
+    /// Decides which of them the app may have.
     pub claims: GroupClaims,
+    /// The same that [`answer`] has got.
     pub published: PublishedOffers,
 }
 
 impl SubscriberSync {
-    pub fn start(self) {
+    /// Connects the broker to the subscriber, and runs both loops until the tasks stop.
+    pub fn start(self, tasks: &Tasks) {
         self.broker.set_receiver(Arc::new(self.subscriber.clone()));
-        let tasks = self.joined.tasks().clone();
+        let stop = tasks.stop_token();
         tasks.spawn(TaskKind::Service, "subscribers", async move {
             tokio::select! {
                 biased;
-                () = self.joined.tasks().stopping() => {}
+                () = stop.cancelled() => {}
                 () = self.announce() => {}
                 () = self.follow() => {}
             }
@@ -90,7 +94,7 @@ impl SubscriberSync {
         let (mut failure, mut number) = (None::<String>, 0);
         let began = clock::monotonic();
         let mut owners = self.claims.names.changes();
-        let mut files = self.joined.local.process.resources.changes();
+        let mut files = self.claims.resources.changes();
         loop {
             let own = offers.borrow_and_update().clone();
             let mut wanted: WantedGroups = own.all.iter().map(|offer| (group_of(offer), offer.starts_now)).collect();
@@ -127,9 +131,6 @@ impl SubscriberSync {
         let mut failure = None;
         let mut refused = Vec::new();
         while !wanted.is_empty() {
-            if let Err(error) = upgrade::require(&self.joined.meta, PROTOCOL_3).await {
-                return Some(error.to_string());
-            }
             let next = match self.claims.next_within_share(&mut wanted, REGISTERED_AT_ONCE, &mut refused).await {
                 Ok(next) => next,
                 Err(error) => return Some(error.to_string()),
@@ -180,7 +181,7 @@ impl SubscriberSync {
     }
 
     async fn follow(&self) {
-        let (me, mut view, mut own) = (self.joined.node(), self.gossip.view(), self.published.subscribe());
+        let (me, mut view, mut own) = (self.node, self.gossip.view(), self.published.subscribe());
         let mut known = BTreeMap::<NodeId, (u64, Vec<SubscriberOffer>)>::new();
         let mut answers = FuturesUnordered::<BoxFuture<'static, AnsweredOffers>>::new();
         let mut asked = BTreeSet::<NodeId>::new();

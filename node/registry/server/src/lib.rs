@@ -5,6 +5,8 @@
 //! it:
 //!
 //! ```text
+//!   restore_watch  lists a restore that has not ended as a problem
+//!   type_claims    lets the app host only the actor types that it owns
 //!   sockets        websockets: clients watch instances, or prove that one is alive
 //!   presence       keeps instances of this node in the registry
 //!   names          claims names for this node's app, and lists those that are refused
@@ -55,11 +57,13 @@ mod readiness;
 mod refusals;
 mod registry;
 mod requests;
+pub mod restore_watch;
 mod rows;
 mod runner;
 mod settings;
 mod sockets;
 mod startup;
+pub mod type_claims;
 mod watchers;
 mod wire;
 

@@ -5,32 +5,36 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_actors::Actors;
 use callboard_base::clock;
 use callboard_base::problems::{Problem, ProblemKind};
 use callboard_base::tasks::Tasks;
 use callboard_machine::partition::{HoldScope, RestoreHold};
-use callboard_raft::{Groups, PartitionReplica};
+use callboard_raft::Groups;
 use callboard_registry_core::restore;
 use callboard_registry_core::restore_mark::{OpenRestore, RestoreMark, RestorePhase};
-use callboard_registry_server::ServiceRegistry;
 use callboard_types::Timestamp;
+use futures_util::future::BoxFuture;
+
+use crate::registry::ServiceRegistry;
 
 const CHECK_HOLDS_EVERY: Duration = Duration::from_secs(1);
 
+/// Sends a hold to all partitions, and waits for their answers.
+pub type HoldSetter = Box<dyn Fn(RestoreHold) -> BoxFuture<'static, ()> + Send + Sync>;
+
 /// Follows the mark of restores and the holds until the tasks stop.
-pub(crate) async fn follow(registry: Arc<ServiceRegistry>, groups: Groups, actors: Actors, tasks: Tasks) {
+pub async fn follow(registry: Arc<ServiceRegistry>, groups: Groups, set_hold: HoldSetter, tasks: Tasks) {
     let mut changes = registry.watch();
     loop {
         let mark = restore::mark(&registry.rows());
-        let holds = led_holds(&groups);
+        let holds = groups.led_holds();
         let listed = mark.open.as_ref().map(problem).or_else(|| unmarked_problem(&holds));
         tasks.problems().set(ProblemKind::RestoreUnfinished, listed);
         if missing_hold(&mark, &holds).is_some() {
             tokio::select! {
                 biased;
                 () = tasks.stopping() => return,
-                () = Box::pin(hold_again(&registry, &groups, &actors)) => {}
+                () = Box::pin(hold_again(&registry, &groups, &set_hold)) => {}
             }
         }
         tokio::select! {
@@ -42,15 +46,15 @@ pub(crate) async fn follow(registry: Arc<ServiceRegistry>, groups: Groups, actor
     }
 }
 
-async fn hold_again(registry: &ServiceRegistry, groups: &Groups, actors: &Actors) {
+async fn hold_again(registry: &ServiceRegistry, groups: &Groups, set_hold: &HoldSetter) {
     // An old copy of the registry may name a restore that has ended.
     if !registry.catch_up().await {
         return;
     }
     let mark = restore::mark(&registry.rows());
-    let Some(hold) = missing_hold(&mark, &led_holds(groups)) else { return };
+    let Some(hold) = missing_hold(&mark, &groups.led_holds()) else { return };
     // The partitions that still have their hold refuse this one. The next round checks the result.
-    let _ = actors.set_hold(hold).await;
+    set_hold(hold).await;
 }
 
 /// The hold for a partition that has lost its own. It has lost rows, too, so the number is below that of the run: the
@@ -68,11 +72,6 @@ fn unmarked_problem(holds: &[Arc<RestoreHold>]) -> Option<Problem> {
     let advice = "run its command again with --overwrite, or give it up with `callboard restore --abandon`";
     let is_held = holds.iter().any(|hold| hold.scope != HoldScope::Released);
     is_held.then(|| Problem::new(ProblemKind::RestoreUnfinished, what, advice))
-}
-
-/// The holds of the partitions that this node leads. A follower may be far behind.
-pub(crate) fn led_holds(groups: &Groups) -> Vec<Arc<RestoreHold>> {
-    groups.partitions().iter().filter(|partition| *partition.leading().borrow()).map(PartitionReplica::hold).collect()
 }
 
 fn problem(open: &OpenRestore) -> Problem {

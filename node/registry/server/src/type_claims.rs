@@ -4,27 +4,26 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_base::tasks::Tasks;
 use callboard_registry_core::names::{ClaimPreview, ClaimVerdict, NameClaim, OwnedKind};
-use callboard_registry_server::NameKeeper;
 use callboard_sidecar::app::{AppChannel, TypeGrants};
 
-use crate::joined_node::JoinedNode;
+use crate::names::NameKeeper;
 
 /// The pause after claims that the leader has not stored.
 const CLAIM_AGAIN: Duration = Duration::from_secs(1);
 
-/// What the app may host before its first claims are decided.
-pub fn first_grants(joined: &JoinedNode) -> TypeGrants {
-    let has_owners = joined.local.config.wants_name_owners || joined.meta.state().has_name_owners();
+/// What the app may host before its first claims are decided. `has_owners`: names have owners, or will have.
+pub fn first_grants(has_owners: bool) -> TypeGrants {
     grants_of(has_owners.then(ClaimPreview::default))
 }
 
 /// Claims the types that the app names, and follows their owners, until the node's tasks stop.
-pub async fn follow(joined: Arc<JoinedNode>, names: Arc<NameKeeper>, app: AppChannel) {
+pub async fn follow(namespace: String, names: Arc<NameKeeper>, app: AppChannel, tasks: Tasks) {
     tokio::select! {
         biased;
-        () = joined.tasks().stopping() => {}
-        () = claim_types(&joined.local.config.namespace, &names, &app) => {}
+        () = tasks.stopping() => {}
+        () = claim_types(&namespace, &names, &app) => {}
     }
 }
 

@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use callboard_base::tasks::{TaskKind, Tasks};
-use callboard_sidecar::app::callback_routes::{CallbackRoutes, RouteSet};
 use tokio::sync::watch;
 
-use crate::disk::{read_line, write_line};
+use super::callback_routes::{CallbackRoutes, RouteSet};
+use crate::os::small_files::{read_line, write_line};
 
 /// The file in the folder of the notes about the app: its id and its routes. It exists only if the app has had routes.
 const KNOWN_ROUTES: &str = "callback-routes";

@@ -22,6 +22,7 @@ pub mod events;
 mod grants;
 mod grpc;
 pub mod jobs;
+pub mod known_routes;
 mod limits;
 pub mod path;
 mod shares;

@@ -17,6 +17,15 @@ use crate::config::Config;
 /// Names of nodes and clusters have no `@`.
 const HOSTS: &str = "@hosts";
 
+/// Whether a node has run with a folder before.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FolderAge {
+    /// Nothing shows that.
+    New,
+    /// A node has. So a file that it lacks is lost.
+    Used,
+}
+
 /// Such a folder. No other process uses it while this exists.
 #[derive(Debug)]
 pub struct HeldAppDir {

@@ -14,5 +14,6 @@ pub mod own_files;
 pub mod port_holder;
 pub mod private_dir;
 pub mod shell;
+pub mod small_files;
 pub mod supervisor;
 mod temporary_data;

@@ -22,17 +22,17 @@ use crate::context::NodeContext;
 const MAX_REQUEST: u64 = 1 << 20;
 
 pub async fn cut(node: &NodeContext) -> Result<Response<Body>, ApiError> {
-    answer(node.cluster.backup_source.cut().await).await
+    answer(node.backup_source.cut().await).await
 }
 
 pub async fn rows(node: &NodeContext, request: Request<Body>) -> Result<Response<Body>, ApiError> {
     let scan: BaseScan = read(request).await?;
-    answer(node.cluster.backup_source.scan(&scan).await).await
+    answer(node.backup_source.scan(&scan).await).await
 }
 
 pub async fn changes(node: &NodeContext, request: Request<Body>) -> Result<Response<Body>, ApiError> {
     let range: ChangeRange = read(request).await?;
-    answer(node.cluster.backup_source.changes(&range).await).await
+    answer(node.backup_source.changes(&range).await).await
 }
 
 async fn read<T: DeserializeOwned>(request: Request<Body>) -> Result<T, ApiError> {

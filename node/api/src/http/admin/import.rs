@@ -106,7 +106,7 @@ fn terms_of(node: &NodeContext, query: &QueryParameters) -> Result<LoadTerms, Ap
 /// The partitions or the mark refuse such a run, too. But after the answer of a partition the command would repeat its
 /// request for a minute.
 fn check_run(node: &NodeContext, run: u64) -> Result<(), ApiError> {
-    let mark = restore::mark(&node.cluster.registry.rows());
+    let mark = restore::mark(&node.registry.rows());
     // This node's copy of the mark may be behind.
     if run > mark.run {
         return Ok(());

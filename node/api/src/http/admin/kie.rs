@@ -55,7 +55,7 @@ pub async fn items(node: &NodeContext, query: &QueryParameters) -> Result<Respon
     let limit = if key.is_some() { limit.min(WHOLE_VALUES) } else { limit };
     let (domain, project) = (query.given("domain"), query.given("project"));
     let listing = KieListing { domain, project, key, after: query.after()?, limit };
-    let page = node.cluster.registry.read_rows(|rows| listing.page(rows)).await.ok_or_else(|| {
+    let page = node.registry.read_rows(|rows| listing.page(rows)).await.ok_or_else(|| {
         ApiError::new(ApiCode::Unavailable, "this node has not received the registry's rows yet")
             .retry_after(Duration::from_secs(1))
     })?;
@@ -112,7 +112,7 @@ async fn ask(node: &NodeContext, tenant: &Tenant, verb: Verb, below: &[&str], bo
     let path = [["v1", tenant.project.as_str(), "kie"].as_slice(), below].concat();
     let body = if body.is_null() { String::new() } else { body.to_string() };
     let request = RegistryRequest::internal(verb, &path, &tenant.domain, body, clock::wall().as_secs());
-    let answered = Box::pin(node.cluster.registry.answer(request)).await;
+    let answered = Box::pin(node.registry.answer(request)).await;
     let body: Value = serde_json::from_slice(&answered.body).unwrap_or_default();
     let code = match answered.status {
         status if status.is_success() => return Ok(body),

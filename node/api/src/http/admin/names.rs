@@ -29,7 +29,7 @@ pub async fn list(node: &NodeContext, query: &QueryParameters) -> Result<Respons
     let lines = read_rows(node, |rows| names::list(rows, query.given("namespace"), after, limit)).await?;
     let last = lines.last().filter(|_| lines.len() == limit);
     let next = last.map(|line| cursor(&[&line.namespace, &line.kind, &line.name]));
-    Ok(answer(&json!({ "names": lines, "next": next, "enforced": node.cluster.registry.names().is_on() })))
+    Ok(answer(&json!({ "names": lines, "next": next, "enforced": node.registry.names().is_on() })))
 }
 
 pub async fn change(node: &NodeContext, query: &QueryParameters, edit: OwnerEdit) -> Result<Response<Body>, ApiError> {
@@ -44,7 +44,7 @@ pub async fn free(node: &NodeContext, query: &QueryParameters) -> Result<Respons
     // The next user of a group would get the events that wait for it.
     if name.kind == OwnedKind::ConsumerGroup {
         let filter = TopicFilter { namespace: Some(namespace.clone()), pubsub: None, topic: None };
-        let listed = node.cluster.broker.topics(filter).await.map_err(unavailable)?;
+        let listed = node.broker.topics(filter).await.map_err(unavailable)?;
         if let Some(line) = listed.topics.iter().find(|line| line.groups.iter().any(|known| known.group == name.text)) {
             let why = format!("the topic {:?} has this group: run `callboard topics remove-group` first", line.topic);
             return Err(ApiError::new(ApiCode::Conflict, why));
@@ -58,11 +58,11 @@ fn name_of(node: &NodeContext, query: &QueryParameters) -> Result<(String, Owned
     let kind = OwnedKind::of_word(required(query, "kind")?);
     let kind = kind.ok_or_else(|| ApiError::bad_request("kind is actor-type, consumer-group or service"))?;
     let namespace = query.given("namespace").unwrap_or(&node.config.namespace);
-    Ok((namespace.to_owned(), node.cluster.registry.names().name(namespace, kind, required(query, "name")?)))
+    Ok((namespace.to_owned(), node.registry.names().name(namespace, kind, required(query, "name")?)))
 }
 
 async fn commit(node: &NodeContext, request: RegistryRequest) -> Result<Response<Body>, ApiError> {
-    let answered = node.cluster.registry.answer(request).await;
+    let answered = node.registry.answer(request).await;
     let text = String::from_utf8_lossy(&answered.body).into_owned();
     match answered.status {
         StatusCode::OK => Ok(json_answer(text)),

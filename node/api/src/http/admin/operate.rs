@@ -23,9 +23,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_admin::cluster::{BackupAge, ListedNodeDisk, ListedProblem, NodeMention, ReplicasAnswer};
+use callboard_backup::continuous_backup::{self, BackupReport};
 use callboard_base::http::body::Body;
 use callboard_base::http::error::{ApiCode, ApiError, json as json_answer, no_content};
-use callboard_cluster::continuous_backup::{self, BackupReport};
 use callboard_cluster::departure::{Error, RemainingData};
 use callboard_cluster::disk_usage::{DiskUsage, DiskUsageQuestion};
 use callboard_cluster::operators;

@@ -49,7 +49,7 @@ pub async fn methods(node: &Arc<NodeContext>, query: &QueryParameters) -> Result
     let (mut methods, mut bytes) = (Vec::new(), 0);
     for contract in &rows {
         let Some(key) = contract.methods_key() else { continue };
-        let row = node.cluster.registry.read_large(key).await;
+        let row = node.registry.read_large(key).await;
         let row = row.ok_or_else(|| ApiError::new(ApiCode::Unavailable, "no replica of the registry answers"))?;
         let LargeRow::Found { value, .. } = row else { continue };
         methods.extend(method_rows(contract, &value)?);
@@ -85,7 +85,7 @@ pub async fn root_password(node: &NodeContext, request: Request<Body>) -> Result
     let body = body.map_err(|error| ApiError::unread(error, ApiError::body_read))?;
     let given: Value = serde_json::from_slice(&body).unwrap_or_default();
     let password = given["password"].as_str().ok_or_else(|| ApiError::bad_request(r#"send {"password":"..."}"#))?;
-    node.cluster.registry.reset_root_password(password).await.map(|()| no_content()).map_err(|error| {
+    node.registry.reset_root_password(password).await.map(|()| no_content()).map_err(|error| {
         let code = match error {
             RootPasswordError::Weak(_) => return ApiError::bad_request(error),
             RootPasswordError::NoRoot => ApiCode::Conflict,
@@ -127,7 +127,7 @@ pub async fn read_rows<T>(
     node: &NodeContext,
     read: impl FnOnce(&RowStore) -> Result<T, Failure>,
 ) -> Result<T, ApiError> {
-    let page = node.cluster.registry.read_rows(read).await.ok_or_else(|| {
+    let page = node.registry.read_rows(read).await.ok_or_else(|| {
         ApiError::new(ApiCode::Unavailable, "this node has not received the registry's rows yet")
             .retry_after(Duration::from_secs(1))
     })?;

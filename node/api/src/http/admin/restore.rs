@@ -29,7 +29,7 @@ pub async fn target(node: &NodeContext) -> Result<Response<Body>, ApiError> {
     check_upgrade(node).await?;
     let cluster = node.cluster.joined.meta.state().cluster.map(|id| id.to_string()).unwrap_or_default();
     let data = data_of(node).await?.map(str::to_owned);
-    let open = restore::mark(&node.cluster.registry.rows()).open;
+    let open = restore::mark(&node.registry.rows()).open;
     Ok(json_answer(serde_json::to_vec(&RestoreTarget { cluster, data, open }).unwrap_or_default()))
 }
 
@@ -82,7 +82,7 @@ pub async fn abandon(node: &NodeContext) -> Result<Response<Body>, ApiError> {
 
 /// Whether a list of stored rows would show only a part of a backup.
 pub fn holds_lists(node: &NodeContext) -> bool {
-    restore::holds_all(&node.cluster.registry.rows())
+    restore::holds_all(&node.registry.rows())
 }
 
 /// The answer to such a list.
@@ -116,7 +116,7 @@ async fn end(node: &NodeContext, change: MarkChange) -> Result<RestoreMark, ApiE
 
 /// One kind of data that the cluster has. This node has the latest rows of the registry afterwards.
 async fn data_of(node: &NodeContext) -> Result<Option<&'static str>, ApiError> {
-    if !node.cluster.registry.catch_up().await {
+    if !node.registry.catch_up().await {
         return Err(try_later("the registry has no leader that can be reached"));
     }
     Ok(if has_topics(node).await? {
@@ -126,7 +126,7 @@ async fn data_of(node: &NodeContext) -> Result<Option<&'static str>, ApiError> {
     } else if has_reminders(node).await? {
         Some("reminders or jobs")
     } else {
-        restore::stored_by_users(&node.cluster.registry.rows())
+        restore::stored_by_users(&node.registry.rows())
     })
 }
 
@@ -174,7 +174,7 @@ async fn change_mark(node: &NodeContext, change: MarkChange) -> Result<RestoreMa
 
 /// A refusal is not 409, because the commands repeat a request that gets 409.
 async fn ask_registry(node: &NodeContext, request: RegistryRequest) -> Result<Bytes, ApiError> {
-    let answer = Box::pin(node.cluster.registry.answer(request)).await;
+    let answer = Box::pin(node.registry.answer(request)).await;
     let text = String::from_utf8_lossy(&answer.body);
     match answer.status {
         status if status.is_success() => Ok(answer.body),

@@ -16,7 +16,6 @@ use callboard_admin::data::{SettingHistory, SettingLine, SettingPage, SettingSto
 use callboard_base::clock;
 use callboard_base::http::body::Body;
 use callboard_base::http::error::{ApiCode, ApiError, no_content};
-use callboard_cluster::configuration_stores::{DefinedStore, DefinedStoresQuestion};
 use callboard_cluster::operators::OperatorRole;
 use callboard_engine::parse::json::quoted;
 use callboard_engine::placement::bucket::{HISTORY_BUCKET, StateBucket};
@@ -27,6 +26,7 @@ use http::{Request, Response};
 
 use super::stored::{answer, body_of, choose_namespace, required, shown};
 use super::{QueryParameters, cursor, rfc3339, unavailable};
+use crate::configuration_stores::{DefinedStore, DefinedStoresQuestion};
 use crate::context::NodeContext;
 use crate::operations::actors::errors::common;
 

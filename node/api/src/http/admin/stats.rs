@@ -16,9 +16,6 @@ use callboard_base::stats::{
     CallCounts, CalleeKind, ReportedCall, ReportedCounts, ReportedTurn, SLOT_SECONDS, SLOTS, SLOW, SeriesName,
     TURNS_OF_ACTOR,
 };
-use callboard_cluster::statistics::{
-    ASKED_TOGETHER, CalleeFilter, CountsQuestion, LastTurnsQuestion, NotableQuestion, StepsQuestion,
-};
 use callboard_types::{NodeId, Timestamp};
 use http::Response;
 use serde::Serialize;
@@ -26,6 +23,9 @@ use serde::Serialize;
 use super::rfc3339;
 use crate::context::NodeContext;
 use crate::http::query::QueryParameters;
+use crate::statistics::{
+    ASKED_TOGETHER, CalleeFilter, CountsQuestion, LastTurnsQuestion, NotableQuestion, StepsQuestion,
+};
 
 /// The period if the request names none, and the longest one, in seconds.
 const PERIOD: u64 = 60;

@@ -39,7 +39,7 @@ pub async fn parked(node: &NodeContext, query: &QueryParameters) -> Result<Respo
 pub async fn event(node: &NodeContext, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
     let event = address(query, "event")?.ok_or_else(|| ApiError::bad_request("event is missing"))?;
     let topic = topic_of(node, query).await?;
-    let found = node.cluster.broker.event(&topic, query.given("group"), event).await.map_err(unavailable)?;
+    let found = node.broker.event(&topic, query.given("group"), event).await.map_err(unavailable)?;
     found.map(|found| answer(&found)).ok_or_else(no_event)
 }
 
@@ -64,7 +64,7 @@ pub async fn remove_group(node: &NodeContext, query: &QueryParameters) -> Result
 
 async fn listed(node: &NodeContext, query: &QueryParameters) -> Result<TopicList, ApiError> {
     let [namespace, pubsub, topic] = TOPIC_PARAMETERS.map(|name| query.given(name).map(str::to_owned));
-    node.cluster.broker.topics(TopicFilter { namespace, pubsub, topic }).await.map_err(unavailable)
+    node.broker.topics(TopicFilter { namespace, pubsub, topic }).await.map_err(unavailable)
 }
 
 /// The topic that a request names. It must exist, and have the request's `group`: a misspelled name is an error, and
@@ -89,7 +89,7 @@ async fn topic_of(node: &NodeContext, query: &QueryParameters) -> Result<TopicKe
 async fn page(node: &NodeContext, query: &QueryParameters, of: Option<&str>) -> Result<Response<Body>, ApiError> {
     let (after, limit) = (address(query, "after")?, query.limit()?);
     let topic = topic_of(node, query).await?;
-    Ok(answer(&node.cluster.broker.events(&topic, of, after, limit).await.map_err(unavailable)?))
+    Ok(answer(&node.broker.events(&topic, of, after, limit).await.map_err(unavailable)?))
 }
 
 async fn change_parked(
@@ -105,7 +105,7 @@ async fn change_parked(
 
 async fn change(node: &NodeContext, query: &QueryParameters, edit: TopicEdit) -> Result<TopicChange, ApiError> {
     let topic = topic_of(node, query).await?;
-    node.cluster.broker.change(&topic, edit).await.map_err(|error| {
+    node.broker.change(&topic, edit).await.map_err(|error| {
         if let Error::Invalid(why) = error {
             ApiError::new(ApiCode::Conflict, why)
         } else {

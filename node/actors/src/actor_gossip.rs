@@ -1,0 +1,311 @@
+//! What the actor runtime publishes by gossip, and where it uses what the other nodes publish.
+//!
+//! The node publishes the health and the actor types of its app, and the partitions that it owns. From the others it learns
+//! owners for the router, hosts for its own partitions, and the owners to which its host sends pings. Gossip is a hint: each
+//! of these uses allows that it is old or wrong.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use callboard_base::clock;
+use callboard_base::tasks::{TaskKind, Tasks};
+use callboard_engine::Instant;
+use callboard_engine::actor::actor_config::HostedTypes;
+use callboard_engine::cluster::restarting::RestartingSet;
+use callboard_engine::cluster::view::{ClusterView, NodePresence, NodeReport};
+use callboard_engine::placement::choice::hosts::{HostArrivals, HostSelector, LeadershipTimes};
+use callboard_machine::meta::MetaState;
+use callboard_network::gossip::{self, GossipHandle};
+use callboard_network::known_cluster::{ClusterUpdates, KnownCluster};
+use callboard_network::node_client::NodeClient;
+use callboard_proto::calls as wire;
+use callboard_sidecar::app::AppView;
+use callboard_types::{Epoch, NodeId, PartitionId};
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use tokio::sync::watch;
+
+use crate::owner::host_client::{HeardNodes, HostClient, HostDirectory, TypeHosts, TypeKey};
+use crate::protocol::convert;
+use crate::runtime::Actors;
+
+/// How often the node looks which partitions it owns, and asks a silent node for its types.
+const LOOK_AGAIN: Duration = Duration::from_millis(200);
+/// A node answers within this time which actor types its app hosts.
+const HOSTED_LIMIT: Duration = Duration::from_secs(2);
+/// Within this time after its start, a node has received gossip from all others.
+const HEARD_WITHIN: Duration = Duration::from_secs(5);
+/// A host that this node has not reached for this long gets no actors from it. A link may be lost for a moment.
+const UNREACHED_FOR: Duration = Duration::from_secs(3);
+
+/// What the loops of both directions need.
+#[derive(Clone)]
+pub struct ActorGossip {
+    /// This node.
+    pub node: NodeId,
+    /// Its router learns the owners.
+    pub actors: Actors,
+    /// The apps that host this node's actors, its own app among them.
+    pub hosts: HostClient,
+    /// Gets the nodes that may own actors of this node's app.
+    pub owner_nodes: watch::Sender<Arc<BTreeSet<NodeId>>>,
+    /// Asks other nodes for their types.
+    pub links: Arc<dyn NodeClient>,
+    /// The loops end when these stop.
+    pub tasks: Tasks,
+}
+
+impl ActorGossip {
+    /// Starts both loops.
+    pub fn start(self, gossip: GossipHandle, updates: ClusterUpdates) {
+        let tasks = self.tasks.clone();
+        tasks.spawn(TaskKind::Service, "tell", self.clone().publish_hosted_types(gossip));
+        tasks.spawn(TaskKind::Service, "see-hosts", self.follow(updates));
+    }
+
+    /// Publishes what the app offers and what this node owns, whenever either changes.
+    async fn publish_hosted_types(self, gossip: GossipHandle) {
+        let mut app = self.hosts.local().app();
+        loop {
+            let view = app.borrow_and_update().clone();
+            let owned: BTreeMap<PartitionId, Epoch> =
+                self.actors.owners().serving().iter().map(|state| (state.id(), state.epoch())).collect();
+            gossip.publish(|me| {
+                if me.owned != owned {
+                    me.owned = owned;
+                }
+                offer(me, &view);
+            });
+            tokio::select! {
+                biased;
+                () = self.tasks.stopping() => return,
+                changed = app.changed() => if changed.is_err() { return },
+                () = clock::next_beat(LOOK_AGAIN) => {}
+            }
+        }
+    }
+
+    async fn follow(self, mut updates: ClusterUpdates) {
+        let mut known = KnownHosts::default();
+        let began = clock::monotonic();
+        loop {
+            let latest = updates.borrow_and_update().clone();
+            if let Some(cluster) = latest {
+                self.learn(&cluster, &mut known, began);
+            }
+            tokio::select! {
+                biased;
+                () = self.tasks.stopping() => return,
+                changed = updates.changed() => if changed.is_err() { return },
+                Some(answer) = known.answers.next() => known.add_hosted(answer),
+            }
+        }
+    }
+
+    fn learn(&self, cluster: &KnownCluster, known: &mut KnownHosts, began: Instant) {
+        let view = &cluster.view;
+        for report in view.running_except(self.node) {
+            for (partition, epoch) in &report.owns {
+                self.actors.owner_cache().update(*partition, *epoch, report.node);
+            }
+        }
+        self.sessions(view, &cluster.state);
+        known.ask_hosted_types(self, view);
+        let heard = if clock::monotonic().saturating_since(began) < HEARD_WITHIN {
+            HeardNodes::From(known.answering_nodes(view))
+        } else {
+            HeardNodes::All
+        };
+        let restarting = known.restarting(self, view);
+        self.hosts.set_view(view.clone());
+        self.hosts.set_directory(HostDirectory { types: known.type_hosts(self, cluster), heard, restarting });
+    }
+
+    /// Finds the nodes that may own partitions whose actors are in this node's app.
+    fn sessions(&self, view: &ClusterView, state: &MetaState) {
+        let with_app = self.hosts.local().has_app();
+        let holds = |node: NodeId| state.partitions.values().any(|row| row.on(node).is_some());
+        // A node that no row names still owns what it has not handed over yet.
+        let may_own = |report: &&Arc<NodeReport>| with_app && (holds(report.node) || !report.owns.is_empty());
+        let owners: BTreeSet<NodeId> =
+            view.running_except(self.node).filter(may_own).map(|report| report.node).collect();
+        self.owner_nodes.send_if_modified(|known| {
+            let changed = **known != owners;
+            if changed {
+                *known = Arc::new(owners);
+            }
+            changed
+        });
+    }
+}
+
+/// Writes the app's health and actor types into the announcement.
+fn offer(me: &mut gossip::NodeAnnouncement, view: &AppView) {
+    if let Some(app) = &mut me.app {
+        app.healthy = view.healthy;
+    }
+    let types: BTreeMap<Arc<str>, u64> = match &view.hosted {
+        Some(hosted) => hosted.types.keys().map(|name| (name.clone(), hosted.digest)).collect(),
+        None => BTreeMap::new(),
+    };
+    if me.types != types {
+        me.types = types;
+    }
+}
+
+/// A node, the digest of its types in gossip, and the types themselves. `None`: it has not answered.
+type HostedReport = (NodeId, Option<(u64, Arc<HostedTypes>)>);
+
+/// What the other nodes have answered, and since when they count as hosts.
+#[derive(Default)]
+struct KnownHosts {
+    /// What each node hosts, with the digest that gossip had for it.
+    hosted: HashMap<NodeId, (u64, Arc<HostedTypes>)>,
+    /// Nodes that have not answered yet. The others are asked meanwhile.
+    asked: BTreeSet<NodeId>,
+    answers: FuturesUnordered<BoxFuture<'static, HostedReport>>,
+    /// Nodes that have answered what their app hosts, or have published that they leave, since this node started.
+    heard: BTreeSet<NodeId>,
+    restarting: RestartingSet<TypeKey>,
+    unreached: UnreachedNodes,
+    arrivals: HashMap<TypeKey, HostArrivals>,
+    leads: LeadershipTimes,
+}
+
+impl KnownHosts {
+    /// Asks each node whose digest has changed for its types.
+    fn ask_hosted_types(&mut self, sync: &ActorGossip, view: &ClusterView) {
+        self.hosted.retain(|node, _| view.is_up(*node));
+        for report in view.running_except(sync.node) {
+            let Some(digest) = report.types.values().next().copied() else { continue };
+            let is_known = self.hosted.get(&report.node).is_some_and(|(known, _)| *known == digest);
+            if is_known || !self.asked.insert(report.node) {
+                continue;
+            }
+            let links = sync.links.clone();
+            let node = report.node;
+            let answer = async move {
+                let hosted = links.ask(node, &wire::HostedQuery {}, HOSTED_LIMIT).await.ok();
+                if hosted.is_none() {
+                    // The node is asked again right after this, and may refuse at once.
+                    clock::next_beat(LOOK_AGAIN).await;
+                }
+                (node, hosted.map(|hosted| (digest, Arc::new(convert::decode_hosted(hosted)))))
+            };
+            self.answers.push(answer.boxed());
+        }
+    }
+
+    fn add_hosted(&mut self, (node, hosted): HostedReport) {
+        self.asked.remove(&node);
+        self.hosted.extend(hosted.map(|hosted| (node, hosted)));
+    }
+
+    /// The nodes that have told this one which actor types their apps host, and those that leave. A node stays in this
+    /// set, because at first gossip may report it as down although it is up.
+    fn answering_nodes(&mut self, view: &ClusterView) -> BTreeSet<NodeId> {
+        let leaving = view.nodes().filter(|report| report.presence == NodePresence::Leaving).map(|report| report.node);
+        self.heard.extend(leaving.chain(self.hosted.keys().copied()));
+        self.heard.clone()
+    }
+
+    /// The types of nodes that stop in order, or have done so a moment ago.
+    fn restarting(&mut self, sync: &ActorGossip, view: &ClusterView) -> HashSet<TypeKey> {
+        let leaving = view.running_except(sync.node).filter(|report| report.presence == NodePresence::Leaving);
+        // The app may have ended before its node, so the node may not announce these types any more.
+        let types = leaving.flat_map(|report| {
+            let hosted = self.hosted.get(&report.node).into_iter().flat_map(|(_, hosted)| hosted.types.keys());
+            hosted.map(move |name| (report.namespace.clone(), name.clone()))
+        });
+        self.restarting.observe(clock::monotonic(), types);
+        self.restarting.iter().cloned().collect()
+    }
+
+    fn type_hosts(&mut self, sync: &ActorGossip, cluster: &KnownCluster) -> HashMap<TypeKey, TypeHosts> {
+        let KnownCluster { view, state, table, cut_off } = cluster;
+        let now = clock::monotonic();
+        let mut offers: HashMap<TypeKey, Vec<NodeId>> = HashMap::new();
+        // A node that leaves is up, but hosts no new actors.
+        for report in view.running_except(sync.node).filter(|report| report.presence == NodePresence::Up) {
+            for name in report.types.keys() {
+                offers.entry((report.namespace.clone(), name.clone())).or_default().push(report.node);
+            }
+        }
+        let local = sync.hosts.local().hosted();
+        let hosted_here = |key: &TypeKey| {
+            *key.0 == *sync.actors.namespace() && local.as_ref().is_some_and(|hosted| hosted.types.contains_key(&key.1))
+        };
+        self.unreached.observe(now, cut_off.iter().copied());
+        let unreached = &self.unreached;
+        self.arrivals.retain(|key, _| offers.contains_key(key));
+        self.leads.observe(now, state.nodes.keys().map(|&node| (node, table.leads(node))));
+        let partitions = u32::try_from(table.rows.len()).unwrap_or(u32::MAX);
+        let types = offers.into_iter().filter_map(|(key, mut hosts)| {
+            let config = hosts.iter().find_map(|host| self.hosted.get(host)?.1.types.get(&key.1).copied())?;
+            let arrivals = self.arrivals.entry(key.clone()).or_default();
+            let own = hosted_here(&key).then_some(sync.node);
+            unreached.leave_out(now, &mut hosts, own.is_some());
+            arrivals.observe(now, hosts.iter().copied().chain(own));
+            let leads = arrivals.hosts(now).map(|node| (node, table.leads(node)));
+            let selector = HostSelector::new(leads, partitions);
+            let steady_from = arrivals.rebalance_from().max(self.leads.rebalance_from());
+            let commits = |host: &NodeId| {
+                let config = self.hosted.get(host).and_then(|(_, hosted)| hosted.types.get(&key.1));
+                config.is_some_and(|config| config.commit_at_turn_end)
+            };
+            let committing = hosts.iter().copied().filter(commits).collect();
+            Some((key, TypeHosts { config, hosts, committing, selector, steady_from }))
+        });
+        types.collect()
+    }
+}
+
+/// Nodes that this one needs and has no link to, and since when. Gossip may still say that they are up, because it also
+/// comes over other nodes.
+#[derive(Debug, Default)]
+struct UnreachedNodes {
+    since: BTreeMap<NodeId, Instant>,
+}
+
+impl UnreachedNodes {
+    fn observe(&mut self, now: Instant, cut_off: impl Iterator<Item = NodeId>) {
+        let before = std::mem::take(&mut self.since);
+        self.since = cut_off.map(|node| (node, before.get(&node).copied().unwrap_or(now))).collect();
+    }
+
+    /// Removes hosts that are not reached, if another one is left. Otherwise callers learn from the failed request why
+    /// there is no answer.
+    fn leave_out(&self, now: Instant, hosts: &mut Vec<NodeId>, hosted_here: bool) {
+        let is_reached =
+            |host: &NodeId| self.since.get(host).is_none_or(|since| now.saturating_since(*since) < UNREACHED_FOR);
+        if hosted_here || hosts.iter().any(is_reached) {
+            hosts.retain(is_reached);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_that_is_not_reached_for_long_gets_no_actors_if_another_one_can_have_them() {
+        let (first, second) = (NodeId(1), NodeId(2));
+        let left = |unreached: &UnreachedNodes, seconds: u64, hosted_here| {
+            let mut hosts = vec![first, second];
+            unreached.leave_out(Instant(seconds * 1_000_000), &mut hosts, hosted_here);
+            hosts
+        };
+        let mut unreached = UnreachedNodes::default();
+        unreached.observe(Instant(0), [first].into_iter());
+        unreached.observe(Instant(2_000_000), [first, second].into_iter());
+        assert_eq!(left(&unreached, 2, false), [first, second]);
+        assert_eq!(left(&unreached, 3, false), [second]);
+        assert_eq!(left(&unreached, 5, false), [first, second], "no other app hosts the type");
+        assert_eq!(left(&unreached, 5, true), []);
+        unreached.observe(Instant(6_000_000), [second].into_iter());
+        assert_eq!(left(&unreached, 6, true), [first]);
+    }
+}

@@ -1,0 +1,90 @@
+//! Keeps actors active when the shared store moves to another process, with all of its partitions at once.
+//!
+//! The next owners do not run yet, so their notices go into a file beside the store.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use callboard_engine::Instant;
+use callboard_engine::actor::drain::DrainCause;
+use callboard_proto::calls as wire;
+use callboard_sidecar::os::checked;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use prost::Message;
+
+use crate::owner::{HandoverNotice, StoreHandover};
+use crate::protocol::convert;
+use crate::runtime::Actors;
+
+/// The file in which the last holder has described the partitions that it has quiesced.
+const HANDED: &str = "handed";
+
+/// Quiesces and retires all owners within `limit`, and writes their state into the data directory `dir`. Turns that run
+/// after `by` are cut off.
+pub async fn hand_over(actors: &Actors, dir: &Path, by: Instant, limit: Duration) {
+    let handed = Mutex::new(BTreeMap::new());
+    let owners = actors.owners().all();
+    let quiesced = join_all(owners.iter().map(|owner| {
+        let announce = async |notice: &HandoverNotice| drop(handed.lock().insert(owner.id(), notice.clone()));
+        owner.hand_over(DrainCause::Shutdown { by }, announce, async { owner.retire() })
+    }));
+    if tokio::time::timeout(limit, quiesced).await.is_err() {
+        tracing::info!("some partitions of the shared store are not handed over: their active actors end");
+    }
+    let handover = StoreHandover { partitions: handed.into_inner(), types: actors.configured_types() };
+    if let Err(error) = write_handover(dir, &handover) {
+        tracing::warn!(%error, "the state of the partitions cannot be written down: active actors end");
+    }
+}
+
+/// Reads and removes what the last holder has written down: it is valid for the next epoch only.
+///
+/// # Errors
+///
+/// The file exists, and cannot be read or removed.
+pub fn take_handover(path: &Path) -> io::Result<StoreHandover> {
+    let file = path.join(HANDED);
+    let bytes = match fs::read(&file) {
+        Ok(bytes) => bytes,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(StoreHandover::default()),
+        Err(error) => return Err(error),
+    };
+    fs::remove_file(&file)?;
+    // If this cannot be read, the active actors end, which is always safe.
+    let handover = checked::open_bytes(&bytes).and_then(|bytes| wire::StoreHandover::decode(bytes).ok());
+    Ok(handover.map(convert::decode_store_handover).unwrap_or_default())
+}
+
+fn write_handover(path: &Path, handover: &StoreHandover) -> io::Result<()> {
+    fs::write(path.join(HANDED), checked::seal_bytes(convert::encode_store_handover(handover).encode_to_vec()))
+}
+
+#[cfg(test)]
+mod tests {
+    use callboard_engine::actor::actor_config::ActorTypeConfig;
+    use callboard_engine::actor::fence::ExpiredHosts;
+    use callboard_types::{Epoch, PartitionId};
+
+    use super::*;
+    use crate::owner::DrainOutcome;
+
+    #[test]
+    fn the_handover_of_a_holder_is_read_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let notice = |epoch| HandoverNotice {
+            epoch: Epoch(epoch),
+            drain: DrainOutcome::Drained,
+            expired: ExpiredHosts::default(),
+        };
+        let partitions = BTreeMap::from([(PartitionId(0), notice(3)), (PartitionId(9), notice(70_000))]);
+        let types = [(("default".into(), "Cat".into()), ActorTypeConfig::default())].into();
+        let handover = StoreHandover { partitions, types };
+        write_handover(dir.path(), &handover).unwrap();
+        assert_eq!(take_handover(dir.path()).unwrap(), handover);
+        assert_eq!(take_handover(dir.path()).unwrap(), StoreHandover::default());
+    }
+}

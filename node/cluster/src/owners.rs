@@ -1,0 +1,56 @@
+//! What placement needs from the part that serves the partitions.
+//!
+//! This crate decides which node leads a partition. An owner on that node serves it, and must finish before it moves.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use callboard_engine::actor::drain::DrainCause;
+use callboard_network::node_client::NodeClient;
+use callboard_raft::{ApplyObserver, ChangeError};
+use callboard_types::{Epoch, NodeId, PartitionId};
+use futures_util::future::BoxFuture;
+
+/// The owners of the partitions that have a replica on this node.
+#[async_trait]
+pub trait LocalOwners: Send + Sync {
+    /// Gets the effects that the logs of the partitions apply.
+    fn observer(&self) -> Arc<dyn ApplyObserver>;
+
+    /// The epoch in which this node serves the partition. `None`: it does not serve it.
+    fn epoch(&self, partition: PartitionId) -> Option<Epoch>;
+
+    /// The number of due reminders that wait for a permit, by type.
+    fn waiting_reminders(&self) -> BTreeMap<String, u64>;
+
+    /// Whether a turn runs in any partition.
+    fn is_busy(&self) -> bool;
+
+    /// Tells the owner of a damaged copy whether a sound copy can take the partition.
+    fn set_sound_copy(&self, partition: PartitionId, has_sound_copy: bool);
+
+    /// Fires no more reminders in the running epochs, because this node's clock is wrong.
+    fn stop_firing(&self);
+
+    /// Sets back the clocks of logs that are ahead of this node's clock.
+    async fn lower_log_clocks(&self);
+
+    /// Quiesces the partition, tells the node `to` its state, and runs `transfer`. No epoch begins here until that has ended.
+    /// If this node does not own the partition, only `transfer` runs.
+    ///
+    /// # Errors
+    ///
+    /// The error of `transfer`.
+    async fn hand_over(
+        &self,
+        partition: PartitionId,
+        to: NodeId,
+        cause: DrainCause,
+        links: &Arc<dyn NodeClient>,
+        transfer: BoxFuture<'_, Result<(), ChangeError>>,
+    ) -> Result<(), ChangeError>;
+
+    /// Drops all owners, so that the store can close.
+    fn clear(&self);
+}

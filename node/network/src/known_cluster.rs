@@ -1,0 +1,25 @@
+//! What a node knows of its cluster at one moment. Membership makes it, and the parts beside it follow it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use callboard_engine::cluster::view::ClusterView;
+use callboard_engine::placement::PlacementTable;
+use callboard_machine::meta::MetaState;
+use callboard_types::NodeId;
+use tokio::sync::watch;
+
+/// Gets a value after each change of gossip or of the meta state, and five times a second. `None` before the first one.
+pub type ClusterUpdates = watch::Receiver<Option<Arc<KnownCluster>>>;
+
+/// The links already have the addresses of all nodes that are up in this view.
+pub struct KnownCluster {
+    /// What gossip says.
+    pub view: Arc<ClusterView>,
+    /// What the meta group has committed, as far as this node has followed it.
+    pub state: Arc<MetaState>,
+    /// The placement table of `state`.
+    pub table: PlacementTable,
+    /// Nodes that are up by gossip, and that this node fails to reach.
+    pub cut_off: BTreeSet<NodeId>,
+}

@@ -1,0 +1,24 @@
+//! Lists consumer groups that need an operator among the problems of the node.
+
+use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
+
+use crate::broker::Broker;
+
+/// Brings the list up to date for the partitions that this node owns.
+pub fn list(broker: &Broker, problems: &NodeProblems) {
+    problems.set(ProblemKind::EventsParked, parked_events(broker));
+    problems.set(ProblemKind::GroupAbsent, broker.absent_groups());
+}
+
+fn parked_events(broker: &Broker) -> Vec<Problem> {
+    let mut parked = Vec::new();
+    for line in broker.owned_topics().topics {
+        for group in line.groups.iter().filter(|group| group.parked > 0) {
+            let what = format!("the group {} has given up events of the topic {}", group.group, line.topic);
+            let advice = "deliver them again or discard them: see `callboard topics`";
+            let subject = format!("{}/{}/{}/{}", line.namespace, line.pubsub, line.topic, group.group);
+            parked.push(Problem::new(ProblemKind::EventsParked, what, advice).about(subject));
+        }
+    }
+    parked
+}

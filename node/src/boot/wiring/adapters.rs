@@ -1,0 +1,100 @@
+//! Where one part needs another that stands beside it, it names a trait. These types fill the traits, and decide nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use callboard_actors::{Actors, PartitionOwners};
+use callboard_cluster::owners::LocalOwners;
+use callboard_engine::actor::drain::DrainCause;
+use callboard_network::node_client::NodeClient;
+use callboard_pubsub_server::group_claims::GroupOwners;
+use callboard_raft::{ApplyObserver, ChangeError};
+use callboard_registry_core::names::{ClaimPreview, NameClaim, OwnedKind, OwnedPeriod};
+use callboard_registry_server::NameKeeper;
+use callboard_registry_server::restore_watch::HoldSetter;
+use callboard_types::{Epoch, NodeId, PartitionId};
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, join_all};
+use tokio::sync::watch;
+
+/// The actor runtime, as placement sees it.
+pub struct ActorOwners(pub PartitionOwners);
+
+#[async_trait]
+impl LocalOwners for ActorOwners {
+    fn observer(&self) -> Arc<dyn ApplyObserver> {
+        Arc::new(self.0.clone())
+    }
+
+    fn epoch(&self, partition: PartitionId) -> Option<Epoch> {
+        self.0.get(partition)?.serving_state().ok().map(|state| state.epoch())
+    }
+
+    fn waiting_reminders(&self) -> BTreeMap<String, u64> {
+        self.0.waiting_reminders()
+    }
+
+    fn is_busy(&self) -> bool {
+        self.0.serving().iter().any(|state| state.is_busy())
+    }
+
+    fn set_sound_copy(&self, partition: PartitionId, has_sound_copy: bool) {
+        if let Some(owner) = self.0.get(partition) {
+            owner.set_sound_copy(has_sound_copy);
+        }
+    }
+
+    fn stop_firing(&self) {
+        self.0.serving().iter().for_each(|state| state.stop_firing());
+    }
+
+    async fn lower_log_clocks(&self) {
+        let owners = self.0.all();
+        join_all(owners.iter().map(|owner| owner.lower_log_clock())).await;
+    }
+
+    async fn hand_over(
+        &self,
+        partition: PartitionId,
+        to: NodeId,
+        cause: DrainCause,
+        links: &Arc<dyn NodeClient>,
+        transfer: BoxFuture<'_, Result<(), ChangeError>>,
+    ) -> Result<(), ChangeError> {
+        self.0.hand_over(partition, to, cause, links, transfer).await
+    }
+
+    fn clear(&self) {
+        self.0.clear();
+    }
+}
+
+/// The registry, as pub/sub sees it.
+pub struct RegistryGroupOwners(pub Arc<NameKeeper>);
+
+impl GroupOwners for RegistryGroupOwners {
+    fn is_on(&self) -> bool {
+        self.0.is_on()
+    }
+
+    fn changes(&self) -> watch::Receiver<()> {
+        self.0.changes()
+    }
+
+    fn owned(&self) -> BTreeMap<String, OwnedPeriod> {
+        self.0.owned(OwnedKind::ConsumerGroup)
+    }
+
+    fn claim<'a>(&'a self, claims: &'a BTreeSet<NameClaim>) -> BoxFuture<'a, Option<ClaimPreview>> {
+        Box::pin(self.0.claim(OwnedKind::ConsumerGroup, claims))
+    }
+}
+
+/// The actor runtime, as the registry's watch of restores sees it. The watch reads the result from the partitions.
+pub fn hold_setter(actors: Actors) -> HoldSetter {
+    Box::new(move |hold| {
+        let actors = actors.clone();
+        async move { drop(actors.set_hold(hold).await) }.boxed()
+    })
+}

@@ -1,0 +1,218 @@
+//! What each part of a node needs for its start. The order of the starts is in the module above.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::Context;
+use callboard_actors::host::service::HostService;
+use callboard_actors::host::sessions::HostSessions;
+use callboard_actors::host::{ActorHost, HostLimits, LeftActors};
+use callboard_actors::owner::host_client::HostClient;
+use callboard_actors::owner::{OwnerContext, OwnerServices, StoreHandover};
+use callboard_actors::{ActorGossip, Actors, PartitionOwners};
+use callboard_api::BuildingBlocks;
+use callboard_backup::capture::ClusterSource;
+use callboard_backup::continuous_backup::ContinuousBackup;
+use callboard_base::metrics::calls::AppCalls;
+use callboard_base::problems::NodeProblems;
+use callboard_base::shares::PermitShares;
+use callboard_cluster::joined_node::JoinedNode;
+use callboard_cluster::local_node::ProcessContext;
+use callboard_cluster::status::ProblemLister;
+use callboard_cluster::{ClusterMember, StartingMember};
+use callboard_engine::actor::fence::{FenceLimits, SessionConfig};
+use callboard_pubsub_server::group_claims::GroupClaims;
+use callboard_pubsub_server::group_problems;
+use callboard_pubsub_server::subscriber_sync::{PublishedOffers, SubscriberSync};
+use callboard_registry_core::cluster::EngineCluster;
+use callboard_registry_core::{RegistrySettings, SidecarCaller};
+use callboard_registry_server::{RegistryContext, type_claims};
+use callboard_sidecar::app::{AppChannel, ChannelLimits, known_routes};
+use callboard_sidecar::config::{Config, NodeLimits};
+use callboard_sidecar::os::app_dir::FolderAge;
+use callboard_sidecar::os::disk_room::DiskRoom;
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, watch};
+
+use super::adapters::RegistryGroupOwners;
+
+/// Reads what an earlier process of this node may have left in its app.
+pub fn left_actors_reader(config: &Config) -> impl FnOnce(PathBuf, FolderAge) -> io::Result<LeftActors> + Send + use<> {
+    let app = config.app.clone();
+    let limits = FenceLimits { activations: config.limits.activations };
+    move |folder, age| LeftActors::read(&folder, age, app.as_ref(), limits)
+}
+
+/// `None`: the node has no `--backup-to`.
+pub fn open_backup(config: &Config) -> anyhow::Result<Option<ContinuousBackup>> {
+    let Some(config) = &config.backup else { return Ok(None) };
+    let backup = ContinuousBackup::open(config)?;
+    backup.prepare_folder().context("--backup-to")?;
+    Ok(Some(backup))
+}
+
+pub fn start_app(joined: &JoinedNode) -> AppChannel {
+    let config = &joined.local.config;
+    let limits = ChannelLimits::of(config);
+    let token = config.app_token.clone();
+    let counted = AppCalls::new(&config.metrics);
+    let app = AppChannel::start(config.app.clone(), &config.app_id, token, joined.tasks(), limits, counted)
+        .with_commit_at_turn_end(config.commit_at_turn_end.clone())
+        .with_pipeline_of(joined.local.process.resources.clone());
+    if config.app.as_ref().is_some_and(|app| app.read_subscriptions && !app.protocol.is_grpc()) {
+        let dir = joined.local.process.app_dir.as_ref().unwrap_or(&joined.local.dir);
+        known_routes::keep(app.callback_routes(), &config.app_id, dir, joined.tasks());
+    }
+    app.grant_types(type_claims::first_grants(config.wants_name_owners || joined.meta.state().has_name_owners()));
+    app
+}
+
+pub fn watch_disk(joined: &JoinedNode) -> DiskRoom {
+    let groups = joined.groups().clone();
+    DiskRoom::watch(joined.local.dir.clone(), move |plan| groups.compaction_debt(plan), joined.tasks())
+}
+
+pub fn start_host(joined: &JoinedNode, app: AppChannel, left: LeftActors) -> ActorHost {
+    let NodeLimits { timers, turn, orphan_timeout, .. } = joined.local.config.limits;
+    ActorHost::start(app, left, joined.node(), HostLimits { timers, turn, orphan_timeout }, joined.tasks().clone())
+}
+
+/// What the owners of this node's partitions share.
+pub fn owner_context(
+    starting: &StartingMember,
+    host: ActorHost,
+    handover: StoreHandover,
+    disk: DiskRoom,
+) -> anyhow::Result<OwnerContext> {
+    let joined = &starting.joined;
+    let config = &joined.local.config;
+    let cluster = joined.cluster()?;
+    let node = joined.node();
+    let links = joined.links.clone();
+    let limits = Arc::new(config.limits.clone());
+    Ok(OwnerContext {
+        cluster,
+        node,
+        recovery_generation: joined.local.peers.identity().recovery_generation,
+        max_clock_offset: joined.max_clock_offset(),
+        clock: starting.clock.clone(),
+        session: SessionConfig { host_lease: joined.host_lease(), ..SessionConfig::default() },
+        hosts: HostClient::new(node, cluster, &config.namespace, host, links, joined.groups().meta(), handover.types),
+        handovers: Arc::new(Mutex::new(handover.partitions)),
+        deactivations: Arc::new(PermitShares::new(limits.deactivations)),
+        reminder_turns: Arc::new(PermitShares::new(limits.reminder_turns)),
+        reminder_shares: Arc::default(),
+        services: OwnerServices::default(),
+        late_reminder_turns: Arc::new(Semaphore::new(limits.late_reminder_turns)),
+        limits,
+        reads: config.reads,
+        missed_firings: config.missed_firings.as_str().into(),
+        disk,
+        tasks: joined.tasks().clone(),
+    })
+}
+
+/// Starts the owners and the sessions of the host. Also returns what answers for the host, and what waits for gossip.
+pub fn start_actors(
+    joined: &JoinedNode,
+    context: OwnerContext,
+    owners: &PartitionOwners,
+) -> (Actors, HostService, ActorGossip) {
+    let OwnerContext { node, cluster, session, .. } = context;
+    let hosts = context.hosts.clone();
+    let links = joined.links.clone();
+    let tasks = joined.tasks().clone();
+    let actors = Actors::start(
+        &joined.local.config,
+        context,
+        joined.groups(),
+        owners,
+        joined.meta.clone(),
+        links.clone(),
+        joined.neighbours.clone(),
+    );
+    let host = hosts.local().clone();
+    let owner_nodes = watch::Sender::new(Arc::default());
+    let sessions = HostSessions::start(host.clone(), links.clone(), session, owner_nodes.subscribe(), &tasks);
+    let gossip = ActorGossip { node, actors: actors.clone(), hosts, owner_nodes, links, tasks };
+    (actors, HostService { host, sessions, cluster }, gossip)
+}
+
+pub fn registry_context(joined: &JoinedNode, disk: DiskRoom) -> RegistryContext {
+    let ProcessContext { shutdown, tasks, .. } = joined.local.process.clone();
+    RegistryContext {
+        node: joined.node(),
+        recovery_generation: joined.local.peers.identity().recovery_generation,
+        groups: joined.groups().clone(),
+        meta: joined.meta.clone(),
+        links: joined.links.clone(),
+        tasks,
+        stops: shutdown.graceful,
+        accounts: joined.local.config.registry.accounts.clone(),
+        disk,
+        proxies: joined.local.config.registry.proxies,
+        calls_instances: joined.local.config.registry.calls_instances,
+        is_configuration_open: joined.local.config.registry.is_configuration_open,
+        app: SidecarCaller {
+            namespace: joined.local.config.namespace.clone(),
+            app_id: joined.local.config.app_id.clone(),
+        },
+        wants_name_owners: joined.local.config.wants_name_owners,
+    }
+}
+
+pub fn registry_settings(joined: &JoinedNode) -> anyhow::Result<RegistrySettings> {
+    let generation = joined.local.peers.identity().recovery_generation;
+    let registry = &joined.local.config.registry;
+    Ok(RegistrySettings {
+        quotas: registry.quotas.clone(),
+        schemas_editable: registry.schemas_editable,
+        methods_double_encoded: registry.methods_double_encoded,
+        shared_services: registry.shared_services.clone(),
+        instance_properties: registry.instance_properties.clone(),
+        history: format!("{}-{generation}", joined.cluster()?),
+        recovery_generation: generation,
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        // Until the node has seen the others.
+        cluster: EngineCluster { writable: false, ..EngineCluster::default() },
+        ..RegistrySettings::default()
+    })
+}
+
+pub fn backup_source(member: &ClusterMember) -> ClusterSource {
+    let joined = &member.joined;
+    let generation = joined.local.peers.identity().recovery_generation;
+    ClusterSource::new(joined.links.clone(), joined.meta.watch(), member.gossip.view(), generation)
+}
+
+pub fn subscriber_sync(member: &ClusterMember, blocks: &BuildingBlocks, published: PublishedOffers) -> SubscriberSync {
+    let joined = &member.joined;
+    SubscriberSync {
+        node: joined.node(),
+        gossip: member.gossip.clone(),
+        questions: member.questions.clone(),
+        broker: blocks.broker.clone(),
+        subscriber: blocks.subscriber.clone(),
+        claims: GroupClaims {
+            app_id: joined.local.config.app_id.clone(),
+            resources: joined.local.process.resources.clone(),
+            names: Box::new(RegistryGroupOwners(blocks.registry.names().clone())),
+            broker: blocks.broker.clone(),
+            problems: joined.tasks().problems().clone(),
+        },
+        published,
+    }
+}
+
+/// Lists the problems that follow from the figures of the building blocks.
+pub fn problem_lister(blocks: &BuildingBlocks) -> ProblemLister {
+    let broker = blocks.broker.clone();
+    let backup = blocks.backup.clone();
+    Box::new(move |problems: &NodeProblems| {
+        group_problems::list(&broker, problems);
+        if let Some(backup) = &backup {
+            backup.list_problems(problems);
+        }
+    })
+}
