@@ -51,7 +51,7 @@ pub enum Error {
         /// What is wrong with it.
         why: String,
     },
-    /// A newer program has written a record or a file. The data is whole, and must not be replaced.
+    /// Another version has written a record or a file. The data is whole, and must not be replaced.
     #[error("unreadable {what}: {why}")]
     Newer {
         /// The kind of record or file.

@@ -348,8 +348,7 @@ pub fn counter(row_prefix: u64, counter: RowCounter) -> Bytes {
     under_prefix(row_prefix).u8(COUNTER).u8(counter).finish()
 }
 
-/// The last write of an actor in a generation. A repeated write is answered with its outcome. Earlier versions had only
-/// generation 0.
+/// The last write of an actor in a generation. A repeated write is answered with its outcome.
 pub fn last_write(row_prefix: u64, generation: u64, actor: &ActorKey) -> Bytes {
     match generation {
         0 => under_prefix(row_prefix).u8(LAST_WRITE).actor(actor).finish(),

@@ -30,7 +30,7 @@ pub use engine::{
 };
 pub use error::{Error, damaged_places, forget_damaged_places};
 pub use memory::{CommitFault, FaultPlan, LogCheckpoint, MemoryDisk};
-pub use rocks::{MARK_FILE, OpenOptions, clear, is_made, open};
+pub use rocks::{MARK_FILE, OpenOptions, clear, is_made, is_outdated, open};
 pub use sync_times::SyncTimes;
 pub use writer::{CommitBatch, CommitCallback, LogCommitter, LogWriter, OnFatal, WriterConfig, WriterStats};
 

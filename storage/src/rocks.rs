@@ -34,7 +34,7 @@ mod view;
 mod wal;
 
 use directory::LockedDirectory;
-pub use directory::{clear, is_made};
+pub use directory::{clear, is_made, is_outdated};
 use log::RocksLog;
 pub use mark_file::MARK_FILE;
 use options::StoreMemory;

@@ -11,9 +11,11 @@ use std::path::{Path, PathBuf};
 use super::{mark_file, verify};
 use crate::Error;
 
-/// The disk format that this program writes. It can read all formats from 1 to this one. The next one is 2, and then 4: a
-/// number that differs in one bit from an earlier one means that the file is damaged.
-pub const FORMAT: u32 = 1;
+/// The disk format that this program reads and writes. The next one is 4: a number that differs in one bit from an
+/// earlier one means that the file is damaged.
+pub const FORMAT: u32 = 2;
+/// The format of the builds before the first release.
+const OUTDATED_FORMAT: u32 = 1;
 
 const FORMAT_FILE: &str = "FORMAT";
 const LOCK_FILE: &str = "LOCK";
@@ -27,6 +29,11 @@ const CHECK_DIR: &str = "check";
 /// Whether stores were created in the directory.
 pub fn is_made(path: &Path) -> bool {
     path.join(FORMAT_FILE).exists()
+}
+
+/// Whether the stores in the directory have a format that this program no longer reads. Changes nothing.
+pub fn is_outdated(path: &Path) -> bool {
+    fs::read_to_string(path.join(FORMAT_FILE)).is_ok_and(|text| text.trim().parse() == Ok(OUTDATED_FORMAT))
 }
 
 /// Removes the stores of a directory that no process uses. [`is_made`] is still true for it.
@@ -119,7 +126,8 @@ impl LockedDirectory {
             Err(error) => return Err(Error::io("read the format of the data directory", error)),
         };
         match text.trim().parse::<u32>() {
-            Ok(1..=FORMAT) => Ok(()),
+            Ok(FORMAT) => Ok(()),
+            Ok(OUTDATED_FORMAT) => Err(Error::newer(WHAT, format!("{} has an outdated format", self.shown()))),
             Ok(found) if (1..=FORMAT).any(|known| (found ^ known).count_ones() == 1) => {
                 Err(Error::corrupt(WHAT, format!("{}/{FORMAT_FILE} is damaged", self.shown())))
             }

@@ -41,7 +41,7 @@ struct MarkFileContent {
     free: Vec<usize>,
 }
 
-/// Opens the marks of the stores in `folder`. A folder of an older version has none yet.
+/// Opens the marks of the stores in `folder`. A new folder has none yet.
 pub fn open(folder: &Path) -> Result<Arc<dyn MarkDb>, Error> {
     let path = folder.join(MARK_FILE);
     let failed = |error: io::Error| Error::io("read the marks of the log", error);

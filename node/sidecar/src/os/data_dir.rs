@@ -196,6 +196,17 @@ pub enum Error {
         /// This node's `--cluster`.
         wanted: String,
     },
+    /// Its store has a format that this program no longer reads.
+    #[error(
+        "data folder {path}: a build before 0.4.0 has written it, and this version cannot read it. The folder is \
+         unchanged. To keep the data, start that build and run its `callboard backup FOLDER`. Then move the data \
+         folder away, start this version, and run `callboard restore FOLDER`. See `callboard help upgrades`",
+        path = .path.display()
+    )]
+    Outdated {
+        /// The directory.
+        path: PathBuf,
+    },
     /// All numbered directories of a name are locked.
     #[error("{MAX_SAME_NAME} nodes named {name:?} run on this machine already; give --node-name or --data-dir")]
     TooMany {
@@ -224,7 +235,7 @@ impl Error {
 ///
 /// # Errors
 ///
-/// If it is in use, belongs to another cluster, or cannot be written.
+/// If it is in use, belongs to another cluster, is outdated, or cannot be written.
 pub fn hold(choice: &DataDirChoice, cluster: &str) -> Result<HeldDataDir, Error> {
     match choice {
         // A copy of the shared store, for example from a backup.
@@ -256,6 +267,7 @@ pub fn hold(choice: &DataDirChoice, cluster: &str) -> Result<HeldDataDir, Error>
 
 /// Locks the directory for the data of an app whose node uses the shared store.
 fn hold_beside_shared(folder: &Path, name: &str, cluster: &str) -> Result<HeldDataDir, Error> {
+    check_format(&folder.join(SHARED))?;
     let held = hold_default(&folder.join(APPS), name, cluster)?;
     Ok(HeldDataDir { shared: Some(folder.join(SHARED)), ..held })
 }
@@ -322,6 +334,7 @@ pub fn holds_data(path: &Path) -> anyhow::Result<bool> {
     if !store.is_dir() {
         return Ok(false);
     }
+    check_format(path)?;
     let Some(_lock) = lock_if_free(path)? else { return Ok(false) };
     let stores = callboard_storage::open(&store, &callboard_storage::OpenOptions::default())?;
     let groups = callboard_raft::held_groups(&*stores.state)?;
@@ -365,6 +378,7 @@ fn wait_for_lock(hold: impl Fn() -> Result<HeldDataDir, Error>) -> Result<HeldDa
 ///
 /// As for [`hold`].
 pub fn hold_now(path: &Path, cluster: &str) -> Result<HeldDataDir, Error> {
+    check_format(path)?;
     let made = fs::create_dir_all(path).and_then(|()| path.canonicalize());
     let path = made.map_err(|why| Error::unusable(path, making(path), why))?;
     let file = path.join(LOCK);
@@ -383,6 +397,19 @@ pub fn hold_now(path: &Path, cluster: &str) -> Result<HeldDataDir, Error> {
     sign(&mut lock).map_err(|why| failed("write", why))?;
     check_cluster(&path, cluster)?;
     Ok(HeldDataDir { path, name: None, shared: None, _lock: lock, _shared_lock: None, _temporary: None })
+}
+
+/// Checks the format of a data directory, or of the folder of a shared store. Call it before the lock, which writes.
+///
+/// # Errors
+///
+/// [`Error::Outdated`].
+pub fn check_format(path: &Path) -> Result<(), Error> {
+    let data = if has_shared_store(path) { path.join(DATA) } else { path.to_owned() };
+    if callboard_storage::is_outdated(&data.join("store")) {
+        return Err(Error::Outdated { path: path.to_owned() });
+    }
+    Ok(())
 }
 
 /// The process that has locked a directory, according to the lock file.
@@ -491,14 +518,22 @@ fn write_cluster(file: &Path, cluster: &str) -> io::Result<()> {
 ///
 /// # Errors
 ///
-/// If it belongs to another cluster, or cannot be created or written.
+/// If it belongs to another cluster, is outdated, or cannot be created or written.
 pub fn check(choice: &DataDirChoice, cluster: &str) -> Result<(), Error> {
     match choice {
         DataDirChoice::Explicit(path) => check_path(path, cluster),
-        DataDirChoice::Default { folder, name } | DataDirChoice::Standalone { folder, name } => {
+        DataDirChoice::Default { folder, name } => check_path(&folder.join(name), cluster),
+        DataDirChoice::Standalone { folder, name } | DataDirChoice::Advertised { folder, name }
+            if folder.join(name).join("store").is_dir() =>
+        {
+            check_path(&folder.join(name), cluster)
+        }
+        DataDirChoice::Standalone { folder, name } => {
+            check_format(&folder.join(SHARED))?;
             check_path(&folder.join(name), cluster)
         }
         DataDirChoice::Shared { folder, name } | DataDirChoice::Advertised { folder, name } => {
+            check_format(&folder.join(SHARED))?;
             check_path(&folder.join(APPS).join(name), cluster)
         }
         DataDirChoice::Ephemeral => {
@@ -510,6 +545,7 @@ pub fn check(choice: &DataDirChoice, cluster: &str) -> Result<(), Error> {
 }
 
 fn check_path(path: &Path, cluster: &str) -> Result<(), Error> {
+    check_format(path)?;
     let folder = existing(path);
     if !folder.is_dir() {
         return Err(Error::unusable(path, making(path), io::ErrorKind::NotADirectory.into()));

@@ -193,3 +193,37 @@ fn nodes_with_a_shared_store_have_separate_folders_for_their_apps() {
     assert_eq!(both.each_ref().map(|held| held.node_name().unwrap()), ["shop", "shop-2"]);
     assert!(both.iter().all(|held| held.shared() == Some(&*dir.path().join(SHARED))));
 }
+
+#[test]
+fn each_way_to_an_outdated_store_is_refused_before_any_lock() {
+    let dir = tempfile::tempdir().unwrap();
+    let folder = || dir.path().join("default");
+    let name = || "shop".to_owned();
+    for (data, choice) in [
+        ("shop", DataDirChoice::Explicit(folder().join("shop"))),
+        ("shop", DataDirChoice::Default { folder: folder(), name: name() }),
+        ("shop", DataDirChoice::Standalone { folder: folder(), name: name() }),
+        ("shop", DataDirChoice::Advertised { folder: folder(), name: name() }),
+        ("@apps/shop", DataDirChoice::Shared { folder: folder(), name: name() }),
+        ("@shared/data", DataDirChoice::Explicit(folder().join(SHARED))),
+        ("@shared/data", DataDirChoice::Shared { folder: folder(), name: name() }),
+        ("@shared/data", DataDirChoice::Standalone { folder: folder(), name: name() }),
+        ("@shared/data", DataDirChoice::Advertised { folder: folder(), name: name() }),
+    ] {
+        let data = folder().join(data);
+        let store = data.join("store");
+        fs::create_dir_all(&store).unwrap();
+        fs::write(store.join("FORMAT"), "1\n").unwrap();
+        fs::write(data.join(FOUNDED), "").unwrap();
+        let entries = || -> usize {
+            let folders = store.ancestors().take_while(|path| *path != dir.path());
+            folders.map(|path| fs::read_dir(path).unwrap().count()).sum()
+        };
+        let before = entries();
+        assert!(matches!(check(&choice, "default"), Err(Error::Outdated { .. })), "{choice:?}");
+        assert!(matches!(hold(&choice, "default"), Err(Error::Outdated { .. })), "{choice:?}");
+        assert!(holds_data(&data).is_err());
+        assert_eq!(entries(), before, "{choice:?}");
+        fs::remove_dir_all(folder()).unwrap();
+    }
+}

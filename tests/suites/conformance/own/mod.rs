@@ -3,6 +3,7 @@
 
 mod actors;
 mod commands;
+mod early_builds;
 mod export;
 mod import;
 mod moving;

@@ -43,6 +43,7 @@ impl ImportSource {
         }
         let shown = path.display();
         ensure!(path.join("store").is_dir(), "{shown}: this is no data directory of a node: it has no store");
+        data_dir::check_format(&path)?;
         match data_dir::lock_if_free(&path).with_context(|| format!("lock {shown}"))? {
             Some(lock) => Ok(Self { path, _lock: lock }),
             None => {
