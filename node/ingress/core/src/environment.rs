@@ -12,8 +12,6 @@ use crate::route_settings::{RouteSettings, ShortOrFull};
 use crate::secret::{EnvironmentValue, SecretSource};
 
 /// All settings of an environment. Every part may be left out.
-///
-/// An older node refuses a field that it does not know, so newer fields are written only if they are used.
 #[derive(Debug, Clone, Serialize, Deserialize, PartialEq)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct IngressEnvironment {
@@ -79,8 +77,6 @@ pub struct IngressEnvironment {
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct FormatChoices {
     /// The answer of a route without a target begins with the headers of the request, except for its credentials.
-    // `true` is not written, because an older node would echo credentials, too. It stays first: see `is_old_upload`.
-    #[serde(skip_serializing_if = "Clone::clone")]
     pub null_route_echoes: bool,
     /// A callout with a payload and without a verb is a POST.
     pub payload_means_post: bool,
@@ -296,9 +292,7 @@ impl IngressEnvironment {
         }
         // The log must not show lines of the file, because they may have keys.
         let options = serde_saphyr::options! { with_snippet: false };
-        let mut read: Self =
-            serde_saphyr::from_str_with_options(text, options).map_err(|error| without_secrets(&error))?;
-        read.choices.null_route_echoes |= is_old_upload(text);
+        let read: Self = serde_saphyr::from_str_with_options(text, options).map_err(|error| without_secrets(&error))?;
         read.api_products.iter().try_for_each(ApiProduct::check)?;
         Ok(read)
     }
@@ -343,12 +337,6 @@ impl IngressEnvironment {
     }
 }
 
-/// Whether an older `callboard proxies environment` has written the text. It wrote all choices, with its own default
-/// `nullRouteEchoes: false` as the last one. So that value is no choice of the user.
-fn is_old_upload(text: &str) -> bool {
-    text.contains("\"unresolvedCode\"") && text.contains(",\n    \"nullRouteEchoes\": false\n")
-}
-
 /// The text of an error. `{key:s3cret}` lacks a space, so the unknown field that the error would show has the secret.
 fn without_secrets(error: &serde_saphyr::Error) -> String {
     if let serde_saphyr::Error::SerdeUnknownField { expected, location, .. } = error.original_error()
@@ -365,16 +353,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn uploads_of_older_versions_get_the_new_default_and_older_nodes_get_no_unknown_field() {
-        let echoes = |text: &str| IngressEnvironment::parse(text).unwrap().choices.null_route_echoes;
-        let old = serde_json::json!({"choices": {"unresolvedCode": "A", "nullRouteEchoes": false}});
-        assert!(echoes(&serde_json::to_string_pretty(&old).unwrap()));
+    fn an_upload_keeps_a_choice() {
         let chosen = IngressEnvironment::parse("choices: {nullRouteEchoes: false}").unwrap();
-        assert!(!echoes(&serde_json::to_string_pretty(&chosen).unwrap()));
-        let usual = serde_json::to_string(&IngressEnvironment::default()).unwrap();
-        for field in ["apiProducts", "developers", "apps", "tokens", "nullRouteEchoes"] {
-            assert!(!usual.contains(field), "{field}");
-        }
+        let uploaded = serde_json::to_string_pretty(&chosen).unwrap();
+        assert!(!IngressEnvironment::parse(&uploaded).unwrap().choices.null_route_echoes);
     }
 
     #[test]

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_ingress_core::bundle::BundleKind;
-use callboard_registry_core::environment::StoredEnvironment;
 use callboard_sidecar::config::IngressConfig;
 use parking_lot::RwLock;
 use tokio::sync::watch;
@@ -250,7 +249,7 @@ impl LiveDeployments {
 
     /// The environment for a bundle that is being deployed: that of this node, or of the cluster if this node has no
     /// ingress. Such a node reads it only into its memory, and reads no named secrets. `None`: it cannot be read.
-    pub async fn environment_for(&self, cluster: Option<&StoredEnvironment>) -> Option<Arc<LoadedEnvironment>> {
+    pub async fn environment_for(&self, cluster: Option<&str>) -> Option<Arc<LoadedEnvironment>> {
         let served = self.served();
         let own = (!served.lacks_environment).then(|| served.environment.clone());
         let Some(stored) = cluster.filter(|_| !self.is_serving()) else { return own };

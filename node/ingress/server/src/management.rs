@@ -14,7 +14,7 @@ use callboard_ingress_core::bundle::{BundleFiles, BundleKind, XmlElement};
 use callboard_ingress_core::organization::is_of_organization;
 use callboard_ingress_core::routing::compile_route;
 use callboard_registry_core::bundles::{self, BundleDeployment};
-use callboard_registry_core::environment::{put_old_request, put_request};
+use callboard_registry_core::environment::put_request;
 use callboard_registry_core::{RegistryAnswer, RegistryRequest, RowStore, Verb};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use http::header::{CONTENT_TYPE, HeaderValue};
@@ -410,7 +410,7 @@ impl ManagementApi<'_> {
         let own = self.deployments.served().environment.settings.name.clone();
         let beside = if self.serves_environment(place) { &*own } else { place };
         let others = self.deployments.store.bundles_of(&deployments, beside, &[]).await.bundles;
-        let environment = self.deployments.environment_for(deployments.environment.as_ref()).await;
+        let environment = self.deployments.environment_for(deployments.environment.as_deref()).await;
         let why = "this node cannot read the environment file";
         let environment = environment.ok_or_else(|| refuse(StatusCode::SERVICE_UNAVAILABLE, why))?;
         let environment = environment.with_servers(&self.known_organization(&deployments).await?.content);
@@ -499,8 +499,7 @@ impl ManagementApi<'_> {
     pub async fn set_environment(&self, text: Bytes) -> Result<(), ManagementError> {
         let shown = String::from_utf8_lossy(&text).into_owned();
         let wrong = |why: String| refuse(StatusCode::BAD_REQUEST, why);
-        let mut environment = LoadedEnvironment::parse(&shown, "", None).map_err(wrong)?;
-        let names_secrets = environment.settings.named_secrets().next().is_some();
+        let environment = LoadedEnvironment::parse(&shown, "", None).map_err(wrong)?;
         HostCertificates::new(&environment.settings.certificates).map_err(wrong)?;
         for (path, route) in &environment.settings.routes {
             compile_route(path, route, &environment.settings).map_err(wrong)?;
@@ -508,22 +507,13 @@ impl ManagementApi<'_> {
         let deployments = self.known_deployments().await?;
         let bundles = self.deployments.store.bundles_of(&deployments, &environment.settings.name, &[]).await.bundles;
         // An operator must be able to replace a file that cannot be read.
-        let before = self.deployments.environment_for(deployments.environment.as_ref()).await.unwrap_or_default();
+        let before = self.deployments.environment_for(deployments.environment.as_deref()).await.unwrap_or_default();
         let managed = self.known_organization(&deployments).await?;
         let (before, environment) = (before.with_servers(&managed.content), environment.with_servers(&managed.content));
         let checked = tokio::task::spawn_blocking(move || check_environment(&bundles, &before, &environment));
         let checked = checked.await.map_err(|error| refuse(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
         checked.map_err(wrong)?;
-        let (older, now) = (self.deployments.store.registry.older_nodes().join(", "), clock::wall().as_secs());
-        let request = if older.is_empty() {
-            put_request(USUAL_ENVIRONMENT, text, rand::random(), now)
-        } else if names_secrets {
-            let why = format!("these nodes are too old for a secret in a file or a variable, so update them: {older}");
-            return Err(refuse(StatusCode::CONFLICT, why));
-        } else {
-            tracing::warn!(older, "every node gets the secrets of the environment file until these nodes are updated");
-            put_old_request(USUAL_ENVIRONMENT, text, now)
-        };
+        let request = put_request(USUAL_ENVIRONMENT, text, rand::random(), clock::wall().as_secs());
         self.commit(request).await.map(|_| ())
     }
 }

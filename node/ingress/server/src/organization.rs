@@ -65,7 +65,7 @@ async fn attempt(
 ) -> Result<Option<(OrganizationAnswer, u64)>, ManagementError> {
     let deployments = api.known_deployments().await?;
     let Some(stored) = api.deployments.organization_for(&deployments).await else { return Ok(None) };
-    let environment = api.deployments.environment_for(deployments.environment.as_ref()).await;
+    let environment = api.deployments.environment_for(deployments.environment.as_deref()).await;
     let environment = environment.ok_or_else(|| unavailable("this node cannot read the environment file"))?;
     let (file, mut written) = (environment.with_servers(&Organization::default()), WrittenEntries::new());
     let map = asked(call, &file, &written).map();
@@ -85,9 +85,6 @@ async fn attempt(
     match api.commit(request).await {
         Ok(_) => {}
         Err(ManagementError(StatusCode::PRECONDITION_FAILED, _)) => return Ok(None),
-        Err(ManagementError(StatusCode::NOT_FOUND, _)) => {
-            return Err(unavailable("the leader of the registry is too old for this, so update the nodes"));
-        }
         Err(error) => return Err(error),
     }
     if let Some((place, map)) = &map {

@@ -9,7 +9,7 @@ use callboard_ingress_core::bundle::{BundleFiles, BundleKind};
 use callboard_ingress_core::organization::Organization;
 use callboard_registry_core::bundles::{self, BundleFile, BundleName, digest};
 use callboard_registry_core::draft::LargeRow;
-use callboard_registry_core::environment::{self, StoredEnvironment};
+use callboard_registry_core::environment;
 use callboard_registry_server::ServiceRegistry;
 use callboard_sidecar::os::private_dir;
 use futures_util::future::join_all;
@@ -23,16 +23,16 @@ pub const ORGANIZATION: &str = "organization";
 
 /// What the registry's rows say at one moment.
 pub struct ClusterDeployments {
-    /// The cluster's environment file.
-    pub environment: Option<StoredEnvironment>,
-    organization: Option<StoredEnvironment>,
+    /// The digest of the cluster's environment file.
+    pub environment: Option<String>,
+    organization: Option<String>,
     deployed: Vec<DeployedRevision>,
 }
 
 /// The cluster's environment file, as this node has read it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterEnvironment {
-    /// The name of its copy. Empty: it is in the row of an older version, and needs no copy.
+    /// The name of its copy.
     pub digest: String,
     pub text: String,
 }
@@ -73,8 +73,8 @@ impl BundleStore {
     /// What the cluster has deployed. `None`: this node has not received the registry's rows yet.
     pub async fn deployments(&self) -> Option<ClusterDeployments> {
         let read = self.registry.read_rows(|rows| ClusterDeployments {
-            environment: environment::stored(rows, USUAL_ENVIRONMENT),
-            organization: environment::stored(rows, ORGANIZATION),
+            environment: environment::stored_digest(rows, USUAL_ENVIRONMENT),
+            organization: environment::stored_digest(rows, ORGANIZATION),
             deployed: bundles::environments(rows)
                 .into_iter()
                 .flat_map(|place| {
@@ -165,18 +165,15 @@ impl BundleStore {
     /// The cluster's environment file. `None`: this node has no copy, and no replica of the registry answers.
     pub async fn read_environment(
         &self,
-        stored: &StoredEnvironment,
+        wanted: &str,
         last: Option<&ClusterEnvironment>,
     ) -> Option<ClusterEnvironment> {
-        match stored {
-            StoredEnvironment::Text(text) => Some(ClusterEnvironment { digest: String::new(), text: text.clone() }),
-            StoredEnvironment::Digest(wanted) if last.is_some_and(|last| last.digest == *wanted) => last.cloned(),
-            StoredEnvironment::Digest(wanted) => {
-                let key = environment::content_key(USUAL_ENVIRONMENT).bytes().clone();
-                let content = self.read_row(key, wanted, environment::digest).await?;
-                Some(ClusterEnvironment { digest: wanted.clone(), text: environment::text_of(&content)?.to_owned() })
-            }
+        if last.is_some_and(|last| last.digest == wanted) {
+            return last.cloned();
         }
+        let key = environment::content_key(USUAL_ENVIRONMENT).bytes().clone();
+        let content = self.read_row(key, wanted, environment::digest).await?;
+        Some(ClusterEnvironment { digest: wanted.to_owned(), text: environment::text_of(&content)?.to_owned() })
     }
 
     /// The cluster's organization. `None`: this node has no copy, and no replica of the registry sends one that it can
@@ -186,7 +183,7 @@ impl BundleStore {
         deployments: &ClusterDeployments,
         last: &Arc<ClusterOrganization>,
     ) -> Option<Arc<ClusterOrganization>> {
-        let Some(StoredEnvironment::Digest(wanted)) = &deployments.organization else { return Some(Arc::default()) };
+        let Some(wanted) = &deployments.organization else { return Some(Arc::default()) };
         if last.digest == *wanted {
             return Some(last.clone());
         }

@@ -232,11 +232,6 @@ impl<'a> Draft<'a> {
         self.stored.count(key.bytes())
     }
 
-    /// The domains that have stored rows in a table whose keys begin with a domain.
-    pub(crate) fn domains_in(&self, table: RegistryTable) -> impl Iterator<Item = String> + use<> {
-        self.stored.count_by_domain(table).into_iter().filter(|(_, rows)| *rows > 0).map(|(domain, _)| domain)
-    }
-
     pub(crate) fn put<T: Serialize>(&mut self, key: &RowKey<T>, value: &T) {
         self.write(key.bytes(), encode(value));
     }

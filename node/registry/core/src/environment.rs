@@ -4,9 +4,6 @@
 //! The large row begins with a random salt, so the digest does not help to guess a weak secret.
 //!
 //! The products, apps and keys of the ingress are a second document in the same tables.
-//!
-//! Older versions keep the text in a small row, which every node copies. That row counts as long as it exists. It is
-//! moved when the cluster has no older node.
 
 use bytes::Bytes;
 use http::StatusCode;
@@ -26,26 +23,9 @@ const MAX_ENVIRONMENT: usize = 1 << 20;
 /// The largest document of a [`replace_request`].
 const MAX_REPLACED: usize = 8 << 20;
 
-/// What every node knows about an environment file.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum StoredEnvironment {
-    /// The [`digest`] of the row with the [`content_key`].
-    Digest(String),
-    /// The file itself, as older versions store it.
-    Text(String),
-}
-
-/// The cluster's environment file.
-pub fn stored(store: &RowStore, name: &str) -> Option<StoredEnvironment> {
-    let value = |key: RowKey<String>| read::<String>(store.get(key.bytes())?.value()).ok();
-    let text = value(old_key(name)).map(StoredEnvironment::Text);
-    text.or_else(|| value(digest_key(name)).map(StoredEnvironment::Digest))
-}
-
-/// Whether an environment file is in a row that every node copies.
-pub fn has_old_row(store: &RowStore) -> bool {
-    let prefix = RowKey::<String>::new(RegistryTable::IngressEnvironment, &[]);
-    store.below(prefix.bytes()).next().is_some()
+/// What every node knows about an environment file: the [`digest`] of the row with the [`content_key`].
+pub fn stored_digest(store: &RowStore, name: &str) -> Option<String> {
+    read(store.get(digest_key(name).bytes())?.value()).ok()
 }
 
 /// The key of the large row.
@@ -76,29 +56,13 @@ pub fn replace_request(name: &str, expected: &str, text: Bytes, salt: u128, now:
     request(Verb::Put, &["environments", name, "replacement"], &query, text, now)
 }
 
-/// Replaces the environment file so that older versions can read it. Every node gets its text.
-pub fn put_old_request(name: &str, text: Bytes, now: i64) -> RegistryRequest {
-    request(Verb::Put, &["environments", name], &[], text, now)
-}
-
-/// Moves the files of older versions into large rows. `salt`: a random number.
-pub fn move_request(salt: u128, now: i64) -> RegistryRequest {
-    request(Verb::Post, &["environments"], &[("salt", &format!("{salt:032x}"))], Bytes::new(), now)
-}
-
 /// The methods below `/internal/environments`, which only nodes call.
 pub(crate) fn routes(path: &[&str]) -> Option<&'static [Route]> {
     Some(match path {
-        [] => &[(Verb::Post, RunsAt::Leader, move_old)],
-        [_] => &[(Verb::Put, RunsAt::Leader, put_old)],
         [_, "content"] => &[(Verb::Put, RunsAt::Leader, put)],
         [_, "replacement"] => &[(Verb::Put, RunsAt::Leader, replace)],
         _ => return None,
     })
-}
-
-fn old_key(name: &str) -> RowKey<String> {
-    RowKey::new(RegistryTable::IngressEnvironment, &[name])
 }
 
 fn digest_key(name: &str) -> RowKey<String> {
@@ -120,31 +84,11 @@ fn replace(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     Ok(RegistryAnswer::empty())
 }
 
-fn put_old(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    let name = call.parameter(1);
-    draft.put(&old_key(name), &given_text(call, MAX_ENVIRONMENT)?);
-    draft.delete(&digest_key(name));
-    draft.delete(&content_key(name));
-    Ok(RegistryAnswer::empty())
-}
-
-fn move_old(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    for (texts, _) in draft.keyed_below(&RowKey::<String>::new(RegistryTable::IngressEnvironment, &[]))? {
-        let name = texts.first().map_or("", String::as_str);
-        // The commit depends on this read, so it never replaces a file that an operator has sent meanwhile.
-        if let Some(text) = draft.get(&old_key(name))? {
-            write(call, name, &text, draft)?;
-        }
-    }
-    Ok(RegistryAnswer::empty())
-}
-
 fn write(call: &Call<'_>, name: &str, text: &str, draft: &mut Draft<'_>) -> Result<(), Failure> {
     let salt = call.request.query("salt").ok_or_else(|| refuse(StatusCode::BAD_REQUEST, "the salt is missing"))?;
     let content = format!("{salt}\n{text}");
     draft.put(&digest_key(name), &digest(content.as_bytes()));
     draft.put_bytes(&content_key(name), content.into());
-    draft.delete(&old_key(name));
     Ok(())
 }
 
@@ -172,7 +116,7 @@ mod tests {
     fn fetched(registry: &MemoryRegistry) -> String {
         assert!(registry.store.below(b"").all(|row| !String::from_utf8_lossy(row.value()).contains("s3cret")));
         let (_, content) = registry.rows.rows.get(content_key("prod").bytes()).unwrap();
-        assert_eq!(stored(&registry.store, "prod"), Some(StoredEnvironment::Digest(digest(content))));
+        assert_eq!(stored_digest(&registry.store, "prod"), Some(digest(content)));
         text_of(content).unwrap().to_owned()
     }
 
@@ -182,23 +126,9 @@ mod tests {
         let digests = [1, 2].map(|salt| {
             run(&mut registry, &put_request("prod", FILE.into(), salt, 7));
             assert_eq!(fetched(&registry), FILE);
-            stored(&registry.store, "prod")
+            stored_digest(&registry.store, "prod")
         });
         assert_ne!(digests[0], digests[1]);
-    }
-
-    #[test]
-    fn the_row_of_an_older_version_counts_until_it_is_moved() {
-        let mut registry = MemoryRegistry::default();
-        run(&mut registry, &put_request("prod", "name: former".into(), 1, 7));
-        run(&mut registry, &put_old_request("prod", FILE.into(), 7));
-        assert_eq!(stored(&registry.store, "prod"), Some(StoredEnvironment::Text(FILE.to_owned())));
-        assert!(has_old_row(&registry.store));
-        for salt in [2, 3] {
-            run(&mut registry, &move_request(salt, 7));
-            assert!(!has_old_row(&registry.store));
-            assert_eq!(fetched(&registry), FILE);
-        }
     }
 
     #[test]
@@ -207,16 +137,8 @@ mod tests {
         run(&mut registry, &replace_request("prod", "", "first".into(), 1, 7));
         let late = registry.run(&replace_request("prod", "", "late".into(), 2, 7)).0;
         assert_eq!((late.status, &*fetched(&registry)), (StatusCode::PRECONDITION_FAILED, "first"));
-        let Some(StoredEnvironment::Digest(seen)) = stored(&registry.store, "prod") else { panic!("no digest") };
+        let seen = stored_digest(&registry.store, "prod").unwrap();
         run(&mut registry, &replace_request("prod", &seen, "second".into(), 3, 7));
         assert_eq!(fetched(&registry), "second");
-    }
-
-    #[test]
-    fn the_next_file_removes_the_row_of_an_older_version() {
-        let mut registry = MemoryRegistry::default();
-        run(&mut registry, &put_old_request("prod", FILE.into(), 7));
-        run(&mut registry, &put_request("prod", "name: next".into(), 1, 7));
-        assert_eq!(fetched(&registry), "name: next");
     }
 }

@@ -62,8 +62,6 @@ pub enum RegistryTable {
     BundleFile = 61,
     /// environment, kind, name: the revision that is deployed there.
     BundleDeployment = 62,
-    /// environment: the environment file of the ingress, as older versions store it.
-    IngressEnvironment = 63,
     /// environment: the digest of its row in `IngressEnvironmentContent`.
     IngressEnvironmentDigest = 64,
     /// `floor`: the lowest revision of configuration values since the last restore. `mark`: how far a restore is.
@@ -104,10 +102,9 @@ pub(crate) const DOMAIN_TABLES: [RegistryTable; 13] = [
 ];
 
 /// The tables with passwords, keys or tokens. A digest is useless without its content, so it counts too.
-const SECRET_TABLES: [RegistryTable; 5] = [
+const SECRET_TABLES: [RegistryTable; 4] = [
     RegistryTable::Account,
     RegistryTable::TokenSecret,
-    RegistryTable::IngressEnvironment,
     RegistryTable::IngressEnvironmentDigest,
     RegistryTable::IngressEnvironmentContent,
 ];

@@ -54,7 +54,7 @@ fn start_node(registry: &mut MemoryRegistry, name: &str, seed: u64) -> Value {
         instance_id: instance_id.clone(),
         host_name: host_name.clone(),
         endpoints: vec![format!("rest://{name}:30100/")],
-        version: "0.2.0".to_owned(),
+        version: "0.4.0".to_owned(),
     };
     run(registry, &RegistryRequest { seed, ..self_registration(&node, NOW) });
     let app = SidecarApp {

@@ -11,7 +11,6 @@ use bytes::Bytes;
 use callboard_base::clock;
 use callboard_machine::registry::{RegistryCommand, RegistryResponse};
 use callboard_raft::RegistryReplica;
-use callboard_registry_core::accounts::bind_old_accounts;
 use callboard_registry_core::accounts::guard::LoginGuard;
 use callboard_registry_core::v4::idle_versions::IdleVersions;
 use callboard_registry_core::v4::instances::remove_expired;
@@ -102,11 +101,6 @@ impl RegistryLeader {
             let rows = self.rows.read();
             let leases = LeaseTable::of(&rows, lease_time());
             *self.duties.lock() = Some(LeaderDuties { leases, logins: LoginGuard::default(), has_quorum: true });
-        }
-        // If this fails, the accounts get the same domain at each request, and the next leader stores it.
-        let bound = self.commit(replica, "accounts without domains", bind_old_accounts);
-        if tokio::time::timeout(REMOVED_WITHIN, bound).await.unwrap_or(false) {
-            tracing::info!("accounts of an older version have got a domain: GET /v4/accounts shows it");
         }
         let mut looked = lease_time();
         loop {

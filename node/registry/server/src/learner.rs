@@ -169,7 +169,6 @@ impl ContractLearner {
         self.told(DocumentOrigin::App(app), until).await.row
     }
 
-    /// A node of an older version does not know the path, and tells nothing.
     async fn of_node(&self, node: &str, service: &[String], until: Instant) -> Option<Bytes> {
         let node = NodeId(u64::from_str_radix(node, 16).ok()?);
         if node == self.context.node {

@@ -9,7 +9,6 @@
 //!   presence       keeps instances of this node in the registry
 //!   names          claims names for this node's app, and lists those that are refused
 //!   startup        switches accounts on or off, and catches up once
-//!   old_environment  moves the environment file of an older version into a large row
 //!   requests       answers a request here, or has the leader answer it
 //!   peers          answers other nodes
 //!   learner        asks instances and this node's app for their contracts
@@ -47,7 +46,6 @@ mod leader;
 mod leader_client;
 mod learner;
 mod names;
-mod old_environment;
 mod peers;
 mod polls;
 pub mod presence;

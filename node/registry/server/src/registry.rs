@@ -28,7 +28,6 @@ use crate::leader::RegistryLeader;
 use crate::leader_client::LeaderClient;
 use crate::learner::{ContractLearner, DescribedApp};
 use crate::names::NameKeeper;
-use crate::old_environment::{move_old_environment, older_nodes};
 use crate::peers::RegistryPeerService;
 use crate::polls::LongPolls;
 use crate::presence::{InstanceKeeper, OwnInstance};
@@ -125,10 +124,6 @@ impl ServiceRegistry {
         spawn_until_stop(tasks, TaskKind::Work, "registry-accounts", async move {
             switch_accounts(&router, &context.accounts).await;
         });
-        let (context, rows, router) = (self.context.clone(), self.rows.clone(), self.router.clone());
-        spawn_until_stop(tasks, TaskKind::Service, "registry-environment", async move {
-            move_old_environment(&context, &rows, &router).await;
-        });
         let router = self.router.clone();
         spawn_until_stop(tasks, TaskKind::Work, "registry-current", async move { become_current(&router).await });
     }
@@ -212,11 +207,6 @@ impl ServiceRegistry {
     /// A large row, from a replica that has everything that this node has. `None`: none answers.
     pub async fn read_large(&self, key: Bytes) -> Option<LargeRow> {
         self.router.large.read(key).await
-    }
-
-    /// The names of the nodes that are too old to read the environment file of the ingress from a large row.
-    pub fn older_nodes(&self) -> Vec<String> {
-        older_nodes(&self.context)
     }
 
     /// The instances of a service that the app `caller` can call, and the revision of this answer. `None`: the answer

@@ -96,7 +96,7 @@ fn caller(request: &RegistryRequest, settings: &AccountSettings, draft: &Draft<'
         return Err(RegistryError::new(ErrorCode::TokenExpired, "the account has another password").into());
     }
     check_active(&account)?;
-    let domains = domains_of(&account, draft)?;
+    let domains = domains_of(&account);
     Ok(CallerAccount { name: account.name, roles: account.roles, domains })
 }
 

@@ -4,9 +4,9 @@ use http::header::HeaderValue;
 use serde_json::{Value, json};
 
 use super::{AccountClient, PASSWORD};
+use crate::accounts::decides_access;
 use crate::accounts::model::{AccountRecord, account_key};
 use crate::accounts::root_password::{RootPasswordError, reset_request, reset_result};
-use crate::accounts::{bind_old_accounts, decides_access};
 use crate::applications::Application;
 use crate::memory::MemoryRegistry;
 use crate::tenant::Tenant;
@@ -291,38 +291,6 @@ fn an_account_has_the_domain_of_its_creation_until_an_administrator_changes_it()
             let status = client.with_header(("x-domain-name", domains[0]), line, Value::Null).0;
             assert_eq!(status == 200, domains.len() == 3, "only an account with all domains manages: {change}");
         }
-    }
-}
-
-#[test]
-fn an_account_of_an_older_version_gets_the_only_domain_in_use_or_else_the_default_one() {
-    let mut start = AccountClient::root();
-    start.create_account("a", "developer");
-    start.registry.write(|draft| {
-        let account = draft.get(&account_key("a")).unwrap().unwrap();
-        draft.put(&account_key("a"), &AccountRecord { domains: Vec::new(), token_stamp: String::new(), ..account });
-    });
-    let node = RegistryNode {
-        instance_id: "n".to_owned(),
-        host_name: "n".to_owned(),
-        endpoints: Vec::new(),
-        version: "1".to_owned(),
-    };
-    assert_eq!(start.registry.run(&self_registration(&node, 0)).0.status, 200);
-    let root = start.token.clone();
-    start.log_in("a");
-    for (used, domain) in
-        [(&[][..], "default"), (&["a"], "a"), (&["a", "b"], "default"), (&["default", "a"], "default")]
-    {
-        let mut client = AccountClient { registry: start.registry.clone(), token: root.clone(), ..start };
-        used.iter().for_each(|domain| client.create_in_domain(domain));
-        client.token.clone_from(&start.token);
-        assert_eq!(client.usable_domains(), [domain], "{used:?}");
-        client.registry.write(|draft| bind_old_accounts(draft).unwrap());
-        client.token.clone_from(&root);
-        client.create_in_domain("b");
-        assert!(client.registry.write(|draft| bind_old_accounts(draft).unwrap()).is_empty());
-        assert_eq!(client.call("GET /v4/accounts/a", Value::Null)["domains"], json!([domain]), "{used:?}");
     }
 }
 

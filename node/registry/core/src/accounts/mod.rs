@@ -28,7 +28,6 @@ mod users;
 pub use access::decides_access;
 pub use built_in::ROOT;
 pub(crate) use built_in::create_root;
-pub use domains::bind_old_accounts;
 pub(crate) use routes::routes;
 
 #[cfg(test)]

@@ -58,7 +58,7 @@ pub struct AccountRecord {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub token_stamp: String,
     pub roles: Vec<String>,
-    /// Empty: an older version has stored the account. Read them with `domains::domains_of`.
+    /// An administrator has all domains, so read them with `domains::domains_of`.
     pub domains: Vec<String>,
     /// `active` or `inactive`.
     pub status: String,

@@ -155,21 +155,21 @@ struct AccountList {
 }
 
 /// The account as answers have it.
-fn shown(account: AccountRecord, draft: &Draft<'_>) -> Result<AccountRecord, Failure> {
-    let domains = domains::domains_of(&account, draft)?;
-    Ok(AccountRecord { password_hash: String::new(), token_stamp: String::new(), domains, ..account })
+fn shown(account: AccountRecord) -> AccountRecord {
+    let domains = domains::domains_of(&account);
+    AccountRecord { password_hash: String::new(), token_stamp: String::new(), domains, ..account }
 }
 
 /// `GET /v4/accounts`
 pub fn list(_: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let accounts = draft.below(&all_accounts())?.into_iter();
-    let data: Vec<_> = accounts.map(|account| shown(account, draft)).collect::<Result<_, _>>()?;
+    let data: Vec<_> = accounts.map(shown).collect();
     Ok(RegistryAnswer::json(&AccountList { total: data.len(), data }))
 }
 
 /// `GET /v4/accounts/{name}`
 pub fn get(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
-    Ok(RegistryAnswer::json(&shown(required_account(call.parameter(1), draft)?, draft)?))
+    Ok(RegistryAnswer::json(&shown(required_account(call.parameter(1), draft)?)))
 }
 
 /// The account of the path, if the caller may change or delete it.

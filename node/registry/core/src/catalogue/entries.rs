@@ -90,7 +90,7 @@ impl CatalogueEntry {
             match (dubbo, known) {
                 (None, _) => others.push(contract),
                 (Some(dubbo), None) => entries.push(entry(vec![contract], Some(dubbo))),
-                // Rows of older versions do not tell interfaces apart.
+                // Without their names, interfaces cannot be told apart.
                 (Some(DubboService { interface: None, .. }), Some(at)) => entries[at].contracts.push(contract),
                 // The provider serves the same interface with another protocol.
                 (Some(_), Some(_)) => {}

@@ -17,7 +17,7 @@ pub struct ContractMethods {
 /// What a Dubbo definition says of its service.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DubboService {
-    /// The name of the Java interface. `None` in rows of older versions.
+    /// The name of the Java interface. `None`: it is too long.
     pub interface: Option<String>,
     pub application: Option<String>,
     pub group: Option<String>,

@@ -121,7 +121,7 @@ pub fn environment(value: &str) -> Checked {
 
 /// Characters of a host name (RFC 1035, section 2.3.4). The original allows 64.
 pub(crate) const MAX_HOST_NAME: usize = 255;
-/// A leader of an older version refuses longer host names.
+/// Nodes keep to the limit of the original.
 const MAX_HOST_OF_NODE: usize = 64;
 
 /// The host name of an instance that a node registers. Names of nodes may be longer.
