@@ -96,8 +96,6 @@ soak: build ## what takes long: services come and go, bits rot, a million actors
 	@CALLBOARD_BIN=$(RELEASE) $(PROGRESS) cargo test --locked -p callboard-tests --test cluster -- --ignored --nocapture backlog::
 	@servers=$$(.ci/conda seaweedfs=4.18) && CALLBOARD_WEED=$$servers/weed CALLBOARD_BIN=$(RELEASE) \
 		$(PROGRESS) cargo test --locked -p callboard-tests --test cluster -- --ignored --nocapture backup::
-	@last=$$(.ci/last-version); CALLBOARD_LAST_BIN=$$last CALLBOARD_BIN=$(RELEASE) \
-		$(PROGRESS) cargo test --locked -p callboard-tests --test cluster -- --ignored --nocapture upgrades::
 	@CALLBOARD_BIN=$(RELEASE) $(PROGRESS) cargo test --locked -p callboard-tests --test faults -- --ignored --nocapture hour::
 
 demo: binaries ## a cluster under load loses a node, grows and shrinks, in a minute; it runs on after it (KEEP=0 stops it)

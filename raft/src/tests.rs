@@ -91,7 +91,7 @@ pub fn node_record() -> NodeRecord {
         address,
         leaving: false,
         weight: 1,
-        knows: 0,
+        protocol: 0,
         operator_secret: None,
         wants_name_owners: false,
     }

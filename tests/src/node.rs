@@ -60,8 +60,6 @@ pub struct Setup {
     app_id: String,
     app: Option<SocketAddr>,
     manner: Manner,
-    /// Another binary than the one under test.
-    program: Option<PathBuf>,
     args: Vec<String>,
     command: Vec<String>,
     envs: Vec<(String, String)>,
@@ -92,7 +90,6 @@ impl Setup {
             app_id: app_id.to_owned(),
             app: None,
             manner: Manner::Run,
-            program: None,
             args: Vec::new(),
             command: Vec::new(),
             envs: Vec::new(),
@@ -126,12 +123,6 @@ impl Setup {
 
     pub fn manner(mut self, manner: Manner) -> Self {
         self.manner = manner;
-        self
-    }
-
-    /// Runs this binary, such as that of an earlier version. `None`: the binary under test.
-    pub fn program(mut self, program: Option<PathBuf>) -> Self {
-        self.program = program;
         self
     }
 
@@ -265,7 +256,7 @@ impl Setup {
     /// The whole command line.
     pub fn command_line(&self) -> Command {
         let binary = match self.manner {
-            Manner::Run => self.program.clone().unwrap_or_else(binary::callboard),
+            Manner::Run => binary::callboard(),
             Manner::Daprd => {
                 let link = self.home.path().join("daprd");
                 if !link.exists() {

@@ -65,13 +65,16 @@ impl RowGatherer {
     /// One page of a bucket: the rows behind the key `after`, in order. The second value says whether there may be
     /// more.
     pub async fn state_page(&self, bucket: &ActorKey, after: Option<&str>) -> Result<(Vec<StateRow>, bool), Error> {
-        let scan = state_scan(bucket, after);
+        let after = after.map(|key| (bucket.clone(), key.to_owned()));
+        let scan = PartitionScan { list: RowList::State { of: Some(bucket.clone()), after }, limit: STATE_PAGE };
         let (partition, until) =
             (self.router.partition_of(bucket), clock::monotonic().saturating_add(self.router.limits.retry_for));
         // Boxed, because the compiler cannot handle a future that is nested so deeply.
         let asked = Box::pin(self.router.at_owner(partition, until, |target| self.page(target, partition, &scan)));
         let ScanPage { rows, more } = asked.await?;
-        Ok(own_state(bucket, StateRow::take(rows).ok_or_else(other_rows)?, more))
+        let rows = StateRow::take(rows).ok_or_else(other_rows)?;
+        let more = more || rows.len() >= STATE_PAGE;
+        Ok((rows, more))
     }
 
     /// The rows of one partition, read page by page until there are no more, or `scan.limit` rows, or [`PAGE_BYTES`].
@@ -126,22 +129,6 @@ impl RowGatherer {
         };
         page.map(scan::encode_page).map_err(|error| self.router.refused(partition, &error))
     }
-}
-
-/// Asks for one page of a bucket. An owner of an earlier version ignores `of`, and lists all rows behind the position.
-/// So the first page has a position, too: behind the empty key, which no store has.
-fn state_scan(bucket: &ActorKey, after: Option<&str>) -> PartitionScan {
-    let after = Some((bucket.clone(), after.unwrap_or_default().to_owned()));
-    PartitionScan { list: RowList::State { of: Some(bucket.clone()), after }, limit: STATE_PAGE }
-}
-
-/// The rows of this bucket in the answer to [`state_scan`], and whether there may be more.
-fn own_state(bucket: &ActorKey, mut rows: Vec<StateRow>, more: bool) -> (Vec<StateRow>, bool) {
-    let is_full = more || rows.len() >= STATE_PAGE;
-    let own = rows.iter().take_while(|row| row.actor == *bucket).count();
-    let is_over = own < rows.len();
-    rows.truncate(own);
-    (rows, is_full && !is_over)
 }
 
 fn other_rows() -> OwnerError {
@@ -234,26 +221,5 @@ mod tests {
         }
         let at: Vec<_> = gathered.rows.iter().map(|firing| firing.dropped_at).collect();
         assert_eq!(at, [21, 20, 11].map(Timestamp::from_secs), "the latest three, the latest first");
-    }
-
-    #[test]
-    fn an_owner_of_an_earlier_version_lists_a_whole_bucket() {
-        let keys = |id: &'static str, count: usize| (0..count).map(move |n| row(id, &format!("{n:04}"), 1));
-        let stored: Vec<_> =
-            keys("anna", STATE_PAGE).chain(keys("felix", STATE_PAGE + 2)).chain(keys("tom", 1)).collect();
-        // It ignores `of`.
-        let answer = |PartitionScan { list, limit }: PartitionScan| {
-            let RowList::State { after, .. } = &list else { panic!("a list of state: {list:?}") };
-            let is_behind =
-                |row: &&StateRow| after.as_ref().is_none_or(|after| (&row.actor, &row.key) > (&after.0, &after.1));
-            stored.iter().filter(is_behind).take(limit).cloned().collect::<Vec<_>>()
-        };
-        let felix = ActorKey::new("ns", "Cat", "felix");
-        let page = |after: Option<&str>| own_state(&felix, answer(state_scan(&felix, after)), false);
-        let (first, more) = page(None);
-        assert_eq!((first.len(), more), (STATE_PAGE, true));
-        let (last, more) = page(first.last().map(|row| &*row.key));
-        assert_eq!((last.len(), more), (2, false));
-        assert!(first.into_iter().chain(last).eq(keys("felix", STATE_PAGE + 2)));
     }
 }

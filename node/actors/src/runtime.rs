@@ -231,8 +231,7 @@ impl Actors {
         self.inner.services.add(name, service);
     }
 
-    /// Sends the request to the service at the owner of a partition, and returns its answer. The cluster must have
-    /// finished the upgrade to protocol 3.
+    /// Sends the request to the service at the owner of a partition, and returns its answer.
     ///
     /// # Errors
     ///
@@ -376,13 +375,12 @@ impl Actors {
     }
 
     /// Imports the rows of many actors at once. Those that are active, or that fail, are left for
-    /// [`import`](Self::import). The cluster must have finished the upgrade to protocol 2.
+    /// [`import`](Self::import).
     pub async fn load(&self, actors: Vec<LoadedActor>, terms: LoadTerms) -> BatchOutcome {
         self.loader().load(actors, terms).await
     }
 
-    /// Makes every later ETag and token of a lock at least `floor`. The cluster must have finished the upgrade to
-    /// protocol 2.
+    /// Makes every later ETag and token of a lock at least `floor`.
     ///
     /// # Errors
     ///

@@ -17,17 +17,15 @@ use bytes::Bytes;
 use callboard_actors::owner::Error as OwnerError;
 use callboard_actors::{Actors, Error as ActorsError, WriteSource};
 use callboard_base::clock;
-use callboard_base::tasks::TaskKind;
+use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_base::telemetry::span::Span;
-use callboard_cluster::{ClusterMember, upgrade};
 use callboard_engine::reminder::ReminderRequest;
 use callboard_engine::reminder::job::{self, JobSchedule};
-use callboard_machine::meta::PROTOCOL_3;
 use callboard_machine::partition::CommandRejection;
-use callboard_network::meta::MetaClient;
 use callboard_sidecar::app::bindings::{InputAnswer, InputEvent, TickReceiver};
 use callboard_sidecar::app::call::PERMANENT;
 use callboard_sidecar::app::{AppChannel, Error as AppError};
+use callboard_sidecar::config::Config;
 use callboard_sidecar::policy::resources::{CronBinding, Resources};
 use callboard_types::{ActorKey, ErrorClass, FailurePolicy};
 use futures_util::FutureExt;
@@ -54,23 +52,21 @@ const TICK_NUMBER: &str = "callboard-job-occurrence";
 
 /// Keeps the jobs of the cron bindings of this node's app, and brings their ticks to the app, until the node stops.
 /// An app that speaks gRPC may answer a tick with data for `outputs`.
-pub fn start_ticks(member: &ClusterMember, outputs: Arc<OutputBindings>) {
-    if !member.app.is_initialized() {
+pub fn start_ticks(config: &Config, app: &AppChannel, actors: &Actors, tasks: &Tasks, outputs: Arc<OutputBindings>) {
+    if !app.is_initialized() {
         return;
     }
-    let (config, tasks) = (&member.joined.local.config, member.joined.tasks());
     let ticks = Arc::new(CronTicks {
-        app: member.app.clone(),
+        app: app.clone(),
         app_id: config.app_id.clone(),
-        actors: member.actors.clone(),
-        meta: member.joined.meta.clone(),
+        actors: actors.clone(),
         outputs,
         tick_time: config.limits.turn / 10 * 9,
         wishes: Mutex::default(),
         refused: Mutex::default(),
     });
     let receiver: Weak<CronTicks> = Arc::downgrade(&ticks);
-    member.app.send_ticks_to(receiver);
+    app.send_ticks_to(receiver);
     let stop = tasks.stop_token();
     tasks.spawn(TaskKind::Service, "cron", async move {
         tokio::select! {
@@ -85,7 +81,6 @@ struct CronTicks {
     app: AppChannel,
     app_id: String,
     actors: Actors,
-    meta: MetaClient,
     outputs: Arc<OutputBindings>,
     /// The time for all attempts of a tick. It is shorter than the limit of a job, after which the owner tries again.
     tick_time: Duration,
@@ -139,8 +134,6 @@ impl CronTicks {
         if !self.ask_app(name, cron).await? {
             return Ok(());
         }
-        // An older node would send the job to its app as a job.
-        upgrade::require(&self.meta, PROTOCOL_3).await.map_err(|why| why.to_string())?;
         let key = self.key(&cron.job);
         match self.actors.reminder(&key, &cron.job).await {
             Err(ActorsError::ReminderNotFound(_)) => {}

@@ -1,8 +1,7 @@
 //! The cluster as the source of a backup. Any node can be asked, also one without replicas: it coordinates the cut, and
 //! fetches rows and changes from a node that has them.
 //!
-//! `raft/machine/src/cut.rs` explains the steps of a cut. Nothing here writes to a log or a disk. So a backup needs no
-//! finished upgrade: a node of an older version refuses these requests, and only a log that it leads prevents a cut.
+//! `raft/machine/src/cut.rs` explains the steps of a cut. Nothing here writes to a log or a disk.
 
 mod records;
 
@@ -17,7 +16,7 @@ use callboard_backup::source::{BackupSource, BasePage, BaseScan, ChangePage, Cha
 use callboard_base::clock;
 use callboard_engine::cluster::view::{ClusterView, NodePresence};
 use callboard_machine::cut::{LeaderMark, cut_ends};
-use callboard_machine::meta::{MetaState, PROTOCOL_2, StoredRole};
+use callboard_machine::meta::{MetaState, StoredRole};
 use callboard_machine::partition::HoldScope;
 use callboard_network::node_client::{LinkError, NodeClient};
 use callboard_network::peer::{PeerFailure, PeerHandlers, PeerRequest};
@@ -165,7 +164,7 @@ impl ClusterSource {
             }
         }
         if let Some(log) = state.partitions.keys().find(|log| !confirmed.contains_key(*log)) {
-            let why = format!("partition {log} has no leader that answers, or its leader runs an older version");
+            let why = format!("partition {log} has no leader that answers");
             return Err(SourceError::Unavailable(why));
         }
         *self.leaders.lock() = confirmed.iter().map(|(log, (node, _))| (*log, *node)).collect();
@@ -214,8 +213,6 @@ impl ClusterSource {
                 match self.ask_page(node, asked).await {
                     Ok(page) if page.reached > asked.after => return Ok(page),
                     Ok(page) => is_any_behind |= page.is_behind,
-                    // A node of an older version keeps no changes. Another one refuses because it is busy.
-                    Err(LinkError::Refused { .. }) if state.nodes_without(PROTOCOL_2).any(|old| old == node) => {}
                     Err(error) => silence = Some(error),
                 }
             }

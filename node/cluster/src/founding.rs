@@ -15,7 +15,7 @@ use std::time::Duration;
 use anyhow::Context;
 use callboard_base::clock;
 use callboard_base::tasks::Tasks;
-use callboard_machine::meta::PROTOCOL_1;
+use callboard_machine::meta::OLDEST_PROTOCOL;
 use callboard_network::foreign::ForeignContact;
 use callboard_network::gossip::names_cluster;
 use callboard_network::mtls::SecuredLinks;
@@ -144,7 +144,7 @@ impl ClaimInquiry {
             cluster: None,
             cluster_name: config.cluster.clone(),
             recovery_generation: 0,
-            protocol: PROTOCOL_1,
+            protocol: OLDEST_PROTOCOL,
             node: NodeId(rand::random()),
             node_name: config.node_name.clone(),
         };

@@ -24,8 +24,6 @@ use crate::meta_records::is_replaced;
 pub const SLOW_SYNC: Duration = Duration::from_secs(1);
 /// A copy has answered its leader lately if it did so within this time. That is several heartbeats.
 const HEARD_WITHIN: Duration = Duration::from_secs(1);
-/// A leader of an older version does not say what it expects. A copy may then lack this many of its applied entries.
-const LAG_BEHIND_OLDER_VERSION: u64 = 64;
 
 /// Why a copy does not count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -235,11 +233,8 @@ impl HealthEvidence<'_> {
             let Some(own) = report.group(leader.group).filter(|own| own.replica == member.replica) else {
                 return Some(CopyFlaw::Behind);
             };
-            let (heard, matched, expected) = match leader.expected {
-                Some(expected) => (member.heard, member.matched, expected),
-                None => (leader.quorum_ack, own.last_log, leader.applied.saturating_sub(LAG_BEHIND_OLDER_VERSION)),
-            };
-            lateness(heard.filter(|_| own.term == leader.term), matched.min(own.applied), expected)
+            let expected = leader.expected.unwrap_or(leader.last_log);
+            lateness(member.heard.filter(|_| own.term == leader.term), member.matched.min(own.applied), expected)
                 .or((votes && own.electorates() != leader.electorates()).then_some(CopyFlaw::Behind))
                 .or((votes && own.restricted).then_some(CopyFlaw::Restricted))
         });

@@ -309,7 +309,7 @@ impl ClusterJoin<'_> {
     /// Tells the links the cluster of the node.
     fn adopt_identity(&self) {
         let state = self.groups().meta().state();
-        self.local.peers.require_protocol(state.protocol_in_use());
+        self.local.peers.require_protocol(state.protocol);
         let known = self.local.peers.identity();
         let generation = state.recovery_generation.max(known.recovery_generation);
         let identity =
@@ -331,7 +331,7 @@ impl ClusterJoin<'_> {
             address: self.record.address.clone(),
             ephemeral: self.settings.ephemeral,
             weight: self.record.weight,
-            knows: self.record.knows,
+            protocol: self.record.protocol,
         };
         let mut said = None;
         loop {
@@ -417,7 +417,7 @@ pub(crate) async fn handle_join(meta: MetaClient, join: wire::Join) -> Result<wi
         address: join.address,
         leaving: false,
         weight: join.weight.max(1),
-        knows: join.knows,
+        protocol: join.protocol,
         operator_secret: None,
         wants_name_owners: known.is_some_and(|known| known.wants_name_owners),
     };

@@ -157,7 +157,7 @@ fn resume_membership(local: &LocalNode, mode: JoinMode<'_>) -> anyhow::Result<()
     let (node, peers) = (local.store.node, &local.peers);
     let state = local.store.groups.meta().state();
     check_settings(&state, &local.config)?;
-    peers.require_protocol(state.protocol_in_use());
+    peers.require_protocol(state.protocol);
     let recovery_generation = local.marks.recovery_generation(state.recovery_generation)?;
     peers.identify(NodeIdentity { recovery_generation, ..peers.identity().as_ref().clone() });
     // Nodes beside the shared store join again at each start, and find there what they need for that.

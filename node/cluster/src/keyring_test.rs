@@ -128,7 +128,7 @@ fn a_token_that_no_cluster_has_accepted_leaves_nothing_behind() {
         assert!(keyring(dir.path(), given(Some(3), true)).secure(None, way).unwrap().is_some());
         assert!(!dir.path().join(TOKEN).exists(), "{way:?}");
     }
-    // An older version has left the file.
+    // The file alone does not turn encryption on.
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join(TOKEN), token::write(&ClusterSecret([3; 32]))).unwrap();
     assert!(keyring(dir.path(), given(None, false)).secure(None, beside_others).unwrap().is_none());

@@ -11,7 +11,7 @@ use callboard_actors::host::{FolderAge, LeftActors};
 use callboard_base::clock;
 use callboard_base::tasks::{ShutdownSignal, Tasks};
 use callboard_engine::actor::fence::FenceLimits;
-use callboard_machine::meta::{OperatorSecret, PROTOCOL_1};
+use callboard_machine::meta::{OLDEST_PROTOCOL, OperatorSecret};
 use callboard_network::discovery::{LocalEntry, LocalNodes, LocalRegistration, RunningNode, this_place};
 use callboard_network::peer::{AddressDirectory, NodeIdentity, NodeLinks, PeerConfig};
 use callboard_sidecar::config::{Config, PortPurpose};
@@ -106,7 +106,7 @@ impl LocalNode {
             cluster: None,
             cluster_name: config.cluster.clone(),
             recovery_generation: 0,
-            protocol: PROTOCOL_1,
+            protocol: OLDEST_PROTOCOL,
             node,
             node_name: config.node_name.clone(),
         };

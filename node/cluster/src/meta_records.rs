@@ -4,10 +4,9 @@ use anyhow::Context;
 use callboard_base::clock;
 use callboard_engine::placement::partition::HASH_VERSION;
 use callboard_engine::placement::ring::RING_VERSION;
-use callboard_machine::meta::{
-    ClusterSettings, KNOWS_LATEST_PROTOCOL, LATEST_PROTOCOL, MetaState, NodeRecord, OperatorSecret, StoredRole,
-};
+use callboard_machine::meta::{ClusterSettings, MetaState, NodeRecord, OperatorSecret, StoredRole};
 use callboard_network::mtls::token;
+use callboard_network::protocol::latest_protocol;
 use callboard_raft::Groups;
 use callboard_sidecar::config::{Config, DataDir, NodeRole};
 use callboard_types::NodeId;
@@ -37,7 +36,7 @@ pub fn node_record(config: &Config, groups: &Groups, node: NodeId, address: Stri
         address,
         leaving: false,
         weight: config.weight,
-        knows: KNOWS_LATEST_PROTOCOL,
+        protocol: latest_protocol(),
         wants_name_owners: config.wants_name_owners,
         operator_secret: (config.wants_operator_token() || state.keys.is_some())
             .then(|| state.operator_secret.unwrap_or_else(|| OperatorSecret { version: 0, secret: token::generate() })),
@@ -60,10 +59,11 @@ pub fn check_settings(state: &MetaState, config: &Config) -> anyhow::Result<()> 
         settings.name
     );
     anyhow::ensure!(
-        state.protocol_in_use() <= LATEST_PROTOCOL,
-        "the cluster uses protocol {}, and this program speaks only up to {LATEST_PROTOCOL}: use a later version. See \
+        state.protocol <= latest_protocol(),
+        "the cluster uses protocol {}, and this program speaks only up to {}: use a later version. See \
          `callboard help upgrades`",
-        state.protocol_in_use()
+        state.protocol,
+        latest_protocol()
     );
     if settings.partitions != config.bootstrap.partitions {
         let (has, asked) = (settings.partitions, config.bootstrap.partitions);

@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use callboard_engine::placement::NodeStanding;
-use callboard_machine::meta::{
-    KNOWS_REGISTRY, MetaCommand, MetaState, NodeRecord, PartitionRecord, ReplicaPlacement, StoredRole,
-};
+use callboard_machine::meta::{MetaCommand, MetaState, NodeRecord, PartitionRecord, ReplicaPlacement, StoredRole};
 use callboard_raft::{GroupStatus, ReplicaRole};
 use callboard_types::{GroupId, NodeId, PartitionId, ReplicaId};
 
@@ -51,7 +49,7 @@ fn record(role: StoredRole) -> NodeRecord {
         address,
         leaving: false,
         weight: 1,
-        knows: 0,
+        protocol: 0,
         operator_secret: None,
         wants_name_owners: false,
     }
@@ -144,10 +142,6 @@ fn a_cluster_gets_the_registrys_group_once_all_its_nodes_know_it() {
         next_registry_row(state, &members(state, standing))
     };
     let place = |version, replicas| Some(MetaCommand::Place { partition: PartitionId::REGISTRY, version, replicas });
-    for updated in 1..=3 {
-        assert_eq!(next(&state), None, "a node of an older version is in the cluster");
-        state.nodes.entry(NodeId(updated)).and_modify(|record| record.knows = KNOWS_REGISTRY);
-    }
     let first = vec![placed(2, 7)];
     assert_eq!(next(&state), place(1, first.clone()), "one live node forms the group");
 

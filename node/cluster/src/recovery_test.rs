@@ -36,7 +36,7 @@ fn five() -> MetaState {
         address: format!("10.0.0.{node}:1"),
         leaving: false,
         weight: 1,
-        knows: 0,
+        protocol: 0,
         operator_secret: None,
         wants_name_owners: false,
     };

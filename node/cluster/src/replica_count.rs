@@ -7,14 +7,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_machine::meta::{
-    MetaCommand, MetaRejection, MetaResponse, MetaState, NodeRecord, PROTOCOL_2, StoredRole,
-};
+use callboard_machine::meta::{MetaCommand, MetaRejection, MetaResponse, MetaState, NodeRecord, StoredRole};
 use callboard_network::meta;
 
 use crate::member::ClusterMember;
 use crate::status::NodeState;
-use crate::upgrade;
 
 /// This node's copy of the meta state shows a committed command within this time.
 const SEEN_WITHIN: Duration = Duration::from_secs(10);
@@ -22,9 +19,6 @@ const SEEN_WITHIN: Duration = Duration::from_secs(10);
 /// Why the number of copies has not changed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
-    /// Nodes of an older version would not understand the command.
-    #[error(transparent)]
-    Upgrade(#[from] upgrade::Error),
     /// The copies that stay might be on the nodes with these names, which are down.
     #[error("copies are given up only while all nodes with copies run. Start or remove these first: {0}")]
     NodesDown(String),
@@ -69,7 +63,6 @@ impl ReplicaProgress {
 /// Any [`Error`]. After [`Error::NoLeader`] the number may have changed.
 pub async fn set(member: &ClusterMember, replicas: u32) -> Result<(), Error> {
     let client = &member.joined.meta;
-    upgrade::require(client, PROTOCOL_2).await?;
     if replicas < ReplicaProgress::of(&client.state()).wanted {
         let nodes = member.survey().await.nodes();
         let down = nodes.iter().filter(|line| line.state == NodeState::Down && line.holds > 0);

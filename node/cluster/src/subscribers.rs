@@ -12,7 +12,6 @@ use callboard_base::clock;
 use callboard_base::tasks::TaskKind;
 use callboard_engine::Instant;
 use callboard_engine::cluster::view::NodePresence;
-use callboard_machine::meta::PROTOCOL_3;
 use callboard_network::gossip::GossipHandle;
 use callboard_network::questions::{NodeQuestion, NodeQuestions, QuestionHandlers};
 use callboard_pubsub_core::shard::directory::{SubscriberDirectory, SubscriberOffer};
@@ -28,7 +27,6 @@ use tokio::sync::watch;
 
 use crate::group_claims::{GroupClaims, RegisteredGroup, WantedGroups};
 use crate::joined_node::JoinedNode;
-use crate::upgrade;
 
 /// A group is registered again after this time, so that the cluster knows that it still runs.
 const REGISTER_EVERY: Duration = Duration::from_secs(12 * 3_600);
@@ -127,9 +125,6 @@ impl SubscriberSync {
         let mut failure = None;
         let mut refused = Vec::new();
         while !wanted.is_empty() {
-            if let Err(error) = upgrade::require(&self.joined.meta, PROTOCOL_3).await {
-                return Some(error.to_string());
-            }
             let next = match self.claims.next_within_share(&mut wanted, REGISTERED_AT_ONCE, &mut refused).await {
                 Ok(next) => next,
                 Err(error) => return Some(error.to_string()),

@@ -9,10 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::problems::{Problem, ProblemKind};
-use callboard_machine::meta::{
-    LATEST_PROTOCOL, MetaCommand, MetaRejection, MetaResponse, MetaState, NodeRecord, StoredRole,
-};
+use callboard_machine::meta::{MetaCommand, MetaRejection, MetaResponse, MetaState, StoredRole};
 use callboard_network::meta::{self, MetaClient};
+use callboard_network::protocol::latest_protocol;
 use callboard_types::NodeId;
 
 use crate::joined_node::JoinedNode;
@@ -33,7 +32,7 @@ pub enum Error {
     )]
     Unfinished(u32),
     /// These nodes had an earlier version at their last start.
-    #[error("these nodes have an earlier version: {0}. Start them with this version, or remove them from the cluster")]
+    #[error("these nodes have an earlier version: {0}. Start them with the later one, or remove them from the cluster")]
     Older(String),
     /// These nodes have not answered. They may come back with the earlier version.
     #[error("these nodes do not answer: {0}. Start them, or remove them from the cluster")]
@@ -66,7 +65,7 @@ pub async fn require(meta: &MetaClient, protocol: u32) -> Result<(), Error> {
     }
 }
 
-/// Has the cluster use the latest protocol of this program, and waits until this node knows it. This cannot be taken
+/// Has the cluster use the latest protocol of its nodes, and waits until this node knows it. This cannot be taken
 /// back. Repeating it is harmless. `answered`: the nodes that have just answered a question.
 ///
 /// # Errors
@@ -74,22 +73,28 @@ pub async fn require(meta: &MetaClient, protocol: u32) -> Result<(), Error> {
 /// Any [`Error`] but `Unfinished`.
 pub async fn finish(meta: &MetaClient, answered: &BTreeSet<NodeId>) -> Result<(), Error> {
     let state = meta.state();
-    if state.uses(LATEST_PROTOCOL) {
+    let protocol = target(&state);
+    if state.uses(protocol) {
         return Ok(());
     }
     may_finish(&state, answered)?;
-    match meta.propose(MetaCommand::FinishUpgrade { protocol: LATEST_PROTOCOL }).await? {
+    match meta.propose(MetaCommand::FinishUpgrade { protocol }).await? {
         MetaResponse::Done => {}
         MetaResponse::Rejected(why) => return Err(Error::Rejected(why)),
     }
     let mut states = meta.watch();
-    let arrived = async { states.wait_for(|state| state.uses(LATEST_PROTOCOL)).await.is_ok() };
+    let arrived = async { states.wait_for(|state| state.uses(protocol)).await.is_ok() };
     if tokio::time::timeout(ARRIVES_WITHIN, arrived).await == Ok(true) { Ok(()) } else { Err(Error::Late) }
 }
 
-/// The meta group checks the versions, too. But an older node could not even read the command that it rejects.
+/// The latest protocol that any node speaks. This node may lack it.
+fn target(state: &MetaState) -> u32 {
+    state.nodes.values().map(|record| record.protocol).fold(latest_protocol(), u32::max)
+}
+
+/// The meta group checks the versions, too. But it names only one node, and does not know which nodes answer.
 fn may_finish(state: &MetaState, answered: &BTreeSet<NodeId>) -> Result<(), Error> {
-    if let Some(older) = names(state, state.nodes_without(LATEST_PROTOCOL)) {
+    if let Some(older) = names(state, state.nodes_without(target(state))) {
         return Err(Error::Older(older));
     }
     let silent = state.nodes.keys().copied().filter(|node| !answered.contains(node));
@@ -98,7 +103,7 @@ fn may_finish(state: &MetaState, answered: &BTreeSet<NodeId>) -> Result<(), Erro
 
 /// What the status says about an upgrade that has begun.
 pub(crate) fn problem(state: &MetaState) -> Option<Problem> {
-    let latest = state.nodes.values().map(NodeRecord::protocol).max().filter(|latest| !state.uses(*latest))?;
+    let latest = state.nodes.values().map(|record| record.protocol).max().filter(|latest| !state.uses(*latest))?;
     match names(state, state.nodes_without(latest)) {
         Some(older) => {
             let what = format!("an upgrade is under way. These nodes have the earlier version: {older}");
@@ -134,7 +139,7 @@ fn is_shared_store(state: &MetaState) -> bool {
 pub(crate) async fn follow(joined: Arc<JoinedNode>) {
     let (mut states, peers) = (joined.meta.watch(), &joined.local.peers);
     loop {
-        let protocol = states.borrow_and_update().protocol_in_use();
+        let protocol = states.borrow_and_update().protocol;
         if protocol > peers.identity().protocol {
             peers.require_protocol(protocol);
             tracing::info!(protocol, "the upgrade of the cluster is finished: earlier versions cannot take part");
@@ -153,7 +158,7 @@ pub(crate) async fn follow(joined: Arc<JoinedNode>) {
 
 #[cfg(test)]
 mod tests {
-    use callboard_machine::meta::KNOWS_LATEST_PROTOCOL;
+    use callboard_machine::meta::LATEST_PROTOCOL;
 
     use super::*;
     use crate::founding::test_cluster;
@@ -162,7 +167,7 @@ mod tests {
     fn upgraded(nodes: &[u64]) -> MetaState {
         let mut state = test_cluster(&[("a:1", true), ("b:1", true), ("c:1", false)]);
         for node in nodes {
-            state.nodes.get_mut(&NodeId(*node)).unwrap().knows = KNOWS_LATEST_PROTOCOL;
+            state.nodes.get_mut(&NodeId(*node)).unwrap().protocol = LATEST_PROTOCOL;
         }
         state
     }

@@ -5,6 +5,7 @@
 //! | [`discovery`] | which nodes of this user run on this machine, and which of them forms the cluster |
 //! | [`gossip`] | which nodes are alive, and what each of them offers now |
 //! | [`peer`] | links to other nodes: calls with an answer, and whether a failed call may have had an effect |
+//! | [`protocol`] | the latest protocol that this node offers |
 //! | [`foreign`] | whether another cluster of this name sends to this node's address |
 //! | [`mtls`] | the certificates of links, and join tokens |
 //! | [`meta`] | commands for the meta group and a copy of its state, on any node |
@@ -20,4 +21,5 @@ pub mod meta;
 pub mod mtls;
 pub mod node_client;
 pub mod peer;
+pub mod protocol;
 pub mod questions;

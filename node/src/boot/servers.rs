@@ -52,7 +52,8 @@ impl RunningServers {
         invoker.counted().register(&metrics);
         let counted = BindingMetrics::register(&config.metrics, &config.namespace, &metrics);
         let bindings = Arc::new(OutputBindings::new(node.resources.clone(), invoker.clone(), counted));
-        start_ticks(&node.cluster, node.bindings.get_or_init(|| bindings).clone());
+        let bindings = node.bindings.get_or_init(|| bindings).clone();
+        start_ticks(config, &node.cluster.app, &node.cluster.actors, node.cluster.joined.tasks(), bindings);
         // Each kind of port has a server with connections of its own, so that a flood on one leaves the others usable.
         let (budget, head) = (descriptors::budget(), config.http.read_buffer + HEAD_ROOM);
         let limits = |connections| ServerLimits { connections, head, ..ServerLimits::default() };

@@ -83,7 +83,7 @@ fn node() -> NodeRecord {
         address,
         leaving,
         weight: 1,
-        knows: 0,
+        protocol: 0,
         operator_secret: None,
         wants_name_owners: false,
     }

@@ -215,7 +215,7 @@ impl ToDisk<disk::NodeRecord> for NodeRecord {
             address: self.address.clone(),
             leaving: self.leaving,
             weight: if self.weight == 1 { 0 } else { self.weight },
-            knows: self.knows,
+            protocol: self.protocol,
             wants_name_owners: self.wants_name_owners,
             operator_secret: self.operator_secret.as_ref().map(ToDisk::to_disk),
         }
@@ -239,7 +239,7 @@ impl FromDisk<disk::NodeRecord> for NodeRecord {
             address,
             leaving,
             weight,
-            knows,
+            protocol,
             operator_secret,
             wants_name_owners,
         } = record;
@@ -252,7 +252,7 @@ impl FromDisk<disk::NodeRecord> for NodeRecord {
             address,
             leaving,
             weight: weight.max(1),
-            knows,
+            protocol,
             operator_secret,
             wants_name_owners,
         })

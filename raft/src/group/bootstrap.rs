@@ -43,7 +43,7 @@ pub async fn run(
     let meta = hold_first(inner, GroupId::Meta, FIRST_META_REPLICA).await?;
     form(&meta).await?;
     make_cluster(inner, cluster, settings, now).await?;
-    let protocol = node.protocol();
+    let protocol = node.protocol;
     commit(inner, MetaCommand::PutNode { node: inner.node(), record: node }).await?;
     // A new cluster has no earlier version to go back to.
     if !inner.meta_state().uses(protocol) {

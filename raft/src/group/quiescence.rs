@@ -6,7 +6,7 @@
 //! ones renew its lease. [`VotePromise`](crate::vote_promise::VotePromise) makes that safe.
 //!
 //! After a write, or after a beat that a member has not acknowledged, the group has its own heartbeats again: that member
-//! may be down, slow, behind, or of an older version. openraft takes no proposal under a lease that it has not seen, so the
+//! may be down, slow or behind. openraft takes no proposal under a lease that it has not seen, so the
 //! first write to a quiescent group waits for one round of heartbeats ([`GroupReplica::wake`]).
 //!
 //! A quorum of acknowledgements is not enough. A replica can become a candidate during its promise, and after a restart it

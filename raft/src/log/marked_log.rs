@@ -233,7 +233,7 @@ mod tests {
     #[test]
     fn a_lost_end_is_known_at_every_start_until_the_log_has_it_again() {
         let disk = MemoryDisk::new();
-        // An older version has written this log.
+        // This log has no mark yet.
         disk.open().log.commit(&[append(1, 0..5)]).unwrap();
         let (log, point, vote) = (open(&disk), disk.checkpoint(), Vote::new(2, 7));
         assert_eq!(log.marked(GROUP).lost(), None);

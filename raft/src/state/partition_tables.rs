@@ -80,8 +80,7 @@ impl PartitionTables<'_> {
     /// The keys at which the last write of an actor may be, the newest first.
     fn last_write_keys(&self, actor: &ActorKey) -> impl Iterator<Item = Bytes> + use<> {
         let newest = self.index / WRITE_GENERATION;
-        // Generation 0 also has the rows that older versions of the program have written.
-        let kept = [Some(newest), newest.checked_sub(1), (newest > 1).then_some(0)];
+        let kept = [Some(newest), newest.checked_sub(1)];
         let (row_prefix, actor) = (self.row_prefix, actor.clone());
         kept.into_iter().flatten().map(move |generation| keyspace::last_write(row_prefix, generation, &actor))
     }

@@ -166,7 +166,7 @@ async fn speak(node: SocketAddr, number: &str, takes: Duration) -> Result<(), St
     Ok(())
 }
 
-/// Three instances of one app under load, whose nodes restart with other settings or another binary.
+/// Three instances of one app under load, whose nodes restart with other settings.
 pub(super) struct LoadedCluster {
     pub cluster: Cluster,
     calls: Arc<AtomicUsize>,

@@ -1,17 +1,21 @@
-//! Upgrades: nodes of the last version and of this one in one cluster, the way back, and the end of it.
-
-use std::path::PathBuf;
+//! Upgrades: nodes of this version and of the next one in one cluster, the way back, and the end of it.
 
 use callboard_tests::node::{Node, Setup};
-use callboard_tests::wait::TIMEOUT;
+use callboard_tests::wait::{TIMEOUT, eventually};
 use serde_json::Value;
 
 use crate::CAT;
 use crate::rolling::LoadedCluster;
 
-/// Names the binary of the last version. `.ci/last-version` builds it.
-const LAST_VERSION: &str = "CALLBOARD_LAST_BIN";
 const UPGRADE: &str = "/cluster/v1/upgrade";
+/// The protocol of this version.
+const CURRENT: u32 = 4;
+const NEXT: u32 = CURRENT + 1;
+
+/// The node acts as the version whose latest protocol is this one.
+fn speaking(setup: Setup, protocol: u32) -> Setup {
+    setup.env("CALLBOARD_TEST_NEXT_PROTOCOL", (protocol == NEXT).to_string())
+}
 
 async fn protocol(node: &Node) -> Value {
     node.get(UPGRADE).send().await.expect(200).json()["protocol"].clone()
@@ -20,7 +24,7 @@ async fn protocol(node: &Node) -> Value {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_cluster_has_no_upgrade_to_finish() {
     let node = Setup::new("shop").start().await;
-    assert_eq!(protocol(&node).await, 3);
+    assert_eq!(protocol(&node).await, CURRENT);
     for words in [&["upgrade"][..], &["upgrade", "--finish"][..]] {
         let output = node.run_command(words);
         let said = String::from_utf8_lossy(&output.stdout);
@@ -30,44 +34,43 @@ async fn a_new_cluster_has_no_upgrade_to_finish() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the binary of the last version: `make soak`"]
 async fn a_rolling_upgrade_and_the_way_back_fail_no_call() {
-    let last = std::env::var_os(LAST_VERSION).map(PathBuf::from);
-    assert!(last.as_ref().is_some_and(|last| last.is_file()), "set {LAST_VERSION} to what .ci/last-version prints");
-    let first = last.clone();
-    let mut loaded = LoadedCluster::start(move |setup| setup.program(first.clone())).await;
-    for program in [None, last.clone(), None] {
-        for node in 0..3 {
-            loaded.restart(node, |setup| setup.program(program.clone())).await;
-            if program.is_none() {
-                let upgraded = loaded.cluster.node(0);
-                if node < 2 {
-                    let refusal = upgraded.post(UPGRADE).send().await.expect(409).text();
-                    assert!(refusal.contains("earlier version"), "{refusal}");
-                }
-                assert_eq!(protocol(upgraded).await, 1, "only the operator finishes an upgrade");
-            }
-        }
+    let mut loaded = LoadedCluster::start(|setup| setup).await;
+    for (node, latest) in [(0, NEXT), (0, CURRENT), (0, NEXT), (1, NEXT)] {
+        loaded.restart(node, |setup| speaking(setup, latest)).await;
     }
+    // Node 2 lacks the next protocol. It refuses, too.
+    let lacking = loaded.cluster.node(2).peer().to_string();
+    for node in [1, 2] {
+        let refusal = loaded.cluster.node(node).post(UPGRADE).send().await.expect(409).text();
+        assert!(refusal.contains("earlier version") && refusal.contains(&lacking), "{refusal}");
+    }
+    loaded.restart(2, |setup| speaking(setup, NEXT)).await;
     loaded.cluster.settled().await;
-    assert_eq!(loaded.cluster.node(1).post(UPGRADE).send().await.expect(200).json()["protocol"], 3);
-    for node in 0..3 {
-        loaded.restart(node, |setup| setup).await;
-        assert_eq!(protocol(loaded.cluster.node(node)).await, 3);
-    }
-    let mut cluster = loaded.end().await;
+    assert_eq!(protocol(loaded.cluster.node(2)).await, CURRENT, "only the operator finishes an upgrade");
 
-    // From here on the last version neither joins nor opens the data, and it does no harm to the data.
+    let output = loaded.cluster.node(2).run_command(&["upgrade", "--finish"]);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    loaded.restart(0, |setup| setup).await;
+    let mut cluster = loaded.end().await;
+    for node in 0..3 {
+        let has_risen = async || (protocol(cluster.node(node)).await == NEXT).then_some(());
+        eventually(TIMEOUT, "the node uses the next protocol", has_risen).await;
+    }
+
+    // From here on this version neither joins nor runs on the data, and it does no harm to the data.
+    let refusal = format!("the cluster uses protocol {NEXT}");
     let join = format!("--join={}", cluster.node(0).peer());
-    Setup::new("late").program(last.clone()).arg(join).spawn().wait_log("the cluster uses protocol 3", TIMEOUT).await;
+    Setup::new("late").arg(join).spawn().wait_log(&refusal, TIMEOUT).await;
     let node = cluster.node_mut(2);
     let id = std::fs::read(node.data().join("node")).expect("read the id of the node");
     node.terminate();
     node.wait_end(TIMEOUT).await;
-    node.change(|setup| setup.program(last));
+    node.change(|setup| speaking(setup, CURRENT));
     node.start_again();
     assert!(!node.wait_end(TIMEOUT).await.success(), "{}", node.log());
-    node.change(|setup| setup.program(None));
+    node.wait_log(&refusal, TIMEOUT).await;
+    node.change(|setup| speaking(setup, NEXT));
     node.restart_ready().await;
     assert_eq!(std::fs::read(node.data().join("node")).expect("read the id of the node"), id);
     node.call(CAT, "felix", "who").await.expect(200);

@@ -305,7 +305,7 @@ async fn groups(memory: &MemoryDisk) -> Groups {
         address: String::new(),
         leaving: false,
         weight: 1,
-        knows: 0,
+        protocol: 0,
         operator_secret: None,
         wants_name_owners: false,
     };

@@ -30,7 +30,7 @@ pub struct ActorTurn {
     /// lasts until the app has answered.
     pub answer_within: Option<Duration>,
     /// The event that the call brings. The turn's writes then commit together with its mark, and the app is not called
-    /// if the actor has that mark already. Owners of protocol 2 ignore it.
+    /// if the actor has that mark already.
     pub event: Option<Box<EventMark>>,
     /// The idempotency key of the call. The turn's writes then commit together with the key and the answer, and the
     /// app is not called if the key is in use.

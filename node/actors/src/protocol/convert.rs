@@ -426,7 +426,7 @@ pub fn encode_seal_report(report: &SealReport, now: Instant) -> wire::SealReport
 ///
 /// # Errors
 ///
-/// [`InvalidMessage::Missing`] if an entry has no complete actor key.
+/// [`InvalidMessage::Missing`] if an entry has no complete actor key, or an activation has no token.
 pub fn decode_seal_report(
     cluster: ClusterId,
     report: wire::SealReport,
@@ -439,10 +439,8 @@ pub fn decode_seal_report(
     };
     let turn =
         |turn: wire::RunningTurn| Ok(SealedTurn { actor: decode_actor(turn.actor)?, chain: decode_chain(turn.chain) });
-    // Older nodes also list instances without a token, which cannot continue.
-    let lives_on = report.activations.into_iter().filter(|one| one.token.is_some());
     Ok(SealReport {
-        activations: lives_on.map(activation).collect::<Result<_, InvalidMessage>>()?,
+        activations: report.activations.into_iter().map(activation).collect::<Result<_, InvalidMessage>>()?,
         running: report.running.into_iter().map(turn).collect::<Result<_, InvalidMessage>>()?,
     })
 }

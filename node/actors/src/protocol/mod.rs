@@ -93,14 +93,14 @@ pub enum ActorRequest {
     /// End the actor's activation, then write state and reminders of another store in one commit.
     Import {
         /// The rows, as `Upsert` and `PutReminder`. After a `DeleteActor` in the first place, they replace all that
-        /// the actor has; an owner of protocol 1 does not know that. Other operations are ignored.
+        /// the actor has. Other operations are ignored.
         ops: Vec<ActorOp>,
         /// Who sends the rows, and what they replace.
         terms: LoadTerms,
         /// Until when the request may wait for its turn.
         begins_by: Instant,
     },
-    /// Let a service of the owner answer. Owners of protocol 2 refuse it.
+    /// Let a service of the owner answer.
     Service(Box<ServiceRequest>),
 }
 

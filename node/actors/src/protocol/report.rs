@@ -63,7 +63,7 @@ pub struct GroupReport {
     pub members: Vec<ReplicaReport>,
     /// Whether the group is changing its voters.
     pub is_joint: bool,
-    /// A replica that has this entry is nearly current. `None`: this one does not lead, or its node has an older version.
+    /// A replica that has this entry is nearly current. `None`: this one does not lead.
     pub expected: Option<u64>,
     /// Whether it refuses some votes: it has just started, or has lost entries.
     pub restricted: bool,

@@ -17,11 +17,9 @@ use callboard_base::http::error::{ApiCode, ApiError};
 use callboard_base::http::grpc::detail::ErrorDetail;
 use callboard_base::http::trace_context::{SpanContext, TRACESTATE, TraceContext};
 use callboard_base::telemetry::export;
-use callboard_cluster::upgrade;
 use callboard_engine::policy::fingerprint::fingerprint;
 use callboard_engine::policy::resiliency::breaker::BreakerRefusal;
 use callboard_engine::policy::resiliency::retry::FailureKind;
-use callboard_machine::meta::PROTOCOL_3;
 use callboard_machine::partition::ActorOp;
 use callboard_machine::partition::idempotency::IdempotencyKey;
 use callboard_pubsub_core::bulk::{self, PublishEntry};
@@ -230,9 +228,6 @@ impl<'a> PublishCall<'a> {
         if component.is_local {
             return self.send_local(events).await.map_or_else(all, |()| Vec::new());
         }
-        if let Err(error) = self.check_protocol().await {
-            return all(error);
-        }
         match SpanContext::of(&self.head.headers).map_or(Ok(None), |span| node.actors.gated_turn_of(span)) {
             // A key is in the partition of its topic, so it cannot join the commit of a turn.
             Ok(Some(actor)) if key.is_none() => {
@@ -271,14 +266,6 @@ impl<'a> PublishCall<'a> {
     /// Gives the events to the subscriptions of this node.
     pub(super) async fn send_local(&self, events: Vec<OutgoingEvent>) -> Result<(), ApiError> {
         self.node.subscriber.publish(&self.component, self.topic, events).await.map_err(|error| self.failed(error))
-    }
-
-    /// Refuses events for the log until the cluster's upgrade is finished.
-    pub(super) async fn check_protocol(&self) -> Result<(), ApiError> {
-        if self.is_local() {
-            return Ok(());
-        }
-        upgrade::require(&self.node.cluster.joined.meta, PROTOCOL_3).await.map_err(|error| self.failed(error))
     }
 
     /// The events of a transaction, from the state key, the data and the metadata of each. Without a partition key,

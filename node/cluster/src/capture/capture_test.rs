@@ -1,8 +1,7 @@
 //! The coordinator, with nodes that answer as a test tells them. Node `n` leads partition `n`.
-//! The meta state says that node 1 has an older version.
 
 use bytes::Bytes;
-use callboard_machine::meta::{ClusterSettings, NodeRecord, PartitionRecord, ReplicaPlacement};
+use callboard_machine::meta::{ClusterSettings, PartitionRecord, ReplicaPlacement};
 use callboard_network::peer::Kind;
 use callboard_types::{ClusterId, ReplicaId};
 use futures_util::future::BoxFuture;
@@ -35,20 +34,8 @@ fn source(answer: impl Fn(u32, Bytes) -> Result<Vec<u8>, LinkError> + Send + Syn
         ephemeral: false,
     };
     let partitions = BTreeMap::from([(PartitionId(0), row.clone()), (PartitionId(1), row)]);
-    let older = NodeRecord {
-        name: "older".to_owned(),
-        role: StoredRole::Storage,
-        zone: String::new(),
-        node_start: 1,
-        address: String::new(),
-        leaving: false,
-        weight: 1,
-        knows: 0,
-        operator_secret: None,
-        wants_name_owners: false,
-    };
-    let (cluster, nodes) = (Some(ClusterId(1)), BTreeMap::from([(NodeId(1), older)]));
-    let state = MetaState { cluster, settings: Some(settings), partitions, nodes, ..MetaState::default() };
+    let cluster = Some(ClusterId(1));
+    let state = MetaState { cluster, settings: Some(settings), partitions, ..MetaState::default() };
     ClusterSource {
         links: Arc::new(ScriptedCaptureNodes(answer)),
         meta: watch::channel(Arc::new(state)).1,
@@ -106,13 +93,13 @@ async fn changes_are_lost_only_if_no_node_that_is_up_may_have_them() {
     let upto = |reached: u64| -> Result<Vec<u8>, LinkError> {
         Ok(wire::BackupCommands { commands: Vec::new(), reached, is_behind: false }.encode_to_vec())
     };
-    let refused = || Err(LinkError::Refused { text: "the node is busy, or older".to_owned(), error: None });
+    let refused = || Err(LinkError::Refused { text: "the node is busy".to_owned(), error: None });
     // `Err(true)`: the changes are lost.
     for (answers, wanted) in [
         ([upto(5), upto(8)], Ok(8)),
         ([Err(lost()), upto(9)], Ok(9)),
         ([upto(5), Err(lost())], Err(false)),
-        ([upto(5), refused()], Err(true)),
+        ([upto(5), refused()], Err(false)),
         ([refused(), upto(5)], Err(false)),
         ([upto(5), upto(5)], Err(true)),
     ] {

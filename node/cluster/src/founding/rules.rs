@@ -123,7 +123,7 @@ pub mod tests {
             address: (*address).to_owned(),
             leaving: false,
             weight: 1,
-            knows: 0,
+            protocol: 0,
             operator_secret: None,
             wants_name_owners: false,
         };

@@ -1,13 +1,12 @@
 //! Places the registry's group on the nodes of the meta group, because both need the same number of votes.
 //!
-//! The group begins when all nodes of the cluster know it: an older version could neither hold nor move it. The first row
-//! names one node, and that node forms the group.
+//! The first row names one node, and that node forms the group.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_engine::placement::{NodeStanding, PlacementNode};
-use callboard_machine::meta::{KNOWS_REGISTRY, MetaCommand, MetaState, PartitionRecord, ReplicaPlacement};
+use callboard_machine::meta::{MetaCommand, MetaState, PartitionRecord, ReplicaPlacement};
 use callboard_types::{GroupId, NodeId, PartitionId, ReplicaId};
 
 use super::rows::{is_stuck, replaced, wanted};
@@ -18,8 +17,7 @@ const AGAIN: Duration = Duration::from_secs(1);
 
 /// The next change of the registry's row.
 pub(super) fn next_registry_row(state: &MetaState, members: &[PlacementNode]) -> Option<MetaCommand> {
-    let is_known = state.nodes.values().all(|record| record.knows >= KNOWS_REGISTRY);
-    if !is_known || !state.meta.is_settled() {
+    if !state.meta.is_settled() {
         return None;
     }
     let row = state.partitions.get(&PartitionId::REGISTRY);

@@ -57,7 +57,7 @@ mod tests {
             address: address.into(),
             leaving: false,
             weight: 1,
-            knows: 0,
+            protocol: 0,
             operator_secret: None,
             wants_name_owners: false,
         };

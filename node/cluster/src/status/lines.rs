@@ -266,7 +266,7 @@ impl ClusterSurvey {
         rows.map(|(partition, row)| self.group(GroupId::Partition(*partition), row)).collect()
     }
 
-    /// The registry's group. `None`: it has not begun, because a node of an older version is in the cluster.
+    /// The registry's group. `None`: it has not begun yet.
     pub fn registry(&self) -> Option<GroupLine> {
         let row = self.state.partitions.get(&PartitionId::REGISTRY)?;
         Some(self.group(GroupId::Partition(PartitionId::REGISTRY), row))

@@ -26,7 +26,7 @@ fn record(node: u64) -> NodeRecord {
         address: format!("10.0.0.{node}:50002"),
         leaving: false,
         weight: 1,
-        knows: 0,
+        protocol: 0,
         operator_secret: None,
         wants_name_owners: false,
     }
@@ -500,16 +500,6 @@ fn without_udp_all_nodes_are_up_and_no_recovery_is_advised() {
 }
 
 #[test]
-fn a_leader_of_an_older_version_is_judged_by_the_reports_of_its_copies() {
-    let mut survey = three();
-    copy(&mut survey, 1).expected = None;
-    copy(&mut survey, 1).members = members(&[1, 2, 3], &[]);
-    assert_eq!(survey.summary().may_fail, 1);
-    copy(&mut survey, 3).applied = 1;
-    assert_eq!((survey.summary().may_fail, unready(&survey, ProbeHistory::NeverReady)), (0, vec![3]));
-}
-
-#[test]
 fn one_of_two_nodes_may_be_stopped_when_the_copy_without_a_vote_is_current() {
     let mut survey = three();
     survey.reports.remove(&NodeId(3));
@@ -565,7 +555,7 @@ fn the_process_that_holds_the_shared_store_is_one_node() {
     for node in [2, 3] {
         report(&mut survey, node).groups.clear();
     }
-    assert_eq!(survey.nodes().len(), 3, "a store of an older version does not name its process");
+    assert_eq!(survey.nodes().len(), 3, "the store has not named its process yet");
 
     report(&mut survey, 1).neighbour = Some(NodeId(2));
     report(&mut survey, 2).neighbour = Some(NodeId(1));

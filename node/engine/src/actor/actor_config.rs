@@ -320,7 +320,6 @@ fn digest(types: &BTreeMap<Arc<str>, ActorTypeConfig>) -> u64 {
         hasher.update(name.as_bytes());
         hasher.update(&idle_timeout.as_nanos().to_le_bytes());
         hasher.update(&drain_timeout.as_nanos().to_le_bytes());
-        // The flag shares a byte, so that the digest without it is that of earlier versions.
         let mode = u8::from(reentrancy.enabled) + 2 * u8::from(*commit_at_turn_end);
         hasher.update(&[u8::from(*drain_rebalanced), mode]);
         hasher.update(&reentrancy.max_stack_depth.to_le_bytes());

@@ -61,7 +61,6 @@ struct EntryFile {
     data: PathBuf,
     #[serde(default)]
     place: String,
-    /// Earlier versions write none, and ignore this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     running: Option<RunningNode>,
 }

@@ -1,7 +1,6 @@
 //! The direct links of this node, as carriers of the packets of tunnels. Both ends of a link can send packets.
 //!
-//! Both ends send a beat in each round. So a node stops using a silent link before that link ends, and never uses one to
-//! a node of an earlier version, which sends no beats.
+//! Both ends send a beat in each round. So a node stops using a silent link before that link ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

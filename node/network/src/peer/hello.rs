@@ -14,13 +14,13 @@
 use std::fmt;
 use std::sync::Arc;
 
-use callboard_machine::meta::LATEST_PROTOCOL;
 use callboard_proto::peer::{self as wire, Reason};
 use callboard_types::{ClusterId, NodeId, Timestamp};
 use tokio::sync::watch;
 
 use super::config::PeerLane;
 use crate::mtls::SpiffeId;
+use crate::protocol::latest_protocol;
 
 /// Longest name of a cluster or a node, in bytes.
 const NAME: usize = 256;
@@ -34,7 +34,7 @@ pub struct NodeIdentity {
     pub cluster_name: String,
     /// The recovery generation of the cluster.
     pub recovery_generation: u64,
-    /// The protocol that the cluster uses: peers must speak it. `PROTOCOL_1` while the node does not know it.
+    /// The protocol that the cluster uses: peers must speak it. `OLDEST_PROTOCOL` while the node does not know it.
     pub protocol: u32,
     /// Never changes while the process runs.
     pub node: NodeId,
@@ -110,7 +110,7 @@ pub(super) fn hello(
     let (high, low) = ((cluster >> 64) as u64, cluster as u64);
     wire::Hello {
         version: own.protocol,
-        latest_version: LATEST_PROTOCOL,
+        latest_version: latest_protocol(),
         cluster_high: high,
         cluster_low: low,
         cluster_name: own.cluster_name.clone(),
@@ -166,12 +166,11 @@ pub(super) fn check(
 
 /// Checks that the two ranges of protocols overlap. Also called for open links when this node's identity changes.
 pub(super) fn common_protocol(own: &NodeIdentity, theirs: &wire::Hello) -> Result<(), HelloRefusal> {
-    let (oldest, latest) = (theirs.version, theirs.latest_version.max(theirs.version));
-    let (needed, spoken) = match (oldest > LATEST_PROTOCOL, oldest == 0 || latest < own.protocol) {
-        (false, false) => return Ok(()),
-        (true, _) => (oldest, LATEST_PROTOCOL),
-        (false, true) => (own.protocol, latest),
-    };
+    let needed = own.protocol.max(theirs.version);
+    let spoken = latest_protocol().min(theirs.latest_version);
+    if theirs.version > 0 && needed <= spoken {
+        return Ok(());
+    }
     let text = format!(
         "the cluster uses protocol {needed}, and one of the two nodes speaks only up to {spoken}: give that node a \
          later version of Callboard"

@@ -1,5 +1,7 @@
 //! The check of a hello, as a table: what differs, and with which reason the hello is refused.
 
+use callboard_machine::meta::{LATEST_PROTOCOL, OLDEST_PROTOCOL};
+
 use super::*;
 
 const CLUSTER: ClusterId = ClusterId(0x1111_2222_3333_4444_5555_6666_7777_8888);
@@ -77,19 +79,20 @@ fn each_difference_is_refused_with_its_own_reason() {
 fn nodes_talk_if_their_ranges_of_protocols_overlap() {
     // The protocol of this node's cluster, the two numbers of the peer, and whether they talk.
     for (protocol, (version, latest_version), talk) in [
-        (1, (1, 0), true),
+        (1, (1, 1), true),
         (1, (1, 2), true),
         (1, (2, 2), true),
-        (2, (1, 0), false),
         (2, (1, 1), false),
         (2, (1, 2), true),
         (2, (2, LATEST_PROTOCOL + 1), true),
         (2, (LATEST_PROTOCOL + 1, LATEST_PROTOCOL + 1), false),
+        // A build before the first release, without a cluster and with one.
+        (OLDEST_PROTOCOL, (1, 3), false),
+        (OLDEST_PROTOCOL, (3, 3), false),
     ] {
         let own = NodeIdentity { protocol, ..identity(1) };
         let theirs = wire::Hello { version, latest_version, ..said(&identity(2), None) };
         assert_eq!(reason(&own, None, &theirs), (!talk).then_some(Reason::Version), "{protocol}: {theirs:?}");
-        // A node of protocol 1 accepts only a 1 in this field.
         assert_eq!(said(&own, None).version, protocol);
     }
 }

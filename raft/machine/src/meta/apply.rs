@@ -79,7 +79,7 @@ impl MetaState {
         if let Some(known) = self.nodes.get(&node).filter(|known| known.node_start > record.node_start) {
             record = NodeRecord { role: record.role, leaving: record.leaving, ..known.clone() };
         }
-        if record.protocol() < self.protocol_in_use() {
+        if record.protocol < self.protocol {
             return Err(MetaRejection::OlderNode(node));
         }
         if self.nodes.get(&node) == Some(&record) {

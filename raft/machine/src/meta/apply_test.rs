@@ -33,7 +33,7 @@ fn put_node(node: u64, role: StoredRole) -> MetaCommand {
         address,
         leaving: false,
         weight: 1,
-        knows: 0,
+        protocol: 0,
         operator_secret: None,
         wants_name_owners: false,
     };
@@ -237,7 +237,7 @@ fn when_all_storage_nodes_leave_the_last_one_has_to_stay() {
 #[test]
 fn the_first_row_of_the_meta_group_names_the_replica_that_formed_it() {
     let mut state = cluster();
-    // A cluster of an older version gets this row late, after some ids have been given out.
+    // The row may come late, after some ids have been given out.
     accept(&mut state, &place(0, 1, &[(1, 1)]));
     let dirty = accept(&mut state, &place_meta(1, &[(1, FIRST_META_REPLICA.0)]));
     assert_eq!((dirty, state.next_replica), (vec![MetaKey::Meta], 2));
@@ -542,30 +542,32 @@ fn only_a_rotation_replaces_the_secret_of_operators() {
     }
 }
 
-/// A later start of a node, with the latest protocol or with the first one.
-fn start_with(node: u64, node_start: u64, knows: u32) -> MetaCommand {
+const NEXT_PROTOCOL: u32 = LATEST_PROTOCOL + 1;
+
+/// A later start of a node that speaks up to `protocol`.
+fn start_with(node: u64, node_start: u64, protocol: u32) -> MetaCommand {
     let MetaCommand::PutNode { node, record } = put_node(node, StoredRole::Storage) else { unreachable!() };
-    MetaCommand::StartNode { node, record: NodeRecord { node_start, knows, ..record } }
+    MetaCommand::StartNode { node, record: NodeRecord { node_start, protocol, ..record } }
 }
 
 #[test]
 fn an_upgrade_is_finished_only_when_every_registered_node_has_the_protocol() {
-    let (mut state, finish) = (cluster(), MetaCommand::FinishUpgrade { protocol: PROTOCOL_2 });
+    let (mut state, finish) = (cluster(), MetaCommand::FinishUpgrade { protocol: NEXT_PROTOCOL });
     for node in 1..=4 {
         assert_eq!(refuse(&mut state, &finish), MetaRejection::OlderNode(NodeId(node)));
-        accept(&mut state, &start_with(node, 2, KNOWS_LATEST_PROTOCOL));
+        accept(&mut state, &start_with(node, 2, NEXT_PROTOCOL));
     }
     // One node goes back, and forward again.
-    accept(&mut state, &start_with(2, 3, KNOWS_LARGE_ENVIRONMENT));
+    accept(&mut state, &start_with(2, 3, LATEST_PROTOCOL));
     assert_eq!(refuse(&mut state, &finish), MetaRejection::OlderNode(NodeId(2)));
-    accept(&mut state, &start_with(2, 4, KNOWS_LATEST_PROTOCOL));
-    assert!(state.uses(PROTOCOL_1) && !state.uses(PROTOCOL_2));
-    assert_eq!(state.row(&MetaKey::Protocol), None, "the earlier version can still open the store");
+    accept(&mut state, &start_with(2, 4, NEXT_PROTOCOL));
+    assert!(!state.uses(NEXT_PROTOCOL));
+    assert_eq!(state.row(&MetaKey::Protocol), None, "only the command writes the row");
     assert_eq!(accept(&mut state, &finish), [MetaKey::Protocol]);
-    for protocol in [PROTOCOL_2, PROTOCOL_1, 0] {
+    for protocol in [NEXT_PROTOCOL, LATEST_PROTOCOL, 0] {
         assert_eq!(accept(&mut state, &MetaCommand::FinishUpgrade { protocol }), []);
     }
-    assert!(state.uses(PROTOCOL_2));
+    assert!(state.uses(NEXT_PROTOCOL));
     assert_eq!(MetaState::load(state.rows()), state);
 }
 
@@ -573,10 +575,10 @@ fn an_upgrade_is_finished_only_when_every_registered_node_has_the_protocol() {
 fn after_an_upgrade_no_older_node_registers() {
     let mut state = MetaState::default();
     accept(&mut state, &bootstrap(settings()));
-    accept(&mut state, &start_with(1, 5, KNOWS_LATEST_PROTOCOL));
-    accept(&mut state, &MetaCommand::FinishUpgrade { protocol: PROTOCOL_2 });
+    accept(&mut state, &start_with(1, 5, NEXT_PROTOCOL));
+    accept(&mut state, &MetaCommand::FinishUpgrade { protocol: NEXT_PROTOCOL });
     for node in [1, 2] {
-        let older = start_with(node, 6, KNOWS_LARGE_ENVIRONMENT);
+        let older = start_with(node, 6, LATEST_PROTOCOL);
         assert_eq!(refuse(&mut state, &older), MetaRejection::OlderNode(NodeId(node)));
     }
     assert_eq!(accept(&mut state, &start_with(1, 4, 0)), [], "a late command of an earlier start changes nothing");

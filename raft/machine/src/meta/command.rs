@@ -102,9 +102,9 @@ pub enum MetaCommand {
         token: Option<ClusterSecret>,
     },
     /// The cluster uses this protocol from here on. Rejected while a registered node lacks it. Repeats and older
-    /// protocols are no error. A node of protocol 1 cannot read this command: propose it only if there is none.
+    /// protocols are no error.
     FinishUpgrade {
-        /// For example [`PROTOCOL_2`](super::PROTOCOL_2).
+        /// For example [`LATEST_PROTOCOL`](super::LATEST_PROTOCOL).
         protocol: u32,
     },
 }

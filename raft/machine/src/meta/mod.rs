@@ -18,9 +18,9 @@ mod state;
 mod apply_test;
 
 pub use command::{FIRST_META_REPLICA, MetaCommand, MetaRejection, MetaResponse};
-pub use protocol::{KNOWS_LATEST_PROTOCOL, LATEST_PROTOCOL, PROTOCOL_1, PROTOCOL_2, PROTOCOL_3};
+pub use protocol::{LATEST_PROTOCOL, OLDEST_PROTOCOL};
 pub use row::{MetaKey, MetaRow};
 pub use state::{
-    ClusterSecret, ClusterSecrets, ClusterSettings, KNOWS_LARGE_ENVIRONMENT, KNOWS_REGISTRY, MetaState, NodeRecord,
-    OperatorSecret, PartitionRecord, ReplicaPlacement, StoredRole,
+    ClusterSecret, ClusterSecrets, ClusterSettings, MetaState, NodeRecord, OperatorSecret, PartitionRecord,
+    ReplicaPlacement, StoredRole,
 };

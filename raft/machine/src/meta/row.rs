@@ -33,7 +33,7 @@ pub enum MetaKey {
     Meta,
     /// Absent in a cluster without encryption.
     Keys,
-    /// Absent until an upgrade is finished. A program of protocol 1 does not open a store that has this row.
+    /// The protocol that the cluster uses.
     Protocol,
 }
 

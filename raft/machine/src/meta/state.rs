@@ -42,18 +42,13 @@ pub struct NodeRecord {
     pub leaving: bool,
     /// Its share of the replicas, compared with other nodes; at least 1.
     pub weight: u32,
-    /// Which groups its version of the program knows. [`KNOWS_REGISTRY`] or more: also the registry's group.
-    pub knows: u32,
+    /// The latest protocol that the node spoke at its last start.
+    pub protocol: u32,
     /// Set if the node wants operators to show a token: the cluster's secret as the node knew it, or a newer one.
     pub operator_secret: Option<OperatorSecret>,
     /// The node has `--name-owners`.
     pub wants_name_owners: bool,
 }
-
-/// [`NodeRecord::knows`] of a binary that can hold and follow the registry's group.
-pub const KNOWS_REGISTRY: u32 = 1;
-/// [`NodeRecord::knows`] of a binary that also reads the environment file of the ingress from a large row.
-pub const KNOWS_LARGE_ENVIRONMENT: u32 = 2;
 
 /// Whether a node may hold replicas, as the meta group has committed it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -184,7 +179,7 @@ pub struct MetaState {
     /// The recovery generation. It is raised when a cluster continues without the quorum that it lost. A node that has
     /// seen a higher one refuses messages with a lower one.
     pub recovery_generation: u64,
-    /// The protocol of the last finished upgrade; 0: there was none. See [`MetaState::uses`].
+    /// The protocol that the cluster uses. No registered node has an older one. 0: the cluster is being made.
     pub protocol: u32,
     /// `None` in a cluster without encryption.
     pub keys: Option<ClusterSecrets>,

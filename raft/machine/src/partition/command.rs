@@ -23,7 +23,7 @@ pub enum PartitionCommand {
         /// Any other epoch than the current one gets the answer `Fenced`.
         epoch: Epoch,
     },
-    /// Changes of many actors, from a restore or an import. Nodes of protocol 1 cannot read it.
+    /// Changes of many actors, from a restore or an import.
     Batch(BatchCommand),
 }
 
@@ -164,7 +164,7 @@ pub enum ActorOp {
     },
     /// Deletes everything of the actor: state, reminders, and the record of its last write.
     DeleteActor,
-    /// Changes a shard of a topic. Nodes of protocol 2 cannot read it.
+    /// Changes a shard of a topic.
     Topic {
         /// The proposer must make sure that it is in this partition. Only [`TopicOp::Seen`] may name any shard.
         shard: ShardKey,

@@ -244,7 +244,7 @@ impl ReportedOccurrence<'_> {
     fn advance(&self, mut reminder: StoredReminder) -> Option<StoredReminder> {
         reminder.due = self.next?;
         reminder.occurrence = reminder.occurrence.saturating_add(1);
-        // An owner of an earlier version always sends 0.
+        // The number of a firing never falls.
         reminder.skipped = reminder.skipped.max(self.skipped);
         Some(reminder)
     }

@@ -172,7 +172,7 @@ fn firings_that_were_left_out_count_in_the_number_and_not_in_the_occurrence() {
     partition.run(vec![ActorOp::ReminderFired { name, reminder_version, occurrence: 1, next, skipped: 29 }]);
     let numbers = |reminder: StoredReminder| (reminder.occurrence, reminder.number());
     assert_eq!(partition.reminder("nap").map(numbers), Some((2, 31)));
-    // As from an owner of an earlier version.
+    // A lower count changes nothing.
     partition.run(vec![dropped("nap", reminder_version, 2, Some(36))]);
     assert_eq!(partition.reminder("nap").map(numbers), Some((3, 32)));
     assert_eq!(partition.tables.dropped_rows().map(|row| row.occurrence).collect::<Vec<_>>(), [31]);

@@ -20,7 +20,7 @@ pub struct StateValue {
     /// The value is invisible from this instant on.
     pub expires_at: Option<Timestamp>,
     /// Log index of the entry that wrote it, plus the partition's [offset](PartitionRows::revision_offset) at that
-    /// time. 0: an older version wrote it without a revision.
+    /// time.
     pub revision: u64,
 }
 
@@ -64,8 +64,7 @@ pub struct StoredReminder {
     pub registered: Timestamp,
     /// How many occurrences were given up by the failure policy.
     pub dropped: u64,
-    /// How many missed firings were left out without an occurrence of their own. They are not part of `occurrence`,
-    /// because replicas of earlier versions ignore them, and all replicas must agree on which occurrence is due.
+    /// How many missed firings were left out without an occurrence of their own. They are not part of `occurrence`.
     pub skipped: u64,
 }
 
@@ -94,7 +93,7 @@ pub struct DroppedFiring {
     /// Why the last attempt failed, for operators; at most 1 KiB.
     pub reason: String,
     /// The reminder's data, so that an operator can fire it again. Empty: it had none. `None`: it was too large to be
-    /// kept, or an earlier version wrote the record.
+    /// kept.
     pub data: Option<Bytes>,
 }
 

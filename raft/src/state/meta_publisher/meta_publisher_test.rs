@@ -30,7 +30,7 @@ fn put(node: u64, name: &str) -> Arc<MetaCommand> {
         address,
         leaving: false,
         weight: 1,
-        knows: 0,
+        protocol: 0,
         operator_secret: None,
         wants_name_owners: false,
     };

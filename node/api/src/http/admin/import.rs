@@ -9,18 +9,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_actors::protocol::LoadTerms;
-use callboard_actors::protocol::load::{BatchOutcome, LoadedActor, decode_actors};
+use callboard_actors::protocol::load::{LoadedActor, decode_actors};
 use callboard_admin::restore::ImportedType;
 use callboard_base::clock;
 use callboard_base::http::body::Body;
 use callboard_base::http::error::{ApiCode, ApiError, json as json_answer, no_content};
-use callboard_cluster::upgrade;
 use callboard_machine::limits::MAX_COMMAND_BYTES;
-use callboard_machine::meta::{MetaCommand, MetaResponse, PROTOCOL_2, PROTOCOL_3};
-use callboard_machine::partition::ActorOp;
+use callboard_machine::meta::{MetaCommand, MetaResponse};
 use callboard_machine::revision::{MAX_FLOOR, floor_after};
 use callboard_registry_core::restore;
-use callboard_types::{ActorKey, is_of_topics};
 use http::{Request, Response};
 
 use super::QueryParameters;
@@ -41,15 +38,10 @@ pub async fn import(
     let terms = terms_of(node, query)?;
     let body = body_of(request, MAX_BODY).await?;
     let LoadedActor { actor, ops } = LoadedActor::decode(&body).map_err(ApiError::bad_request)?;
-    if ops.first() == Some(&ActorOp::DeleteActor) {
-        check_upgrade(node).await?;
-    }
-    check_topics(node, &actor).await?;
     let imported = node.actors.import(&actor, ops, terms).await.map_err(|error| IMPORT.answer(&error))?;
     Ok(json_answer(serde_json::to_vec(&imported).unwrap_or_default()))
 }
 
-/// While the cluster may have nodes of protocol 1, every actor needs a request of its own.
 pub async fn batch(
     node: &Arc<NodeContext>,
     query: &QueryParameters,
@@ -57,11 +49,7 @@ pub async fn batch(
 ) -> Result<Response<Body>, ApiError> {
     let terms = terms_of(node, query)?;
     let actors = decode_actors(body_of(request, MAX_BODY).await?).map_err(ApiError::bad_request)?;
-    if let Some(one) = actors.iter().find(|one| is_of_topics(&one.actor.namespace)) {
-        check_topics(node, &one.actor).await?;
-    }
-    let has_batches = node.cluster.joined.meta.state().uses(PROTOCOL_2);
-    let outcome = if has_batches { node.actors.load(actors, terms).await } else { BatchOutcome::leaving(actors.len()) };
+    let outcome = node.actors.load(actors, terms).await;
     Ok(json_answer(serde_json::to_vec(&outcome).unwrap_or_default()))
 }
 
@@ -122,19 +110,6 @@ pub(super) fn run_of(query: &QueryParameters) -> Result<u64, ApiError> {
 pub(super) async fn body_of(request: Request<Body>, limit: u64) -> Result<Bytes, ApiError> {
     let body = request.into_body().collect(limit).await;
     body.map_err(|error| ApiError::unread(error, ApiError::body_read))
-}
-
-/// The answer is not 409, because the commands repeat a request that gets 409.
-pub(super) async fn check_upgrade(node: &NodeContext) -> Result<(), ApiError> {
-    upgrade::require(&node.cluster.joined.meta, PROTOCOL_2).await.map_err(ApiError::bad_request)
-}
-
-/// An older node would look for the rows of pub/sub in another partition.
-async fn check_topics(node: &NodeContext, place: &ActorKey) -> Result<(), ApiError> {
-    if !is_of_topics(&place.namespace) {
-        return Ok(());
-    }
-    upgrade::require(&node.cluster.joined.meta, PROTOCOL_3).await.map_err(ApiError::bad_request)
 }
 
 pub(super) fn try_later(why: impl std::fmt::Display) -> ApiError {

@@ -77,7 +77,7 @@ pub async fn status(node: &Arc<NodeContext>) -> Response<Body> {
             "name": settings.map(|settings| &settings.name),
             "generation": survey.state.recovery_generation,
             "mtls": node.cluster.joined.local.peers.is_encrypted(),
-            "protocol": survey.state.protocol_in_use(),
+            "protocol": survey.state.protocol,
             "node": named(&survey, survey.me),
             "version": env!("CARGO_PKG_VERSION"),
             "nodes": {
@@ -257,9 +257,7 @@ pub async fn set_replicas(node: &Arc<NodeContext>, query: &QueryParameters) -> R
     }
     replica_count::set(&node.cluster, count).await.map_err(|error| match error {
         replica_count::Error::Rejected(_) => ApiError::bad_request(format_args!("{error}")),
-        replica_count::Error::Upgrade(_) | replica_count::Error::NodesDown(_) => {
-            ApiError::new(ApiCode::Conflict, error.to_string())
-        }
+        replica_count::Error::NodesDown(_) => ApiError::new(ApiCode::Conflict, error.to_string()),
         replica_count::Error::NoLeader(_) => ApiError::new(ApiCode::Unavailable, error.to_string()),
     })?;
     Ok(replicas(node))

@@ -18,7 +18,7 @@ use callboard_types::{SHARDS_NAMESPACE, ShardKey};
 use http::{Request, Response};
 
 use super::QueryParameters;
-use super::import::{MAX_BODY, body_of, check_upgrade, floor_above, run_of, try_later};
+use super::import::{MAX_BODY, body_of, floor_above, run_of, try_later};
 use crate::context::NodeContext;
 use crate::filtered_scan::{before, behind_namespace};
 
@@ -26,7 +26,6 @@ use crate::filtered_scan::{before, behind_namespace};
 const MAX_PLAN: u64 = 512 << 10;
 
 pub async fn target(node: &NodeContext) -> Result<Response<Body>, ApiError> {
-    check_upgrade(node).await?;
     let cluster = node.cluster.joined.meta.state().cluster.map(|id| id.to_string()).unwrap_or_default();
     let data = data_of(node).await?.map(str::to_owned);
     let open = restore::mark(&node.cluster.registry.rows()).open;
@@ -37,7 +36,6 @@ pub async fn begin(node: &NodeContext, request: Request<Body>) -> Result<Respons
     let body = body_of(request, MAX_PLAN).await?;
     let asked: RestoreRequest = serde_json::from_slice(&body).map_err(ApiError::bad_request)?;
     let floor = floor_above(asked.highest)?;
-    check_upgrade(node).await?;
     let mut mark = change_mark(node, MarkChange::Begin(Box::new(asked.clone()))).await?;
     let phase = mark.open.as_ref().map(|open| open.phase);
     if phase != Some(RestorePhase::Completing) {
@@ -75,7 +73,6 @@ pub async fn complete(node: &NodeContext, query: &QueryParameters) -> Result<Res
 }
 
 pub async fn abandon(node: &NodeContext) -> Result<Response<Body>, ApiError> {
-    check_upgrade(node).await?;
     let mark = end(node, MarkChange::Abandon).await?;
     Ok(json_answer(serde_json::to_vec(&mark).unwrap_or_default()))
 }

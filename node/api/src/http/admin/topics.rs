@@ -5,8 +5,6 @@ use callboard_actors::Error;
 use callboard_admin::topics::{TopicChange, TopicList};
 use callboard_base::http::body::Body;
 use callboard_base::http::error::{ApiCode, ApiError, no_content};
-use callboard_cluster::upgrade;
-use callboard_machine::meta::PROTOCOL_3;
 use callboard_pubsub_server::broker::{EventAddress, TopicEdit, TopicFilter};
 use callboard_types::TopicKey;
 use http::Response;
@@ -21,10 +19,6 @@ const TOPIC_PARAMETERS: [&str; 3] = ["namespace", "pubsub", "topic"];
 const PARKED_PARAMETERS: [&str; 2] = ["group", "event"];
 
 pub async fn list(node: &NodeContext, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
-    // Such a cluster has no topics, and its older nodes cannot answer the question.
-    if !node.cluster.joined.meta.state().uses(PROTOCOL_3) {
-        return Ok(answer(&TopicList::default()));
-    }
     Ok(answer(&listed(node, query).await?))
 }
 
@@ -71,8 +65,6 @@ async fn listed(node: &NodeContext, query: &QueryParameters) -> Result<TopicList
 /// not an empty answer.
 async fn topic_of(node: &NodeContext, query: &QueryParameters) -> Result<TopicKey, ApiError> {
     let (pubsub, name) = (required(query, "pubsub")?, required(query, "topic")?);
-    let upgraded = upgrade::require(&node.cluster.joined.meta, PROTOCOL_3).await;
-    upgraded.map_err(|error| ApiError::new(ApiCode::Conflict, error.to_string()))?;
     let TopicList { topics, .. } = listed(node, query).await?;
     let namespace = choose_namespace(node, query, topics.iter().map(|line| line.namespace.as_str()).collect())?;
     let Some(line) = topics.iter().find(|line| line.namespace == namespace) else {

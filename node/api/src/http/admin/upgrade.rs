@@ -37,7 +37,7 @@ fn answer(node: &NodeContext, survey: &ClusterSurvey) -> Response<Body> {
         name: record.name.clone(),
         address: record.address.clone(),
         version: survey.reports.get(id).map(|report| report.version.clone()),
-        protocol: record.protocol(),
+        protocol: record.protocol,
     });
-    json_answer(json!(UpgradeProgress { protocol: state.protocol_in_use(), nodes: nodes.collect() }).to_string())
+    json_answer(json!(UpgradeProgress { protocol: state.protocol, nodes: nodes.collect() }).to_string())
 }

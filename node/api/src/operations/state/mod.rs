@@ -185,10 +185,7 @@ pub async fn transact(
         }
     }
     let events = match &known.outbox {
-        Some(settings) => {
-            let made = Box::pin(OutboxEvents::of(node, (&**known, settings), request, &operations));
-            Some(Box::new(made.await?))
-        }
+        Some(settings) => Some(Box::new(OutboxEvents::of(node, (&**known, settings), request, &operations)?)),
         None => None,
     };
     let mut buckets: Vec<Option<String>> = Vec::new();

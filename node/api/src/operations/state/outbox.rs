@@ -45,9 +45,9 @@ impl<'a> OutboxEvents<'a> {
     ///
     /// # Errors
     ///
-    /// The outbox is not complete, the app may not publish to its topic, or the cluster's upgrade is not finished.
+    /// The outbox is not complete, or the app may not publish to its topic.
     /// Or the request has an idempotency key: its caller would repeat it, and so publish twice.
-    pub async fn of(
+    pub fn of(
         node: &'a NodeContext,
         (store, outbox): (&StateComponent, &'a StateOutbox),
         (head, form): (&'a Parts, StateValueForm),
@@ -58,7 +58,6 @@ impl<'a> OutboxEvents<'a> {
             return Err(ApiError::bad_request("a transaction with an outbox takes no idempotency key: use an ETag"));
         }
         let call = PublishCall::new(node, head, pubsub, topic).map_err(refused)?;
-        call.check_protocol().await.map_err(refused)?;
         let events = call.outbox_events(contents(operations, form));
         Ok(Self { call, events })
     }

@@ -33,7 +33,7 @@ use super::partition::PartitionBroker;
 /// How many topics have their own name in the metrics of a node.
 const NAMED_TOPICS: usize = 500;
 
-/// The broker of one node. Clones share it. Callers check that the cluster has protocol 3.
+/// The broker of one node. Clones share it.
 #[derive(Clone)]
 pub struct Broker(Arc<BrokerContext>);
 
