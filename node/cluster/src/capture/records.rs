@@ -108,7 +108,6 @@ mod tests {
             (of_registry(RegistryTable::BundleContent), false),
             (of_registry(RegistryTable::Account), true),
             (of_registry(RegistryTable::TokenSecret), true),
-            (of_registry(RegistryTable::IngressEnvironment), true),
             (of_registry(RegistryTable::IngressEnvironmentDigest), true),
             (of_registry(RegistryTable::IngressEnvironmentContent), true),
         ] {

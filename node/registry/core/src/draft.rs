@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::answer::Failure;
-use crate::keys::{RegistryTable, RowKey};
+use crate::keys::RowKey;
 use crate::login::LoginResult;
 use crate::model::NewDependency;
 use crate::store::{RowStore, StoredRow};

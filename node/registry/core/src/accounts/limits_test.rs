@@ -5,12 +5,11 @@ use serde_json::{Value, json};
 
 use super::{AccountClient, PASSWORD};
 use crate::accounts::decides_access;
-use crate::accounts::model::{AccountRecord, account_key};
 use crate::accounts::root_password::{RootPasswordError, reset_request, reset_result};
 use crate::applications::Application;
 use crate::memory::MemoryRegistry;
 use crate::tenant::Tenant;
-use crate::v4::center::{RegistryNode, registry_tenant, self_registration};
+use crate::v4::center::registry_tenant;
 use crate::v4::rows::VersionKey;
 use crate::v4::services::id_of;
 
