@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::answer::Failure;
-use crate::keys::{RegistryTable, RowKey};
+use crate::keys::RowKey;
 use crate::login::LoginResult;
 use crate::model::NewDependency;
 use crate::store::{RowStore, StoredRow};
@@ -230,11 +230,6 @@ impl<'a> Draft<'a> {
     /// How many rows the tenant of `key` has in the key's table.
     pub fn count<T>(&self, key: &RowKey<T>) -> usize {
         self.stored.count(key.bytes())
-    }
-
-    /// The domains that have stored rows in a table whose keys begin with a domain.
-    pub(crate) fn domains_in(&self, table: RegistryTable) -> impl Iterator<Item = String> + use<> {
-        self.stored.count_by_domain(table).into_iter().filter(|(_, rows)| *rows > 0).map(|(domain, _)| domain)
     }
 
     pub(crate) fn put<T: Serialize>(&mut self, key: &RowKey<T>, value: &T) {
