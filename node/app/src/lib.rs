@@ -24,6 +24,7 @@ pub mod fuzzing;
 mod grants;
 mod grpc;
 pub mod jobs;
+pub mod known_routes;
 mod limits;
 pub mod path;
 mod shares;

@@ -37,6 +37,7 @@ use callboard_network::mtls::authority::derived;
 use callboard_network::mtls::files::CertificateContent;
 use callboard_network::mtls::{SecuredLinks, SpiffeId, TlsMaterial, token};
 use callboard_network::peer::NodeLinks;
+use callboard_os::small_files::write_secret;
 use callboard_proto::calls::BootstrapMessage;
 use callboard_types::{ClusterId, NodeId, Timestamp};
 use futures_util::future::join_all;
@@ -44,7 +45,6 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::address::{MemberScope, is_of_machine};
-use crate::disk::write_secret;
 
 /// The file of the join token, in the data directory.
 pub const TOKEN: &str = "join-token";

@@ -16,5 +16,6 @@ pub mod private_dir;
 pub mod program_name;
 pub mod shell;
 pub mod signals;
+pub mod small_files;
 pub mod supervisor;
 mod temporary_data;

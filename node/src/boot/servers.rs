@@ -12,7 +12,6 @@ use callboard_http::error::text;
 use callboard_http::server::{HttpServer, RequestHandler, ServedAnswer, ServerLimits, ServerProtocols};
 use callboard_http::sites::{LinkUse, SiteRules};
 use callboard_ingress_server::quotas::QuotaCounts;
-use callboard_invoke::ServiceInvoker;
 use callboard_invoke::endpoint::AppEndpoint;
 use callboard_os::listeners::{BoundListeners, UnixSocket};
 use callboard_telemetry::metrics::bindings::BindingMetrics;
@@ -21,7 +20,7 @@ use http::header::ACCEPT_LANGUAGE;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 
-use super::registered;
+use super::{registered, wiring};
 
 /// Everything that accepts connections of callers.
 pub struct RunningServers {
@@ -46,12 +45,12 @@ impl RunningServers {
         listeners: BoundListeners,
     ) -> anyhow::Result<Self> {
         let config = &node.config;
-        let invoker = ServiceInvoker::start(config, node.app().clone(), node.resources.clone(), node.tasks());
-        node.cluster.serve_invocations(&invoker)?;
+        let invoker = wiring::start_invoker(node)?;
         invoker.counted().register(&metrics);
         let counted = BindingMetrics::register(&config.metrics, &config.namespace, &metrics);
         let bindings = Arc::new(OutputBindings::new(node.resources.clone(), invoker.clone(), counted));
-        start_ticks(&node.cluster, node.bindings.get_or_init(|| bindings).clone());
+        let bindings = node.bindings.get_or_init(|| bindings).clone();
+        start_ticks(config, node.app(), &node.actors, node.tasks(), bindings);
         // Each kind of port has a server with connections of its own, so that a flood on one leaves the others usable.
         let (budget, head) = (descriptors::budget(), config.http.read_buffer + HEAD_ROOM);
         let limits = |connections| ServerLimits { connections, head, ..ServerLimits::default() };
@@ -63,7 +62,7 @@ impl RunningServers {
         let ports = ports.into_iter().flatten().chain(of_app.map(|address| address.port())).collect();
         let sites = Arc::new(SiteRules::new(&config.http.allowed_origins, &config.http.allowed_hosts, ports));
         let (limit, client) = (config.http.max_body, Ipv4Addr::LOCALHOST.into());
-        let registry = node.cluster.registry.clone();
+        let registry = node.registry.clone();
         let endpoint = AppEndpoint { invoker: invoker.clone(), registry, limit, sites: sites.clone(), client };
         let invoker_of_ingress = invoker.clone();
         let api = HttpApi::new(node.clone(), invoker, sites, metrics.clone());

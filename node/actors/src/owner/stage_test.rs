@@ -25,6 +25,7 @@ use callboard_machine::meta::{ClusterSettings, NodeRecord, StoredRole};
 use callboard_machine::partition::{ActorOp, PartitionEffect, StateValue};
 use callboard_network::node_client::{LinkError, NodeClient};
 use callboard_network::peer::Kind;
+use callboard_os::app_dir::FolderAge;
 use callboard_os::disk_room::DiskRoom;
 use callboard_raft::{ApplyObserver, Groups, GroupsConfig, NoPeers, PartitionReplica};
 use callboard_storage::MemoryDisk;
@@ -37,7 +38,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::host_client::{HeardNodes, HostClient, HostDirectory, TypeHosts};
 use super::{Error, OwnerContext, OwnerServices, OwnerState, PartitionOwner};
-use crate::host::{ActorHost, FolderAge, HostLimits, LeftActors};
+use crate::host::{ActorHost, HostLimits, LeftActors};
 use crate::protocol::{ActorTurn, EventMark};
 
 pub const NODE: NodeId = NodeId(7);
@@ -305,7 +306,7 @@ async fn groups(memory: &MemoryDisk) -> Groups {
         address: String::new(),
         leaving: false,
         weight: 1,
-        knows: 0,
+        protocol: 0,
         operator_secret: None,
         wants_name_owners: false,
     };

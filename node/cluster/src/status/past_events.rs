@@ -11,11 +11,10 @@ use callboard_base::clock;
 use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 use callboard_base::tasks::Tasks;
 use callboard_os::checked;
+use callboard_os::small_files::read_line;
 use callboard_telemetry::traces::repeated::RepeatedLine;
 use callboard_types::Timestamp;
 use serde::{Deserialize, Serialize};
-
-use crate::disk::read_line;
 
 /// The file in the data directory. It exists only while there are past events.
 const PAST_EVENTS: &str = "past-events";

@@ -5,11 +5,12 @@
 //! it:
 //!
 //! ```text
+//!   restore_watch  lists a restore that has not ended as a problem
+//!   type_claims    lets the app host only the actor types that it owns
 //!   sockets        websockets: clients watch instances, or prove that one is alive
 //!   presence       keeps instances of this node in the registry
 //!   names          claims names for this node's app, and lists those that are refused
 //!   startup        switches accounts on or off, and catches up once
-//!   old_environment  moves the environment file of an older version into a large row
 //!   requests       answers a request here, or has the leader answer it
 //!   peers          answers other nodes
 //!   learner        asks instances and this node's app for their contracts
@@ -47,7 +48,6 @@ mod leader;
 mod leader_client;
 mod learner;
 mod names;
-mod old_environment;
 mod peers;
 mod polls;
 pub mod presence;
@@ -55,11 +55,13 @@ mod readiness;
 mod refusals;
 mod registry;
 mod requests;
+pub mod restore_watch;
 mod rows;
 mod runner;
 mod settings;
 mod sockets;
 mod startup;
+pub mod type_claims;
 mod watchers;
 mod wire;
 

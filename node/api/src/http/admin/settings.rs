@@ -14,7 +14,6 @@ use callboard_actors::Error;
 use callboard_actors::owner::Error as OwnerError;
 use callboard_admin::data::{SettingHistory, SettingLine, SettingPage, SettingStore, SettingStores, SettingVersion};
 use callboard_base::clock;
-use callboard_cluster::configuration_stores::{DefinedStore, DefinedStoresQuestion};
 use callboard_cluster::operators::OperatorRole;
 use callboard_engine::parse::json::quoted;
 use callboard_engine::placement::bucket::{HISTORY_BUCKET, StateBucket};
@@ -27,6 +26,7 @@ use http::{Request, Response};
 
 use super::stored::{answer, body_of, choose_namespace, required, shown};
 use super::{QueryParameters, cursor, rfc3339, unavailable};
+use crate::configuration_stores::{DefinedStore, DefinedStoresQuestion};
 use crate::context::NodeContext;
 use crate::operations::actors::errors::common;
 

@@ -9,9 +9,6 @@ use callboard_admin::stats::{
     PastTurn, StatsPoint, TypeStats, Waterfall, WaterfallStep,
 };
 use callboard_base::clock;
-use callboard_cluster::statistics::{
-    ASKED_TOGETHER, CalleeFilter, CountsQuestion, LastTurnsQuestion, NotableQuestion, StepsQuestion,
-};
 use callboard_http::body::Body;
 use callboard_http::error::{ApiCode, ApiError, json as json_answer};
 use callboard_telemetry::stats::waterfall::NodeStep;
@@ -26,6 +23,9 @@ use serde::Serialize;
 use super::rfc3339;
 use crate::context::NodeContext;
 use crate::http::query::QueryParameters;
+use crate::statistics::{
+    ASKED_TOGETHER, CalleeFilter, CountsQuestion, LastTurnsQuestion, NotableQuestion, StepsQuestion,
+};
 
 /// The period if the request names none, and the longest one, in seconds.
 const PERIOD: u64 = 60;

@@ -3,10 +3,8 @@
 
 use callboard_actors::Error;
 use callboard_admin::topics::{TopicChange, TopicList};
-use callboard_cluster::upgrade;
 use callboard_http::body::Body;
 use callboard_http::error::{ApiCode, ApiError, no_content};
-use callboard_machine::meta::PROTOCOL_3;
 use callboard_pubsub_server::broker::{EventAddress, TopicEdit, TopicFilter};
 use callboard_types::TopicKey;
 use http::Response;
@@ -21,10 +19,6 @@ const TOPIC_PARAMETERS: [&str; 3] = ["namespace", "pubsub", "topic"];
 const PARKED_PARAMETERS: [&str; 2] = ["group", "event"];
 
 pub async fn list(node: &NodeContext, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
-    // Such a cluster has no topics, and its older nodes cannot answer the question.
-    if !node.cluster.joined.meta.state().uses(PROTOCOL_3) {
-        return Ok(answer(&TopicList::default()));
-    }
     Ok(answer(&listed(node, query).await?))
 }
 
@@ -39,7 +33,7 @@ pub async fn parked(node: &NodeContext, query: &QueryParameters) -> Result<Respo
 pub async fn event(node: &NodeContext, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
     let event = address(query, "event")?.ok_or_else(|| ApiError::bad_request("event is missing"))?;
     let topic = topic_of(node, query).await?;
-    let found = node.cluster.broker.event(&topic, query.given("group"), event).await.map_err(unavailable)?;
+    let found = node.broker.event(&topic, query.given("group"), event).await.map_err(unavailable)?;
     found.map(|found| answer(&found)).ok_or_else(no_event)
 }
 
@@ -64,15 +58,13 @@ pub async fn remove_group(node: &NodeContext, query: &QueryParameters) -> Result
 
 async fn listed(node: &NodeContext, query: &QueryParameters) -> Result<TopicList, ApiError> {
     let [namespace, pubsub, topic] = TOPIC_PARAMETERS.map(|name| query.given(name).map(str::to_owned));
-    node.cluster.broker.topics(TopicFilter { namespace, pubsub, topic }).await.map_err(unavailable)
+    node.broker.topics(TopicFilter { namespace, pubsub, topic }).await.map_err(unavailable)
 }
 
 /// The topic that a request names. It must exist, and have the request's `group`: a misspelled name is an error, and
 /// not an empty answer.
 async fn topic_of(node: &NodeContext, query: &QueryParameters) -> Result<TopicKey, ApiError> {
     let (pubsub, name) = (required(query, "pubsub")?, required(query, "topic")?);
-    let upgraded = upgrade::require(&node.cluster.joined.meta, PROTOCOL_3).await;
-    upgraded.map_err(|error| ApiError::new(ApiCode::Conflict, error.to_string()))?;
     let TopicList { topics, .. } = listed(node, query).await?;
     let namespace = choose_namespace(node, query, topics.iter().map(|line| line.namespace.as_str()).collect())?;
     let Some(line) = topics.iter().find(|line| line.namespace == namespace) else {
@@ -89,7 +81,7 @@ async fn topic_of(node: &NodeContext, query: &QueryParameters) -> Result<TopicKe
 async fn page(node: &NodeContext, query: &QueryParameters, of: Option<&str>) -> Result<Response<Body>, ApiError> {
     let (after, limit) = (address(query, "after")?, query.limit()?);
     let topic = topic_of(node, query).await?;
-    Ok(answer(&node.cluster.broker.events(&topic, of, after, limit).await.map_err(unavailable)?))
+    Ok(answer(&node.broker.events(&topic, of, after, limit).await.map_err(unavailable)?))
 }
 
 async fn change_parked(
@@ -105,7 +97,7 @@ async fn change_parked(
 
 async fn change(node: &NodeContext, query: &QueryParameters, edit: TopicEdit) -> Result<TopicChange, ApiError> {
     let topic = topic_of(node, query).await?;
-    node.cluster.broker.change(&topic, edit).await.map_err(|error| {
+    node.broker.change(&topic, edit).await.map_err(|error| {
         if let Error::Invalid(why) = error {
             ApiError::new(ApiCode::Conflict, why)
         } else {

@@ -1,8 +1,7 @@
 //! The cluster as the source of a backup. Any node can be asked, also one without replicas: it coordinates the cut, and
 //! fetches rows and changes from a node that has them.
 //!
-//! `raft/machine/src/cut.rs` explains the steps of a cut. Nothing here writes to a log or a disk. So a backup needs no
-//! finished upgrade: a node of an older version refuses these requests, and only a log that it leads prevents a cut.
+//! `raft/machine/src/cut.rs` explains the steps of a cut. Nothing here writes to a log or a disk.
 
 mod records;
 
@@ -13,11 +12,10 @@ use std::time::Duration;
 use async_trait::async_trait;
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
-use callboard_backup::source::{BackupSource, BasePage, BaseScan, ChangePage, ChangeRange, ClusterCut, SourceError};
 use callboard_base::clock;
 use callboard_engine::cluster::view::{ClusterView, NodePresence};
 use callboard_machine::cut::{LeaderMark, cut_ends};
-use callboard_machine::meta::{MetaState, PROTOCOL_2, StoredRole};
+use callboard_machine::meta::{MetaState, StoredRole};
 use callboard_machine::partition::HoldScope;
 use callboard_network::node_client::{LinkError, NodeClient};
 use callboard_network::peer::{PeerFailure, PeerHandlers, PeerRequest};
@@ -28,8 +26,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::joined_node::JoinedNode;
-use crate::restore_watch::led_holds;
+use crate::source::{BackupSource, BasePage, BaseScan, ChangePage, ChangeRange, ClusterCut, SourceError};
 
 /// How long nodes keep their changes after a cut. A driver that fails is replaced within this time.
 const CAPTURE_LEASE: Duration = Duration::from_secs(120);
@@ -121,9 +118,14 @@ impl BackupSource for ClusterSource {
 }
 
 impl ClusterSource {
-    pub(crate) fn new(joined: &JoinedNode, view: watch::Receiver<Arc<ClusterView>>) -> Self {
-        let generation = joined.local.peers.identity().recovery_generation;
-        Self { links: joined.links.clone(), meta: joined.meta.watch(), view, generation, leaders: Arc::default() }
+    /// `generation` is the recovery generation with which this node has started. `links` must reach this node, too.
+    pub fn new(
+        links: Arc<dyn NodeClient>,
+        meta: watch::Receiver<Arc<MetaState>>,
+        view: watch::Receiver<Arc<ClusterView>>,
+        generation: u64,
+    ) -> Self {
+        Self { links, meta, view, generation, leaders: Arc::default() }
     }
 
     /// One attempt of a cut. `None`: it is void.
@@ -165,7 +167,7 @@ impl ClusterSource {
             }
         }
         if let Some(log) = state.partitions.keys().find(|log| !confirmed.contains_key(*log)) {
-            let why = format!("partition {log} has no leader that answers, or its leader runs an older version");
+            let why = format!("partition {log} has no leader that answers");
             return Err(SourceError::Unavailable(why));
         }
         *self.leaders.lock() = confirmed.iter().map(|(log, (node, _))| (*log, *node)).collect();
@@ -214,8 +216,6 @@ impl ClusterSource {
                 match self.ask_page(node, asked).await {
                     Ok(page) if page.reached > asked.after => return Ok(page),
                     Ok(page) => is_any_behind |= page.is_behind,
-                    // A node of an older version keeps no changes. Another one refuses because it is busy.
-                    Err(LinkError::Refused { .. }) if state.nodes_without(PROTOCOL_2).any(|old| old == node) => {}
                     Err(error) => silence = Some(error),
                 }
             }
@@ -282,14 +282,14 @@ fn decode_mark(mark: &wire::CutMark) -> (PartitionId, LeaderMark) {
 }
 
 /// Adds the requests that the [`ClusterSource`] of any node sends to the replicas of this one.
-pub(crate) fn serve(handlers: PeerHandlers, groups: &Groups) -> PeerHandlers {
+pub fn serve(handlers: PeerHandlers, groups: &Groups) -> PeerHandlers {
     handlers.serve(groups, answer_step).serve(groups, answer_scan).serve(groups, answer_changes)
 }
 
 async fn answer_step(groups: Groups, step: wire::CutStep) -> Result<wire::CutMarks, PeerFailure> {
     let limit = Duration::from_millis(step.limit_ms.into());
     // This is read first: the restore may end as soon as the cut is released.
-    let is_restoring = led_holds(&groups).iter().any(|hold| hold.scope == HoldScope::Whole);
+    let is_restoring = groups.led_holds().iter().any(|hold| hold.scope == HoldScope::Whole);
     let marks = match step.phase() {
         wire::CutPhase::Prepare => groups.prepare_cut(limit).await,
         wire::CutPhase::Hold if groups.hold_for_cut(step.cut, limit) => Vec::new(),

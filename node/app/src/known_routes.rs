@@ -9,9 +9,10 @@ use std::sync::Arc;
 
 use callboard_app::callback_routes::{CallbackRoutes, RouteSet};
 use callboard_base::tasks::{TaskKind, Tasks};
+use callboard_os::small_files::{read_line, write_line};
 use tokio::sync::watch;
 
-use crate::disk::{read_line, write_line};
+use super::callback_routes::{CallbackRoutes, RouteSet};
 
 /// The file in the folder of the notes about the app: its id and its routes. It exists only if the app has had routes.
 const KNOWN_ROUTES: &str = "callback-routes";
