@@ -4,6 +4,9 @@
 //! (time is inside the command), no I/O and no randomness, so every replica computes the same. A committed command
 //! never panics: an invalid one gets the answer `Rejected`.
 //!
+//! Debug builds assert the invariants. A restore may bring rows with any content, so an assertion says what a command
+//! does to the rows, and assumes nothing about what they held before.
+//!
 //! Where each rule is decided:
 //!
 //! | rule | place |

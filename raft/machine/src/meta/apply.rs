@@ -32,6 +32,10 @@ impl MetaState {
     /// Applies one command and returns the keys of the rows that changed. Never panics; a rejected command changes
     /// nothing.
     pub fn apply(&mut self, command: &MetaCommand) -> (MetaResponse, Vec<MetaKey>) {
+        let next_replica = self.next_replica;
+        let recovery_generation = self.recovery_generation;
+        let protocol = self.protocol;
+        let keys_version = self.keys_version();
         let applied = match command {
             MetaCommand::Bootstrap { cluster, settings, now: _ } => self.bootstrap(*cluster, settings),
             MetaCommand::PutNode { node, record } => self.put_node(*node, record.clone()),
@@ -52,6 +56,10 @@ impl MetaState {
             MetaCommand::SetKeys { version, current, token } => self.set_keys(*version, *current, *token),
             MetaCommand::FinishUpgrade { protocol } => self.finish_upgrade(*protocol),
         };
+        debug_assert!(self.next_replica >= next_replica, "a replica id never becomes free again");
+        debug_assert!(self.recovery_generation >= recovery_generation, "the recovery generation never falls");
+        debug_assert!(self.protocol >= protocol, "the protocol never falls");
+        debug_assert!(self.keys_version() >= keys_version, "older keys never come back");
         match applied {
             Ok(dirty) => (MetaResponse::Done, dirty),
             Err(rejection) => (MetaResponse::Rejected(rejection), Vec::new()),
@@ -96,6 +104,10 @@ impl MetaState {
             self.operator_secret = record.operator_secret;
             changed.push(MetaKey::Cluster);
         }
+        debug_assert!(
+            self.nodes.get(&node).is_none_or(|known| known.node_start <= record.node_start),
+            "an earlier start of a node never replaces a later one"
+        );
         self.nodes.insert(node, record);
         Ok(changed)
     }
@@ -140,11 +152,16 @@ impl MetaState {
             |placed: &ReplicaPlacement| group == GroupId::Meta && version == 1 && placed.replica == FIRST_META_REPLICA;
         let fresh: Vec<_> = replicas.iter().copied().filter(|placed| !is_held(placed) && !formed(placed)).collect();
         let next_replica = self.hand_out(&fresh)?;
+        debug_assert!(
+            fresh.iter().all(|placed| (self.next_replica..next_replica).contains(&placed.replica.0)),
+            "a new replica takes an id that was free, and that is then used up"
+        );
         if group == GroupId::Partition(PartitionId::REGISTRY) {
             self.partitions.entry(PartitionId::REGISTRY).or_default();
         }
         let row = self.row_mut(group)?;
-        (row.version, row.replicas) = (version, replicas.to_vec());
+        row.version = version;
+        row.replicas = replicas.to_vec();
         held.retain(|held| !replicas.iter().any(|placed| placed.is_same_replica(held)));
         row.former = held;
         let mut dirty = vec![row_key(group)];
@@ -197,9 +214,14 @@ impl MetaState {
         Ok(vec![MetaKey::Cluster])
     }
 
+    /// 0: the cluster has no keys.
+    fn keys_version(&self) -> u64 {
+        self.keys.as_ref().map_or(0, |keys| keys.version)
+    }
+
     fn set_keys(&mut self, version: u64, current: ClusterSecret, token: Option<ClusterSecret>) -> AppliedRows {
         self.check_bootstrapped()?;
-        let stored = self.keys.as_ref().map_or(0, |keys| keys.version);
+        let stored = self.keys_version();
         if stored.checked_add(1) != Some(version) {
             let same = |keys: &ClusterSecrets| (keys.version, keys.current, keys.token) == (version, current, token);
             let is_repeat = self.keys.as_ref().is_some_and(same);

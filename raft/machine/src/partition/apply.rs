@@ -41,6 +41,25 @@ pub fn apply<T: PartitionRows>(
     index: u64,
     command: &PartitionCommand,
 ) -> Result<ApplyOutcome, T::Error> {
+    let epoch = current_epoch(tables)?;
+    let revision_offset = tables.revision_offset();
+    let clock = tables.clock()?;
+    let outcome = apply_command(tables, index, command)?;
+    debug_assert!(tables.revision_offset() >= revision_offset, "revisions never go back");
+    if matches!(command, PartitionCommand::Claim(_)) {
+        debug_assert_eq!(current_epoch(tables)?, epoch.next(), "a claim begins the next epoch");
+    } else {
+        debug_assert_eq!(current_epoch(tables)?, epoch, "only a claim changes the epoch");
+        debug_assert!(tables.clock()? >= clock, "only a claim lowers the clock");
+    }
+    Ok(outcome)
+}
+
+fn apply_command<T: PartitionRows>(
+    tables: &mut T,
+    index: u64,
+    command: &PartitionCommand,
+) -> Result<ApplyOutcome, T::Error> {
     match command {
         PartitionCommand::Claim(claim) => apply_claim(tables, index, claim),
         PartitionCommand::Actor(command) if tables.hold().refuses(&command.actor, &command.ops) => Ok(restoring()),
@@ -103,6 +122,10 @@ fn apply_claim<T: PartitionRows>(tables: &mut T, index: u64, claim: &ClaimComman
         }
         None => advance_clock(tables, claim.now)?,
     }
+    debug_assert!(
+        index.saturating_add(tables.revision_offset()) >= floor,
+        "a claim skips all revisions that may have been given out"
+    );
     Ok(ApplyOutcome { response: PartitionResponse::Claimed { epoch }, effects })
 }
 
@@ -130,6 +153,7 @@ fn commit<T: PartitionRows>(
     command: &ActorCommand,
     changes: CommandWrites,
 ) -> Result<ApplyOutcome, T::Error> {
+    debug_assert_eq!(command.epoch, current_epoch(tables)?, "only the current owner writes");
     let effects = changes.write(tables, index, &command.actor)?;
     advance_clock(tables, command.now)?;
     Ok(ApplyOutcome { response: PartitionResponse::Done, effects })

@@ -57,6 +57,7 @@ impl GroupInstances {
     }
 
     pub fn end(&mut self, node: NodeId) {
+        debug_assert!(self.at_work.contains_key(&node), "a delivery ends once, at the instance where it began");
         if let Some(load) = self.at_work.remove(&node).filter(|load| *load > 1) {
             self.at_work.insert(node, load - 1);
         }

@@ -74,6 +74,7 @@ impl RetentionFacts<'_> {
         let mut ops: Vec<TopicOp> = joining.map(|group| TopicOp::Join { group: group.clone() }).collect();
         let leaving = groups.iter().filter(|(group, _)| !wanted.contains(group) && may_forget(group));
         let lost: Vec<_> = leaving.map(|(group, left)| (group.clone(), left.lag(head.next) + left.parked)).collect();
+        debug_assert!(lost.iter().all(|(group, _)| !self.running.contains(group)), "a running group keeps its cursor");
         ops.extend(lost.iter().map(|(group, _)| TopicOp::Leave { group: group.clone() }));
 
         let slowest = groups.values().map(|progress| progress.cursor).min().unwrap_or(head.first);

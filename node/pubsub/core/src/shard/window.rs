@@ -214,6 +214,7 @@ impl GroupWindow {
                 }
             }
         }
+        self.assert_counts();
     }
 
     /// The events before `first` are deleted. Those that are open rest no longer: the shell does not find them, and
@@ -223,6 +224,7 @@ impl GroupWindow {
         self.open.range_mut(..first).for_each(|(_, event)| event.due = None);
         self.ready.extend(self.resting.iter().map(|(_, position)| *position).filter(|position| *position < first));
         self.resting.retain(|(_, position)| *position >= first);
+        self.assert_counts();
     }
 
     /// The node that should get a delivery at this moment, from [`Self::begin`]. `next` ends the shard.
@@ -258,6 +260,10 @@ impl GroupWindow {
         }
         self.lingers_until = None;
         self.instances.begin(node);
+        debug_assert!(
+            !events.iter().any(|(position, _)| self.has_earlier_in_lane(*position)),
+            "no event overtakes an earlier one of its key or its actor"
+        );
         PlannedDelivery { node, events, actor_id: self.classifier.terms.actor_id.clone() }
     }
 
@@ -266,6 +272,8 @@ impl GroupWindow {
         self.instances.end(delivery.node);
         let mut outcomes = outcomes.into_iter();
         for (position, attempts) in delivery.events {
+            debug_assert!(self.open.contains_key(&position), "an event stays open until it has an outcome");
+            debug_assert!(!self.ready.contains(&position), "an event at work cannot go out a second time");
             let Some(event) = self.open.get_mut(&position) else { continue };
             let (reason, fate) = match outcomes.next().unwrap_or(DeliveryOutcome::GivenBack) {
                 DeliveryOutcome::Done | DeliveryOutcome::Dropped { dead_letter: None, .. } => {
@@ -281,7 +289,8 @@ impl GroupWindow {
                     continue;
                 }
                 DeliveryOutcome::Retry { after, reason } => {
-                    (event.failed, event.due) = (attempts, Some(now.saturating_add(after)));
+                    event.failed = attempts;
+                    event.due = Some(now.saturating_add(after));
                     (reason, EventFate::Retry(wall.saturating_add(after)))
                 }
                 DeliveryOutcome::Failed { reason, dead_letter: None } => (reason, EventFate::Park),
@@ -291,6 +300,7 @@ impl GroupWindow {
             self.unrecorded += 1;
             self.gathered.failures.push(EventFailure { position, attempts, reason, fate });
         }
+        self.assert_counts();
     }
 
     /// How many outcomes [`Self::take_outcomes`] would return.
@@ -314,6 +324,7 @@ impl GroupWindow {
                 EventFate::Park | EventFate::DeadLetter(..) => self.close(position),
             }
         }
+        self.assert_counts();
     }
 
     /// The next time after `now` at which [`Self::choose`] may have another answer, although nothing else happens.
@@ -323,6 +334,7 @@ impl GroupWindow {
     }
 
     fn open_event(&mut self, position: u64, lanes: [Option<u64>; 2], size: usize, (now, wall): BothClocks) {
+        debug_assert!(self.open.range(position..).next().is_none(), "events open in the order of their positions");
         let before = self.classifier.stored.attempts.get(&position);
         let failed = before.map_or(0, |before| before.attempts);
         let due = before.map(|before| now.saturating_add(before.next_at.saturating_since(wall)));
@@ -368,6 +380,23 @@ impl GroupWindow {
 
     fn first_in(&self, lane: u64) -> Option<u64> {
         self.lanes.range((lane, 0)..=(lane, u64::MAX)).next().map(|(_, position)| *position)
+    }
+
+    fn has_earlier_in_lane(&self, position: u64) -> bool {
+        let Some(event) = self.open.get(&position) else { return false };
+        event.lanes.into_iter().flatten().any(|lane| self.first_in(lane).is_some_and(|first| first < position))
+    }
+
+    /// In a debug build, checks that the counters and the sizes of the sets agree.
+    fn assert_counts(&self) {
+        let open = self.open.len();
+        debug_assert!(open <= MAX_OPEN, "the window reads only events for which it has room");
+        debug_assert!(self.ready.len() + self.resting.len() <= open, "only open events are ready or rest");
+        debug_assert!(self.lanes.len() <= 2 * open, "a closed event holds no lane");
+        debug_assert!(self.gathered.count() <= self.unrecorded, "each gathered outcome counts as unrecorded");
+        debug_assert!(self.over_budget.len() <= self.unrecorded, "an event over its budget waits only for the log");
+        let is_busy = !self.instances.is_idle() || self.unrecorded > 0;
+        debug_assert!(is_busy || self.bytes_at_work == 0, "an idle window has no bytes at work");
     }
 }
 

@@ -136,7 +136,11 @@ impl TopicDraft {
         }
         for (shard, writes) in self.shards {
             let ShardWrites { place, stored_head, head, cleared, mut rows, groups, has_other_groups } = writes;
-            let has_other_head = head != stored_head.unwrap_or_default();
+            let before = stored_head.unwrap_or_default();
+            debug_assert!(head.next >= before.next, "no position is given out twice");
+            debug_assert!(head.first >= before.first, "a deleted event does not come back");
+            debug_assert!(head.first == before.first || head.first <= head.next, "a deletion ends at the last event");
+            let has_other_head = head != before;
             if has_other_head || (stored_head.is_none() && rows.contains_key(JOINED_KEY)) {
                 rows.insert(HEAD_KEY.to_owned(), Some(head.to_row()));
             }
@@ -218,6 +222,10 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
             self.purge(before)?;
         }
         self.append(events, None);
+        debug_assert!(
+            self.writes.head.events().saturating_add(head.parked) <= limit.events,
+            "a publish leaves the shard within its limit"
+        );
         Ok(Ok(()))
     }
 
@@ -301,7 +309,9 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
     /// The rule "a trim stays behind the slowest group".
     fn trim(&mut self, before: u64) -> Result<(), T::Error> {
         let slowest = self.slowest_cursor()?;
-        self.delete_events(before.min(slowest))
+        self.delete_events(before.min(slowest))?;
+        debug_assert!(self.writes.head.first <= slowest, "a trim stays behind every group");
+        Ok(())
     }
 
     fn purge(&mut self, before: u64) -> Result<(), T::Error> {
