@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_app::AppView;
 use callboard_base::clock;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_engine::Instant;
@@ -20,7 +21,6 @@ use callboard_network::gossip::{self, GossipHandle};
 use callboard_network::known_cluster::{ClusterUpdates, KnownCluster};
 use callboard_network::node_client::NodeClient;
 use callboard_proto::calls as wire;
-use callboard_sidecar::app::AppView;
 use callboard_types::{Epoch, NodeId, PartitionId};
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;

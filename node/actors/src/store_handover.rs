@@ -3,15 +3,14 @@
 //! The next owners do not run yet, so their notices go into a file beside the store.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io;
 use std::path::Path;
 use std::time::Duration;
+use std::{fs, io};
 
 use callboard_engine::Instant;
 use callboard_engine::actor::drain::DrainCause;
+use callboard_os::checked;
 use callboard_proto::calls as wire;
-use callboard_sidecar::os::checked;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use prost::Message;

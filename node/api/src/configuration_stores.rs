@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use callboard_network::questions::{NodeQuestion, QuestionHandlers};
-use callboard_sidecar::policy::resources::LiveResources;
+use callboard_resources::LiveResources;
 use serde::{Deserialize, Serialize};
 
 /// How many stores one node names.

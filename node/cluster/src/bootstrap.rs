@@ -5,11 +5,10 @@
 //! nodes, and by the answers of other nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fs, io};
 
 use anyhow::Context;
 use bytes::Bytes;
@@ -21,8 +20,8 @@ use callboard_engine::cluster::bootstrap::{
 use callboard_network::discovery::LocalNodes;
 use callboard_network::meta::MetaClient;
 use callboard_network::peer::{NodeLinks, PeerFailure, PeerHandlers};
+use callboard_os::small_files::{read_line, write_line};
 use callboard_proto::calls as wire;
-use callboard_sidecar::os::small_files::{read_line, write_line};
 use callboard_types::{ClusterId, NodeId};
 use futures_util::{StreamExt, stream};
 use tokio::sync::Mutex;

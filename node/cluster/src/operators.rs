@@ -19,7 +19,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use callboard_machine::meta::{MetaCommand, MetaResponse, NodeRecord, OperatorSecret, StoredRole};
 use callboard_network::discovery::NodeRegistry;
 use callboard_network::mtls::authority::derived;
-use callboard_sidecar::os::small_files::write_secret;
+use callboard_os::small_files::write_secret;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 

@@ -271,7 +271,7 @@ fn a_node_that_has_met_a_higher_generation_does_not_start_unless_it_takes_part()
     let dir = tempfile::tempdir().unwrap();
     let marks = || RecoveryMarks::read(dir.path()).unwrap();
     assert_eq!(marks().recovery_generation(0).unwrap(), 0);
-    callboard_sidecar::os::small_files::write_line(&dir.path().join(marks::GENERATION), "77").unwrap();
+    callboard_os::small_files::write_line(&dir.path().join(marks::GENERATION), "77").unwrap();
     let refused = marks().recovery_generation(5).unwrap_err().to_string();
     assert!(refused.contains("generation 77") && refused.contains("empty data directory"), "{refused}");
     let recovery = found(&[1]).unwrap().message(&five());

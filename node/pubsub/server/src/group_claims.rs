@@ -17,7 +17,7 @@ use callboard_machine::limits::MAX_GROUPS;
 use callboard_machine::partition::topic::GroupRecord;
 use callboard_pubsub_core::shard::retention::GROUP_LIFE;
 use callboard_registry_core::names::{ClaimPreview, ClaimVerdict, NameClaim, OwnedKind, OwnedName, OwnedPeriod};
-use callboard_sidecar::policy::resources::LiveResources;
+use callboard_resources::LiveResources;
 use callboard_types::{Timestamp, TopicKey};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
