@@ -158,7 +158,7 @@ fn files(endings: &[&str]) -> Vec<(String, String)> {
             let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default().to_owned();
             // Git ignores these. `.ci/rocksdb` writes `.cargo/rocksdb.toml`, with folders of this machine.
             let is_built = name == "target" && ["Cargo.toml", "pom.xml"].iter().any(|file| folder.join(file).exists());
-            if is_built || [".git", "node_modules", "__pycache__", "rocksdb.toml"].contains(&name.as_str()) {
+            if is_built || [".git", ".venv", "node_modules", "__pycache__", "rocksdb.toml"].contains(&name.as_str()) {
                 continue;
             }
             if path.is_dir() {

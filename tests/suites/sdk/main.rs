@@ -13,6 +13,7 @@ mod blocks;
 mod console;
 mod deadlocks;
 mod events;
+mod examples;
 mod frameworks;
 mod ingress;
 mod kubernetes;

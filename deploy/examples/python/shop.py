@@ -1,0 +1,71 @@
+"""A shop: each customer has a cart, and the warehouse ships the orders."""
+
+import json
+import os
+from contextlib import asynccontextmanager
+from datetime import timedelta
+
+import uvicorn
+from dapr.actor import Actor, ActorInterface, Remindable, actormethod
+from dapr.aio.clients import DaprClient
+from dapr.ext.fastapi import DaprActor, DaprApp
+from fastapi import FastAPI
+
+
+class CartInterface(ActorInterface):
+    @actormethod(name="Add")
+    async def add(self, request: dict) -> list[str]: ...
+
+    @actormethod(name="Checkout")
+    async def checkout(self) -> dict: ...
+
+
+class Cart(Actor, CartInterface, Remindable):
+    """The cart of one customer. It takes one call at a time, so it needs no lock."""
+
+    async def add(self, request: dict) -> list[str]:
+        """Adds an item. Each item sets the reminder again."""
+        item = request.get("item")
+        if not item or not isinstance(item, str):
+            raise ValueError("the request names no item")
+        items = [*await self._items(), item]
+        await self.register_reminder("forgotten", b"", due_time=timedelta(seconds=5), period=timedelta(days=1))
+        await self._state_manager.set_state("items", items)
+        return items
+
+    async def checkout(self) -> dict:
+        """Publishes the order, and empties the cart."""
+        order = {"customer": self.id.id, "items": await self._items()}
+        if order["items"]:
+            async with DaprClient() as client:
+                await client.publish_event("pubsub", "orders", json.dumps(order), data_content_type="application/json")
+            await self.unregister_reminder("forgotten")
+            await self._state_manager.set_state("items", [])
+        return order
+
+    async def receive_reminder(self, name, state, due_time, period, ttl=None):
+        print(f"reminder: {self.id} has left {', '.join(await self._items())} in the cart", flush=True)
+
+    async def _items(self) -> list[str]:
+        found, items = await self._state_manager.try_get_state("items")
+        return items if found else []
+
+
+@asynccontextmanager
+async def lifespan(app: FastAPI):
+    await DaprActor(app).register_actor(Cart)
+    yield
+
+
+app = FastAPI(lifespan=lifespan)
+events = DaprApp(app)
+
+
+@events.subscribe("pubsub", "orders")
+def ship(event: dict):
+    """The warehouse gets each order at least once."""
+    order = event["data"]
+    print(f"warehouse: shipping {', '.join(order['items'])} to {order['customer']}", flush=True)
+
+
+uvicorn.run(app, port=int(os.environ["APP_PORT"]), log_level="warning")
