@@ -6,6 +6,7 @@
 mod actors;
 mod bindings;
 mod configuration;
+mod cycles;
 mod docs;
 mod grpc;
 mod invoke;

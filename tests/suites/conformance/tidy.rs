@@ -12,32 +12,6 @@ use serde_json::Value;
 /// number; never raise it.
 const SHARED_TEST_NAMES: usize = 26;
 
-/// The modules of each of these folders have no cycle. So a module can be read and changed without those that use it.
-///
-/// `node/api`, `node/invoke` and `node/ingress/server` still have cycles.
-const WITHOUT_CYCLES: [&str; 20] = [
-    "node/src",
-    "node/actors/src",
-    "node/base/src",
-    "node/bench/src",
-    "node/bindings/src",
-    "node/cluster/src",
-    "node/console/src",
-    "node/engine/src",
-    "node/ingress/core/src",
-    "node/ingress/script/src",
-    "node/network/src",
-    "node/pubsub/core/src",
-    "node/pubsub/server/src",
-    "node/registry/core/src",
-    "node/registry/server/src",
-    "node/sidecar/src",
-    "raft/src",
-    "raft/machine/src",
-    "storage/src",
-    "tests/suites/faults",
-];
-
 /// Crates that the pure crates must not depend on, not even indirectly.
 const IMPURE: [&str; 9] = ["tokio", "tonic", "openraft", "chitchat", "rocksdb", "hyper", "mio", "socket2", "async-std"];
 const PURE: [&str; 6] = [
@@ -120,7 +94,7 @@ fn pure_crates_reach_neither_runtime_nor_io() {
 }
 
 /// Every file of the project with these endings, by path from the root.
-fn files(endings: &[&str]) -> Vec<(String, String)> {
+pub fn files(endings: &[&str]) -> Vec<(String, String)> {
     fn walk(folder: &Path, endings: &[&str], found: &mut Vec<PathBuf>) {
         for entry in std::fs::read_dir(folder).expect("read a folder of the project") {
             let path = entry.expect("an entry").path();
@@ -156,7 +130,7 @@ fn a_source_folder_with_the_name_of_a_build_folder_is_checked() {
 }
 
 /// A file without the items that only tests compile.
-fn without_tests(text: &str) -> String {
+pub fn without_tests(text: &str) -> String {
     let mut kept = String::with_capacity(text.len());
     let mut lines = text.lines();
     while let Some(line) = lines.next() {
@@ -189,7 +163,7 @@ fn defined<'a>(line: &'a str, kinds: &[&str]) -> Option<&'a str> {
     rest.split(|end: char| !end.is_alphanumeric() && end != '_').next()
 }
 
-fn is_test(path: &str) -> bool {
+pub fn is_test(path: &str) -> bool {
     path.starts_with("tests/") || ["_test.rs", "/test_", "/tests/", "/tests.rs"].iter().any(|part| path.contains(part))
 }
 
@@ -198,99 +172,6 @@ fn every_module_begins_with_what_it_is_for() {
     let without: Vec<_> =
         files(&[".rs"]).into_iter().filter(|(_, text)| !text.starts_with("//!")).map(|(path, _)| path).collect();
     assert!(without.is_empty(), "without a `//!` at the top: {without:#?}");
-}
-
-/// The first segments, from the crate's root, of every path in a file of module `module`.
-fn used_modules(module: &[&str], text: &str) -> BTreeSet<String> {
-    let code: String =
-        without_tests(text).lines().filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n");
-    let mut used = BTreeSet::new();
-    for (at, start) in code.match_indices("crate::").chain(code.match_indices("super::")) {
-        let is_path_start =
-            !code[..at].ends_with(|before: char| before.is_alphanumeric() || before == '_' || before == ':');
-        if !is_path_start {
-            continue;
-        }
-        let mut rest = &code[at..];
-        let mut from = if start == "crate::" { &[][..] } else { module };
-        rest = rest.strip_prefix("crate::").unwrap_or(rest);
-        while let Some(above) = rest.strip_prefix("super::") {
-            (rest, from) = (above, &from[..from.len().saturating_sub(1)]);
-        }
-        let names: Vec<&str> = match rest.strip_prefix('{') {
-            _ if !from.is_empty() => vec![from[0]],
-            Some(group) => group.split('}').next().unwrap_or_default().split(',').collect(),
-            None => vec![rest],
-        };
-        let first = |name: &str| {
-            name.trim().split(|end: char| !end.is_alphanumeric() && end != '_').next().unwrap_or_default().to_owned()
-        };
-        used.extend(names.into_iter().map(first));
-    }
-    used
-}
-
-/// For each top-level module of a crate, the others that it uses. The crate's root file counts as the module `crate`, which
-/// uses all modules.
-fn module_graph(folder: &str, sources: &[(String, String)]) -> BTreeMap<String, BTreeSet<String>> {
-    const ITEMS: [&str; 9] =
-        ["fn ", "async fn ", "const fn ", "const ", "static ", "struct ", "enum ", "trait ", "type "];
-    let of_crate =
-        sources.iter().filter_map(|(path, text)| Some((path.strip_prefix(folder)?.strip_prefix('/')?, text)));
-    let (roots, modules): (Vec<_>, Vec<_>) =
-        of_crate.filter(|(within, _)| !is_test(within)).partition(|(within, _)| ["lib.rs", "main.rs"].contains(within));
-    let mut graph: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    let root: String = roots.iter().map(|(_, text)| without_tests(text)).collect();
-    let of_root: BTreeSet<&str> = root.lines().filter_map(|line| defined(line, &ITEMS)).collect();
-    // A name that the root exports again stands for the module that has it.
-    let exports = root.split("\npub use ").skip(1).filter_map(|rest| rest.split_once(';')?.0.split_once("::"));
-    let exported: BTreeMap<&str, &str> = exports
-        .flat_map(|(module, names)| names.split(['{', '}', ',', ' ', '\n', ':']).map(move |name| (name, module)))
-        .filter(|(name, _)| name.starts_with(char::is_uppercase))
-        .collect();
-    for (within, text) in modules {
-        let module: Vec<&str> = within.trim_end_matches(".rs").trim_end_matches("/mod").split('/').collect();
-        let used = used_modules(&module, text).into_iter().map(|name| match exported.get(name.as_str()) {
-            Some(home) => (*home).to_owned(),
-            None if of_root.contains(name.as_str()) => "crate".to_owned(),
-            None => name,
-        });
-        graph.entry(module[0].to_owned()).or_default().extend(used.filter(|used| used != module[0]));
-    }
-    graph.insert("crate".to_owned(), graph.keys().cloned().collect());
-    graph
-}
-
-/// Removes the modules that use no remaining one or that no remaining one uses, until only cycles are left.
-fn cycles(mut graph: BTreeMap<String, BTreeSet<String>>) -> BTreeMap<String, BTreeSet<String>> {
-    loop {
-        let before = graph.clone();
-        graph.values_mut().for_each(|used| used.retain(|name| before.contains_key(name)));
-        graph.retain(|name, used| !used.is_empty() && before.values().any(|used| used.contains(name)));
-        if graph == before {
-            return graph;
-        }
-    }
-}
-
-#[test]
-fn modules_have_no_cycles() {
-    let sources = files(&[".rs"]);
-    let found: BTreeMap<_, _> = WITHOUT_CYCLES.map(|folder| (folder, cycles(module_graph(folder, &sources)))).into();
-    let found: Vec<_> = found.into_iter().filter(|(_, cycles)| !cycles.is_empty()).collect();
-    assert!(found.is_empty(), "these modules use each other: {found:?}");
-}
-
-#[test]
-fn a_cycle_is_found_also_through_an_export() {
-    let sources = [
-        ("lib.rs", "mod a;\npub use b::B;"),
-        ("a.rs", "use crate::B;"),
-        ("b.rs", "use super::a;"),
-        ("c.rs", "use crate::a;"),
-    ];
-    let sources = sources.map(|(name, text)| (format!("src/{name}"), text.to_owned()));
-    assert_eq!(cycles(module_graph("src", &sources)).into_keys().collect::<Vec<_>>(), ["a", "b"]);
 }
 
 /// The names that several types share in these files, with their places. A module's `Error` and `Config` do not count.
