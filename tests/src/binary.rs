@@ -2,22 +2,68 @@
 //!
 //! `CALLBOARD_BIN` names it; otherwise it is the one that cargo has put beside this test: same target folder, same
 //! profile. The tests never search the PATH for it, because they could find an older version there.
+//!
+//! `cargo test` does not build the binaries of other packages. So a program that cargo has started builds them itself,
+//! once. `make` builds them first, and then starts the programs without cargo.
 
 use std::env;
-use std::path::PathBuf;
+use std::ffi::OsStr;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::OnceLock;
+
+use crate::docs::root;
 
 pub const VARIABLE: &str = "CALLBOARD_BIN";
 
-/// The path of `callboard`. Panics with what to do when there is none.
+/// The path of `callboard`. Panics with what to do when there is none, or when it does not compile.
 pub fn callboard() -> PathBuf {
+    static IS_BUILT: OnceLock<bool> = OnceLock::new();
+
     if let Some(named) = env::var_os(VARIABLE) {
         let path = PathBuf::from(named);
         assert!(path.is_file(), "{VARIABLE} names {}, which is not a file", path.display());
         return path;
     }
     let own = env::current_exe().expect("know the own executable");
-    let beside = own.ancestors().skip(1).take(2).map(|folder| folder.join("callboard")).find(|path| path.is_file());
-    beside.unwrap_or_else(|| {
-        panic!("no callboard binary beside {}: build it with `make binaries`, or name one in {VARIABLE}", own.display())
-    })
+    let folder = own.ancestors().skip(1).find(|folder| !folder.ends_with("deps")).expect("a program is in a folder");
+    if let Some(cargo) = env::var_os("CARGO") {
+        let is_built = *IS_BUILT.get_or_init(|| build_command(&cargo, folder).status().expect("run cargo").success());
+        assert!(is_built, "cargo could not build the binaries: see its errors above");
+    }
+    let path = folder.join("callboard");
+    assert!(path.is_file(), "there is no {}: build it with `make binaries`, or name one in {VARIABLE}", path.display());
+    path
+}
+
+/// The build of `make binaries`, into the folder of a profile, such as `target/debug`.
+fn build_command(cargo: &OsStr, folder: &Path) -> Command {
+    let profile = folder.file_name().filter(|name| *name != "debug").unwrap_or(OsStr::new("dev"));
+    let target = folder.parent().expect("the folder of a profile is in a target folder");
+    let mut command = Command::new(cargo);
+    command.current_dir(root()).stdin(Stdio::null());
+    command.args(["build", "--locked", "--workspace", "--bins"]);
+    command.arg("--profile").arg(profile).arg("--target-dir").arg(target);
+    // Cargo sets these for a test. The build script of ring watches them, so they would compile half of the crates again.
+    for (name, _) in env::vars_os() {
+        if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
+            command.env_remove(name);
+        }
+    }
+    command
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_binaries_are_built_beside_the_test_without_its_variables() {
+        for (folder, profile) in [("/target/debug", "dev"), ("/target/release", "release")] {
+            let command = build_command(OsStr::new("cargo"), Path::new(folder));
+            let words: Vec<_> = command.get_args().filter_map(OsStr::to_str).collect();
+            assert!(words.ends_with(&["--profile", profile, "--target-dir", "/target"]), "{words:?}");
+            assert!(command.get_envs().any(|(name, value)| name == "CARGO_MANIFEST_DIR" && value.is_none()));
+        }
+    }
 }
