@@ -9,21 +9,30 @@
 # see `callboard help performance`.
 #
 # The first build compiles RocksDB, 3 minutes on two cores; later ones take it from BuildKit's cache.
+#
+# `make test-image` runs these steps with Buildah, on stand-ins for the two base images. Docker has never built this file.
 FROM rust:1.95-bookworm AS build
-RUN apt-get update && apt-get install --yes --no-install-recommends libclang-dev
+RUN apt-get update && apt-get install --yes --no-install-recommends libclang-dev python3
 WORKDIR /source
 COPY . .
 ENV CALLBOARD_CACHE=/cache CARGO_TARGET_DIR=/cache/target
+# A profile of Cargo: dist, release or dev.
+ARG PROFILE=dist
 ARG PGO=
-RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/cache \
-    .ci/rocksdb \
-    && cargo build --locked --profile dist -p callboard -p callboard-bench -p callboard-tests --bin callboard --bin callboard-bench --bin callboard-demo \
-    && install -D --target-directory=/built/bin /cache/target/dist/callboard /cache/target/dist/callboard-bench /cache/target/dist/callboard-demo \
+# Cargo compares the times of files. Without `touch`, it could take our crates from the cached build of another checkout.
+RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/cache,sharing=locked \
+    find . -type f -exec touch {} + \
+    && .ci/rocksdb \
+    && .ci/notices /built/doc \
+    && cargo build --locked --profile "$PROFILE" -p callboard -p callboard-bench -p callboard-tests --bin callboard --bin callboard-bench --bin callboard-demo \
+    && if [ "$PROFILE" = dev ]; then out=/cache/target/debug; else out=/cache/target/$PROFILE; fi \
+    && install -D --strip --target-directory=/built/bin "$out/callboard" "$out/callboard-bench" "$out/callboard-demo" \
     && if [ -n "$PGO" ]; then .ci/pgo && install /cache/target/shipped/callboard /built/bin/; fi \
     && mkdir /built/data
 
 FROM gcr.io/distroless/cc-debian12 AS node
 COPY --from=build /built/bin/callboard /built/bin/callboard-bench /usr/local/bin/
+COPY --from=build /built/doc /usr/share/doc/callboard
 # A new volume takes over the owner of the folder that it covers.
 COPY --from=build --chown=65532:65532 /built/data /var/lib/callboard
 USER 65532:65532

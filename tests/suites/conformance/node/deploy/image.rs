@@ -1,4 +1,4 @@
-//! Checks of the Dockerfile that do not need to build it.
+//! Checks of the Dockerfile that do not need to build it. `make test-image` builds it.
 
 use callboard_tests::docs::root;
 
@@ -62,7 +62,10 @@ fn the_image_is_built_with_the_current_toolchain_and_binaries() {
     let words: Vec<_> = build.split_whitespace().collect();
     let after =
         |flag: &str| words.windows(2).filter(|two| two[0] == flag).map(|two| two[1].to_owned()).collect::<Vec<_>>();
-    assert!(workspace.contains(&format!("[profile.{}]", after("--profile")[0])));
+    assert_eq!(after("--profile"), ["\"$PROFILE\""]);
+    let arguments = all("ARG");
+    let profile = arguments.iter().find_map(|words| words.strip_prefix("PROFILE=")).expect("a default profile");
+    assert!(workspace.contains(&format!("[profile.{profile}]")));
     assert_eq!(after("--bin"), ["callboard", "callboard-bench", "callboard-demo"]);
     assert!(read("tests/Cargo.toml").contains("name = \"callboard-demo\""));
 }
