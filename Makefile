@@ -17,10 +17,12 @@ SEEDS ?= 500
 DOSE ?= full
 
 .PHONY: help tools binaries build dist install test test-crate test-one sim sdk sdk-all pictures conversations mutants \
-	faults faults-small faults-full soak demo bench fuzz fmt lint package ci
+	faults faults-small faults-full soak demo bench fuzz fmt lint package test-image image chart check-version push-image publish ci
 
 help: ## this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 18
+	@echo
+	@echo "  A goal installs what it lacks, and names it first: Debian packages with apt-get, most tools into ~/.cache/callboard."
 	@echo
 	@echo "  The first build of a machine takes 13 minutes on two cores; 4 of them are for RocksDB."
 
@@ -42,7 +44,7 @@ build: tools ## the optimised binary and its benchmark, in the target folder's r
 dist: tools ## the binary that is shipped, with profile-guided optimisation, in the target folder's shipped/ (90 minutes)
 	@.ci/pgo
 
-test: lint binaries ## formatting, lints and every test that needs nothing but this repository
+test: binaries ## every test that needs nothing but this repository
 	@.ci/test --workspace
 
 test-crate: tools ## the unit tests of one crate: C=actors, C=ingress-core, C=node
@@ -51,9 +53,24 @@ test-crate: tools ## the unit tests of one crate: C=actors, C=ingress-core, C=no
 test-one: binaries ## some tests of one program: T='-p callboard-tests --test cluster -- moves::'
 	@.ci/test $(T)
 
-package: tools ## a Debian package and a Python wheel of the shipped binary, tried out (PROFILE=dev: of the shared build)
+package: tools ## an archive, a Debian package and a Python wheel of the shipped binary, tried out (PROFILE=dev: of the shared build)
 	@.ci/packages python3-venv dpkg-dev
 	@.ci/dist
+
+image: ## the container image, with Docker: IMAGE=callboard names it
+	@.ci/release image
+
+sdk-all: test-image
+test-image: tools ## runs the steps of the Dockerfile without Docker, and a node in the result (needs root)
+	@.ci/packages buildah
+	@.ci/test-image
+
+chart: ## the Helm chart as an archive, in the target folder's packages/
+	@tools=$$(.ci/conda $(filter kubernetes-helm=%,$(KUBERNETES))); PATH=$$tools:$$PATH .ci/release chart
+
+# Steps of .github/workflows/release.yml.
+check-version push-image publish:
+	@.ci/release $@
 
 sdk: PAIRS := console:: own:: blocks:: deadlocks:: orphans:: events::of_python:: registry:: ingress:: oauth::
 sdk: conversations ## published packages, unmodified: each actor host with the client of its own package, and clients of registries
@@ -117,7 +134,7 @@ fuzz: export RUSTFLAGS := $(if $(filter x86_64,$(shell uname -m)),-C target-cpu=
 fuzz: export CARGO_TARGET_DIR := $(CARGO_TARGET_DIR)-fuzz
 SECONDS ?= 60
 fuzz: tools ## every decoder, or one: TARGET=api_route SECONDS=60 (tests/fuzz/seeds has a folder for each)
-	@command -v cargo-fuzz >/dev/null || RUSTFLAGS= cargo install --locked cargo-fuzz
+	@command -v cargo-fuzz >/dev/null || { echo "installing cargo-fuzz into cargo's bin folder"; RUSTFLAGS= cargo install --locked cargo-fuzz; }
 	@cp Cargo.lock tests/fuzz/
 	@cd tests; for body in $(or $(TARGET),$$(ls fuzz/seeds)); do \
 		echo "== $$body, $(SECONDS) s"; \
@@ -130,8 +147,13 @@ fuzz: tools ## every decoder, or one: TARGET=api_route SECONDS=60 (tests/fuzz/se
 fmt: ## formats the source
 	@cargo fmt --all
 
-lint: tools ## formatting and clippy; warnings are errors
+# actionlint would also run shellcheck and pyflakes where a machine has them, in any version.
+LINTERS := actionlint=1.7.12 cargo-deny=0.19.0
+lint: tools ## formatting, workflows, licences and sources of libraries, and clippy; warnings are errors (needs micromamba)
 	@cargo fmt --all --check
+	@tools=$$(.ci/conda $(LINTERS)); \
+		"$$tools/actionlint" -shellcheck= -pyflakes= .github/workflows/*.yml; \
+		"$$tools/cargo-deny" --frozen check --config .cargo/deny.toml licenses sources
 	@$(PROGRESS) cargo clippy --locked --workspace --all-targets -- -D warnings
 
 ci: ## what must pass before anything lands

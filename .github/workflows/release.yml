@@ -1,0 +1,101 @@
+# A tag makes the image, and a draft of a release. actionlint checks this file, but it has never run on GitHub.
+name: release
+
+on:
+  push:
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+env:
+  IMAGE: ${{ vars.REGISTRY }}/${{ github.repository }}
+  CARGO_TARGET_DIR: /tmp/target
+
+jobs:
+  version:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    steps:
+      - uses: actions/checkout@v5
+      - run: TAG=$GITHUB_REF_NAME make check-version
+
+  gate:
+    needs: version
+    uses: ./.github/workflows/gate.yml
+
+  packages:
+    needs: gate
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 240
+    # The packages run on the system that has made them, and on newer ones.
+    container: rust:1.95-bookworm
+    steps:
+      - uses: actions/checkout@v5
+      - run: make package
+      - uses: actions/upload-artifact@v4
+        with:
+          name: ${{ matrix.runner }}
+          path: ${{ env.CARGO_TARGET_DIR }}/packages
+          if-no-files-found: error
+
+  chart:
+    needs: gate
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    steps:
+      - uses: actions/checkout@v5
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: make chart
+      - uses: actions/upload-artifact@v4
+        with:
+          name: chart
+          path: ${{ env.CARGO_TARGET_DIR }}/packages
+          if-no-files-found: error
+
+  image:
+    needs: gate
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 300
+    permissions:
+      contents: read
+      packages: write
+    steps:
+      - uses: actions/checkout@v5
+      - run: make image PGO=1
+      - uses: docker/login-action@v3
+        with:
+          registry: ${{ vars.REGISTRY }}
+          username: ${{ github.actor }}
+          password: ${{ github.token }}
+      - run: make push-image
+
+  publish:
+    needs: [packages, chart, image]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    permissions:
+      contents: write
+      packages: write
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/download-artifact@v5
+        with:
+          path: ${{ env.CARGO_TARGET_DIR }}/packages
+          merge-multiple: true
+      - uses: docker/login-action@v3
+        with:
+          registry: ${{ vars.REGISTRY }}
+          username: ${{ github.actor }}
+          password: ${{ github.token }}
+      - run: make publish
+        env:
+          GH_TOKEN: ${{ github.token }}
