@@ -1,7 +1,7 @@
 # `callboard help kubernetes` explains these values.
 
 image:
-  # Build it with deploy/Dockerfile, and push it to a registry that your cluster can read.
+  # Build your own with deploy/Dockerfile, and push it to a registry that your cluster can read.
   repository: callboard
   # Empty: the version of the chart.
   tag: ""

@@ -98,7 +98,8 @@ fn help_about_an_unknown_word_says_what_there_is() {
 
 #[test]
 fn links_lead_to_files_and_headings_that_exist() {
-    let others = ["ARCHITECTURE.md", "tests/README.md"].map(|name| Page::read(root().join(name)));
+    let others = ["ARCHITECTURE.md", "tests/README.md", ".github/CONTRIBUTING.md", ".github/SECURITY.md"]
+        .map(|name| Page::read(root().join(name)));
     for page in pages().into_iter().chain(others) {
         for link in page.links().into_iter().filter(|link| !link.starts_with("http")) {
             let (file, anchor) = link.split_once('#').unwrap_or((&link, ""));
