@@ -1,11 +1,5 @@
 //! What runs at this moment: turns, the calls that wait for them, deadlocks, and active actors.
 //!
-//! | method | path below `/cluster/v1/` | parameters | right | answer |
-//! |---|---|---|---|---|
-//! | GET | `calls` | `namespace`, `type`, `limit` | read | [`RunningCalls`] |
-//! | GET | `activations` | `namespace`, `type`, `prefix` (of the id), `limit`, `after` | read | [`ActivationPage`] |
-//! | GET | `activation` | `namespace`, `type`, `id` | read | [`LiveActor`] |
-//!
 //! The lists cover all namespaces unless `namespace` names one. `limit` is 100 unless given, and at most 1,000.
 //! `activation` needs `type` and `id`; without `namespace` it takes that of the node. Nodes are named by their names.
 
@@ -13,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 /// The turns of the whole cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct RunningCalls {
     /// The longest first.
@@ -29,6 +24,7 @@ pub struct RunningCalls {
 
 /// A turn that runs, and the calls behind it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct RunningTurn {
     /// What runs, and for how long.
@@ -46,6 +42,7 @@ pub struct RunningTurn {
 
 /// A call that runs or waits.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct CallSummary {
     /// The namespace of the actor.
@@ -68,6 +65,7 @@ pub struct CallSummary {
 
 /// Calls that wait for each other.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct CallCycle {
     /// Whether the node knows it, or guesses.
@@ -82,6 +80,7 @@ pub struct CallCycle {
 
 /// How the node knows of a cycle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub enum CycleCertainty {
     /// Each call carries the context of the turn that has caused it. If the cycle stays, its last call fails.
@@ -92,6 +91,7 @@ pub enum CycleCertainty {
 
 /// One page of the active actors, in the order of their partitions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct ActivationPage {
     /// Within the page, the actor with the longest turn is the first.
@@ -106,6 +106,7 @@ pub struct ActivationPage {
 
 /// An actor that an app has in memory.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct ActiveActor {
     /// The namespace of the actor.
@@ -128,6 +129,7 @@ pub struct ActiveActor {
 
 /// What one actor does at this moment. The question does not activate it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct LiveActor {
     /// The partition that stores the actor.
@@ -148,6 +150,7 @@ pub struct LiveActor {
 
 /// A timer of an actor.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct LiveTimer {
     /// Unique among the timers of the actor.

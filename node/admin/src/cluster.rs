@@ -1,31 +1,15 @@
 //! The cluster itself, its console, its services and its proxies.
-//!
-//! | request | right | answer |
-//! |---|---|---|
-//! | `GET console?login=true` | read | [`ConsoleEntry`]; only with `login` it has a ticket |
-//! | `GET status` | read | [`StatusAnswer`] |
-//! | `GET nodes?sizes=true` | read | [`NodesAnswer`]; only with `sizes` the nodes measure their disks |
-//! | `GET partitions` | read | [`PartitionsAnswer`] |
-//! | `GET moves` | read | [`MovesAnswer`] |
-//! | `POST drain?node=&wait=` | change | `node`: the id of the storage node to drain. Default: the asked node |
-//! | `POST remove?node=&wait=` | change | `node`: the id of a dead node |
-//! | `GET replicas` | read | [`ReplicasAnswer`] |
-//! | `PUT replicas?count=&accept=` | change | [`ReplicasAnswer`]; a `count` of 1 needs `accept=one-copy` |
-//! | `GET services?domain=&project=&service=&limit=&after=` | read | [`ServicesAnswer`] |
-//! | `GET instances?…` | read | [`InstancesAnswer`] |
-//! | `GET methods?…` | read | [`MethodsAnswer`]; `limit` counts contracts |
-//! | `GET proxies` | read | [`ProxiesAnswer`] |
-//! | `GET proxies/{name}/trace?wait=` | read | [`ProxyTraceAnswer`] |
-//!
-//! Most of these answers have more fields than their types here.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::body::LongOperation;
+
 /// Where the console of the asked node is, and how the caller logs in there.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct ConsoleEntry {
     /// `None`: the node has no console.
     pub port: Option<u16>,
@@ -51,6 +35,7 @@ impl ConsoleEntry {
 
 /// What a user of the console may do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub enum ConsoleRole {
     /// Sees everything, and changes nothing.
@@ -61,7 +46,7 @@ pub enum ConsoleRole {
 
 /// A node that an answer refers to.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct NodeMention {
     /// Unique in the cluster.
     pub id: String,
@@ -71,6 +56,7 @@ pub struct NodeMention {
 
 /// The name of a Raft group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(untagged)]
 pub enum GroupLabel {
     /// A partition with actors.
@@ -90,8 +76,21 @@ impl fmt::Display for GroupLabel {
 
 /// The cluster in a few numbers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct StatusAnswer {
+    /// The id of the cluster. `None`: it has not formed yet.
+    pub cluster: Option<String>,
+    /// Its name.
+    pub name: Option<String>,
+    /// Rises with each recovery.
+    pub generation: u64,
+    /// The links between nodes are encrypted.
+    pub mtls: bool,
+    /// The protocol that the cluster uses.
+    pub protocol: u32,
+    /// The asked node.
+    pub node: NodeMention,
     /// The version of the asked node's program.
     pub version: String,
     /// How many nodes there are.
@@ -99,13 +98,19 @@ pub struct StatusAnswer {
     /// Which partitions are in trouble.
     pub partitions: PartitionTally,
     /// How many copies of each partition the cluster wants.
-    pub replicas: Option<usize>,
+    pub replicas: Option<u32>,
+    /// The cluster keeps no data after it stops.
+    pub ephemeral: bool,
     /// Groups that are moving.
     pub moves: usize,
     /// How many storage nodes may fail without loss of service.
     pub may_fail: usize,
     /// Whether any one zone may fail without loss of service. `None`: the storage nodes have no zones.
     pub zone_may_fail: Option<bool>,
+    /// The zones that must not fail. `None`: the storage nodes have no zones.
+    pub needed_zones: Option<Vec<String>>,
+    /// A rolling restart may stop its next node.
+    pub may_stop: bool,
     /// The only storage node is the store that the nodes of one machine share.
     pub shared_store: bool,
     /// One for each URL that a running node has as `--backup-to`.
@@ -116,7 +121,7 @@ pub struct StatusAnswer {
 
 /// Something that an operator must know. The texts begin in lower case, and have no final full stop.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ListedProblem {
     /// A fixed name, such as `node-down`. Later versions add kinds.
     pub kind: String,
@@ -138,7 +143,8 @@ pub struct ListedProblem {
 
 /// The continuous backups to one URL.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct BackupAge {
     /// The URL, without secrets.
     pub to: String,
@@ -152,7 +158,7 @@ pub struct BackupAge {
 
 /// How many copies each partition is to have, and how far the cluster has come.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ReplicasAnswer {
     /// The setting of the cluster.
     pub replicas: u32,
@@ -166,10 +172,12 @@ pub struct ReplicasAnswer {
 
 /// Registered nodes, by role and by state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct NodeTally {
     /// Storage nodes that do not leave, up or down.
     pub storage: usize,
+    /// Nodes that hold no copies.
+    pub gateways: usize,
     /// Nodes that run.
     pub up: usize,
     /// Nodes that run, and are drained or about to stop.
@@ -180,7 +188,8 @@ pub struct NodeTally {
 
 /// The partitions with actors.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct PartitionTally {
     /// All of them.
     pub total: usize,
@@ -192,15 +201,23 @@ pub struct PartitionTally {
 
 /// All registered nodes.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct NodesAnswer {
     /// By name.
     pub nodes: Vec<ListedNode>,
+    /// Storage nodes that do not leave, up or down.
+    pub storage_nodes: usize,
+    /// How many of them may fail without loss of service.
+    pub may_fail: usize,
+    /// All that is wrong in the cluster, the worst first.
+    pub problems: Vec<ListedProblem>,
 }
 
 /// A registered node.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct ListedNode {
     /// Unique in the cluster.
     pub id: String,
@@ -234,6 +251,7 @@ pub struct ListedNode {
 
 /// Whether a node holds copies.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub enum ListedNodeRole {
     /// It does.
@@ -245,6 +263,7 @@ pub enum ListedNodeRole {
 
 /// Whether a node runs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub enum ListedNodeState {
     /// It runs.
@@ -258,7 +277,7 @@ pub enum ListedNodeState {
 
 /// The app beside a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ListedNodeApp {
     /// The app id.
     pub id: String,
@@ -268,7 +287,8 @@ pub struct ListedNodeApp {
 
 /// The disk of a storage node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct ListedNodeDisk {
     /// It has so little room that the node hands its partitions over.
     pub nearly_full: bool,
@@ -283,19 +303,22 @@ pub struct ListedNodeDisk {
 }
 
 /// All Raft groups.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct PartitionsAnswer {
     /// The partitions with actors, by number.
     pub partitions: Vec<ListedGroup>,
     /// The group that agrees on nodes and placement.
-    pub meta: Option<ListedGroup>,
+    pub meta: ListedGroup,
     /// The group of the service registry.
     pub registry: Option<ListedGroup>,
+    /// The nodes that are up, and have not answered.
+    pub silent: Vec<NodeMention>,
 }
 
 /// A Raft group.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct ListedGroup {
     /// Its name.
@@ -312,29 +335,37 @@ pub struct ListedGroup {
     pub version: u64,
     /// The last version that it has reached. It moves while this is below `version`.
     pub settled: u64,
+    /// The index of the last entry in the leader's log.
+    pub last_log: Option<u64>,
     /// The index of the last entry that the leader has applied.
     pub applied: Option<u64>,
+    /// Milliseconds since a majority has confirmed the leader.
+    pub lease_age_ms: Option<f64>,
 }
 
 /// One node's replica of a group.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ListedCopy {
     /// The id of the node.
     pub id: String,
     /// Its name.
     pub name: String,
+    /// The id of the replica. A replica that is dropped and made again has another one.
+    pub replica: u64,
     /// `voter` or `learner`, by the plan. `None`: the replica is to be dropped.
     pub wanted: Option<String>,
     /// `voter` or `learner`, by the leader. `None`: it is no member yet, or no leader has answered.
     pub seat: Option<String>,
+    /// `leader`, `candidate`, `follower` or `learner`, by its own node.
+    pub role: Option<String>,
     /// The index of the last entry that it has applied. `None`: its node has not reported it.
     pub applied: Option<u64>,
 }
 
 /// The groups that are moving.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct MovesAnswer {
     /// By group.
     pub moves: Vec<ListedMove>,
@@ -342,20 +373,158 @@ pub struct MovesAnswer {
 
 /// A group whose replicas are not yet where its plan wants them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ListedMove {
     /// Its name.
     pub partition: GroupLabel,
+    /// The version of its plan.
+    pub version: u64,
+    /// The last version that it has reached.
+    pub settled: u64,
     /// The nodes that lose a seat. `None`: no leader has answered.
-    pub from: Option<Vec<NodeMention>>,
+    pub from: Option<Vec<MovedSeat>>,
     /// The nodes that get one.
-    pub to: Option<Vec<NodeMention>>,
+    pub to: Option<Vec<MovedSeat>>,
     /// When the asked node first saw the move, in RFC 3339.
     pub since: Option<String>,
 }
 
+/// A node that gets or loses a seat in a group.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct MovedSeat {
+    /// The id of the node.
+    pub id: String,
+    /// Its name.
+    pub name: String,
+    /// `voter` or `learner`.
+    pub seat: String,
+}
+
+/// What a node still has while it is drained, leaves, or is removed.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct DepartureAnswer {
+    /// The work has ended. Otherwise it goes on, and the status is 202.
+    pub done: bool,
+    /// Of how many groups the node has a replica.
+    pub held: usize,
+    /// How many of them it leads.
+    pub led: usize,
+    /// How many plans of groups still name it.
+    pub placed: usize,
+    /// The cluster does not know the node any more.
+    pub left: bool,
+}
+
+impl LongOperation for DepartureAnswer {
+    fn goes_on(&self) -> bool {
+        !self.done
+    }
+}
+
+/// What a recovery loses.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct RecoveryAnswer {
+    /// The recovery has begun, and the status is 202. Otherwise nothing has changed.
+    pub begun: bool,
+    /// The recovery generation.
+    pub generation: u64,
+    /// The nodes that are given up.
+    pub lost: Vec<RecoveryNode>,
+    /// The nodes that remain.
+    pub left: Vec<RecoveryNode>,
+    /// The groups that go on from one copy, which may lack the latest writes.
+    pub alone: Vec<SurvivingCopy>,
+    /// The partitions of which no copy remains.
+    pub gone: Vec<u32>,
+}
+
+impl LongOperation for RecoveryAnswer {
+    fn goes_on(&self) -> bool {
+        self.begun
+    }
+}
+
+/// A node in a recovery.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct RecoveryNode {
+    /// Unique in the cluster.
+    pub id: String,
+    /// `None`: the asked node has no record of it.
+    pub name: Option<String>,
+    /// `host:port` for other nodes.
+    pub address: Option<String>,
+}
+
+/// The copy from which a group goes on.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct SurvivingCopy {
+    /// The group.
+    pub partition: GroupLabel,
+    /// The node that has the copy.
+    pub node: RecoveryNode,
+}
+
+/// Names the new keys of the links between nodes. It does not contain them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct KeysAnswer {
+    /// Rises with each change.
+    pub version: u64,
+}
+
+/// One page of the names that apps own.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct NamesAnswer {
+    /// By namespace, kind and name.
+    pub names: Vec<NameOwnership>,
+    /// The `after` of the next page. `None`: this is the last one.
+    pub next: Option<String>,
+    /// The cluster has `--name-owners`.
+    pub enforced: bool,
+}
+
+/// A name with its owners.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct NameOwnership {
+    /// Of the name and of its apps.
+    pub namespace: String,
+    /// `actor-type`, `consumer-group` or `service`.
+    pub kind: String,
+    /// As apps write it.
+    pub name: String,
+    /// The ids of the owners, in order.
+    pub apps: Vec<String>,
+    /// Why they own it: `operator`, `app-id`, `component` or `first-use`.
+    pub reason: String,
+}
+
+/// The password for the account `root` of the registry.
+#[derive(Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct NewRootPassword {
+    /// In clear text.
+    pub password: String,
+}
+
 /// One page of the registry's services.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ServicesAnswer {
     /// One row for each version.
     pub services: Vec<RegisteredService>,
@@ -363,10 +532,11 @@ pub struct ServicesAnswer {
     pub next: Option<String>,
 }
 
-/// One version of a service.
+/// Names one version of a service.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct RegisteredService {
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct ServiceLabel {
     /// With `project`, the tenant.
     pub domain: String,
     /// A part of the domain.
@@ -381,17 +551,29 @@ pub struct RegisteredService {
     pub version: String,
     /// Unique within the tenant.
     pub service_id: String,
+}
+
+/// One version of a service.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct RegisteredService {
+    /// Names the service.
+    #[serde(flatten)]
+    pub service: ServiceLabel,
     /// Instances with any status.
     pub instances: usize,
     /// Instances with status `UP`.
     pub up: usize,
     /// `SDK`, `SIDECAR`, `PLATFORM`, `UNKNOWN`, or empty.
     pub registered_by: String,
+    /// The UUID by which the catalogue knows the application.
+    pub catalogue_app_id: String,
 }
 
 /// One page of instances.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct InstancesAnswer {
     /// By service and id.
     pub instances: Vec<ServiceInstanceRow>,
@@ -401,8 +583,12 @@ pub struct InstancesAnswer {
 
 /// An instance of a service.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct ServiceInstanceRow {
+    /// Names the service.
+    #[serde(flatten)]
+    pub service: ServiceLabel,
     /// Unique within the service.
     pub instance_id: String,
     /// The host name that the instance has given.
@@ -413,9 +599,36 @@ pub struct ServiceInstanceRow {
     pub endpoints: Vec<String>,
 }
 
+/// One page of contracts, without their texts.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct SchemasAnswer {
+    /// By service and id.
+    pub schemas: Vec<ServiceSchemaRow>,
+    /// The `after` of the next page. `None`: this is the last one.
+    pub next: Option<String>,
+}
+
+/// A contract of a service.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct ServiceSchemaRow {
+    /// Names the service.
+    #[serde(flatten)]
+    pub service: ServiceLabel,
+    /// Its id, which is unique within the service.
+    pub schema: String,
+    /// Bytes of its text. `None`: the service has announced the contract, and has not sent it.
+    pub size: Option<usize>,
+    /// The checksum that the client has sent, or empty.
+    pub summary: String,
+}
+
 /// The methods that the catalogue derives from one page of contracts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct MethodsAnswer {
     /// By service and contract.
     pub methods: Vec<CatalogueMethodRow>,
@@ -425,7 +638,8 @@ pub struct MethodsAnswer {
 
 /// A method of a service.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct CatalogueMethodRow {
     /// The id of the service.
     pub service_id: String,
@@ -447,7 +661,7 @@ pub struct CatalogueMethodRow {
 
 /// What the ingress of the asked node serves.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ProxiesAnswer {
     /// `None`: the node has no port for the ingress.
     pub port: Option<u16>,
@@ -459,7 +673,7 @@ pub struct ProxiesAnswer {
 
 /// A deployed bundle.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct DeployedProxyRow {
     /// The name of the bundle.
     pub name: String,
@@ -467,6 +681,8 @@ pub struct DeployedProxyRow {
     pub kind: String,
     /// The revision that is deployed.
     pub revision: u32,
+    /// The environment to which it is deployed.
+    pub environment: String,
     /// The base paths of its endpoints.
     pub paths: Vec<String>,
     /// Why it is not served.
@@ -475,8 +691,12 @@ pub struct DeployedProxyRow {
 
 /// One request to a proxy, step by step.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ProxyTraceAnswer {
+    /// The name of the proxy that has answered.
+    pub proxy: String,
+    /// Its revision at that time.
+    pub revision: u32,
     /// The verb and the path.
     pub request: String,
     /// That of the answer to the client.
@@ -489,7 +709,7 @@ pub struct ProxyTraceAnswer {
 
 /// What one step of a flow has done.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ProxyTraceStep {
     /// The name of the flow.
     pub flow: String,
@@ -502,6 +722,7 @@ pub struct ProxyTraceStep {
     /// Milliseconds.
     pub took: i64,
     /// Why it has failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub fault: Option<String>,
     /// The variables that it has read.
     pub read: Vec<ProxyTraceVariable>,
@@ -511,10 +732,11 @@ pub struct ProxyTraceStep {
 
 /// A variable of a flow. The values of secrets are hidden.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ProxyTraceVariable {
     /// Such as `request.header.accept`.
     pub name: String,
     /// `None`: it has no value.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
 }

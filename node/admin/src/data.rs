@@ -1,28 +1,5 @@
 //! What the cluster stores: actors, reminders, jobs and configuration, and how an operator changes them.
 //!
-//! | request | right | answer |
-//! |---|---|---|
-//! | `GET actors?type=&prefix=&limit=&after=` | read | [`StoredActorPage`]; `prefix` searches ids, of all types |
-//! | `GET actor?type=&id=&limit=&after=` | read | [`StoredActor`]; empty if nothing is stored |
-//! | `POST actor/call?type=&id=&method=`, the body for the actor | change | [`MethodAnswer`] |
-//! | `PUT actor/state?type=&id=&key=&etag=`, JSON as the body | change | 204; the value keeps its expiry |
-//! | `DELETE actor/state?type=&id=&key=&etag=` | change | 204 |
-//! | `DELETE actor?type=&id=` | change | 204: its state and its reminders are gone |
-//! | `GET firings?type=&app=&limit=&after=` | read | [`SchedulePage`]: reminders and jobs, the next firing first |
-//! | `GET firings/dropped?type=&id=&app=&limit=&after=` | read | [`DroppedPage`], the latest first |
-//! | `GET jobs?app=&limit=&after=` | read | [`SchedulePage`]: jobs, by app and name |
-//! | `POST reminders/fire?type=&id=&name=&dropped=&occurrence=&after=` | change | [`ScheduleChanges`] |
-//! | `DELETE reminders?type=&id=&name=&after=` | change | [`ScheduleChanges`] |
-//! | `GET configuration/stores` | read | [`SettingStores`] |
-//! | `GET configuration/items?store=&key=&limit=&after=` | read | [`SettingPage`] |
-//! | `GET configuration/history?store=&key=` | read | [`SettingHistory`] |
-//! | `PUT configuration/items?store=&key=`, the text as the body | change | 204 |
-//! | `DELETE configuration/items?store=&key=` | change | 204 |
-//! | `GET kie/items?domain=&project=&key=&limit=&after=` | change | [`SettingPage`] |
-//! | `GET kie/history?domain=&project=&key=&labels=` | change | [`SettingHistory`] |
-//! | `PUT kie/items?domain=&project=&key=&labels=`, the text as the body | change | 204; a new value is enabled |
-//! | `DELETE kie/items?domain=&project=&key=&labels=` | change | 204 |
-//!
 //! All but those of kie take `namespace=`. Without it, a list covers all namespaces, and a request about a type or a
 //! store means the namespace that has it: first that of the node. An empty parameter is the same as none. To get the
 //! next page, send `next` as `after`. A page may be short or empty, and still have a `next`. Times are RFC 3339.
@@ -41,11 +18,16 @@
 //! value is never cut. `labels` is `name=value,name=value`; `domain` and `project` of a single value are `default` if
 //! they are left out. A reader's token does not open the registry, so it does not open kie either.
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use crate::body::{BodyFormat, InvalidBody, JSON, JSON_LINES, Json, JsonLines};
 
 /// One page of the actors that have state or reminders, ordered by namespace, type and id.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct StoredActorPage {
     /// Jobs are among them, with a type that begins with `dapr.internal.job.`.
     pub actors: Vec<StoredActorLine>,
@@ -55,7 +37,8 @@ pub struct StoredActorPage {
 
 /// An actor in a list.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct StoredActorLine {
     /// The namespace of the apps that host it.
     pub namespace: String,
@@ -74,7 +57,8 @@ pub struct StoredActorLine {
 
 /// What is stored of one actor.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct StoredActor {
     /// The namespace of the apps that host it.
     pub namespace: String,
@@ -95,7 +79,8 @@ pub struct StoredActor {
 
 /// One value of an actor's state.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct ActorStateLine {
     /// The key as the app names it.
     pub key: String,
@@ -113,7 +98,8 @@ pub struct ActorStateLine {
 
 /// What an actor has answered. If the call fails, the cluster API answers with the error of the actors API.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct MethodAnswer {
     /// The app's HTTP status, from 200 to 299.
     pub status: u16,
@@ -125,9 +111,165 @@ pub struct MethodAnswer {
     pub duration_ms: f64,
 }
 
+/// The answer to `GET state`.
+#[derive(Debug, Clone)]
+pub enum StateAnswer {
+    /// For `key`.
+    One(Box<StateListing>),
+    /// For `prefix`. A line is a [`StateListing`], a [`MoreLines`], or a reminder as in a backup, with a `cursor`.
+    Lines(JsonLines),
+}
+
+impl BodyFormat for StateAnswer {
+    type Value = Self;
+
+    fn content_type(value: &Self) -> Option<&'static str> {
+        Some(match value {
+            Self::One(_) => JSON,
+            Self::Lines(_) => JSON_LINES,
+        })
+    }
+
+    fn encode(value: Self) -> Result<Bytes, InvalidBody> {
+        match value {
+            Self::One(row) => Json::encode(row),
+            Self::Lines(lines) => Ok(lines.0.into()),
+        }
+    }
+
+    fn decode(body: Bytes) -> Result<Self, InvalidBody> {
+        // Each line ends with a line break. A single row has none.
+        if body.ends_with(b"}") { Json::decode(body).map(Self::One) } else { Ok(Self::Lines(JsonLines(body.into()))) }
+    }
+}
+
+/// One value of an actor, or of the state API.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct StateListing {
+    /// `app||type||id||key`, or `app||key` for the state API.
+    pub key: String,
+    /// For the state API: the name of the store.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub store: Option<String>,
+    /// For the state API: the `partitionKey` of the write.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub partition_key: Option<String>,
+    /// For an actor: its type.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "type")]
+    pub actor_type: Option<String>,
+    /// For an actor: its id.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
+    /// The namespace of the app.
+    pub namespace: String,
+    /// The value is a secret and the caller is a reader, so `value` is null.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub hidden: bool,
+    /// Changes with each write.
+    pub etag: String,
+    /// The key as the app names it.
+    pub state_key: String,
+    /// The value as JSON, without line breaks.
+    #[cfg_attr(test, schema(value_type = Value))]
+    pub value: Box<RawValue>,
+    /// The stored bytes, if they differ from the text of `value`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub value_base64: Option<String>,
+    /// When the value expires.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub expires_at: Option<String>,
+    /// In a list: the `after` that continues behind this row.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<String>,
+}
+
+/// The last line of a page that has ended early.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct MoreLines {
+    /// Always true.
+    pub more: bool,
+    /// The `after` of the next page.
+    pub cursor: String,
+}
+
+/// One page of reminders, ordered by actor and name.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct RemindersAnswer {
+    /// Jobs are among them.
+    pub reminders: Vec<ReminderListing>,
+    /// The `after` of the next page. `None`: this is the last one.
+    pub next: Option<String>,
+    /// On the first page: the latest 1,000 dropped firings.
+    pub given_up: Vec<GivenUpFiring>,
+    /// There are more dropped firings.
+    pub more_given_up: bool,
+}
+
+/// A reminder as its app has registered it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct ReminderListing {
+    /// The namespace of its app.
+    pub namespace: String,
+    /// The type of its actor.
+    #[serde(rename = "type")]
+    pub actor_type: String,
+    /// The id of its actor.
+    pub id: String,
+    /// The name of the reminder.
+    pub name: String,
+    /// When it fires next.
+    pub due: String,
+    /// The number of that firing, from 1.
+    pub occurrence: u64,
+    /// How often a firing was dropped.
+    pub dropped: u64,
+    /// As given, or empty.
+    pub due_time: String,
+    /// As given, or empty.
+    pub period: String,
+    /// As given, or empty.
+    pub ttl: String,
+    /// When it was registered.
+    pub registered: String,
+}
+
+/// A dropped firing in the list of reminders.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct GivenUpFiring {
+    /// The namespace of its app.
+    pub namespace: String,
+    /// The type of its actor.
+    #[serde(rename = "type")]
+    pub actor_type: String,
+    /// The id of its actor.
+    pub id: String,
+    /// The name of the reminder.
+    pub name: String,
+    /// The number of the firing, from 1.
+    pub occurrence: u64,
+    /// When it was due.
+    pub due: String,
+    /// When it was given up.
+    pub dropped_at: String,
+    /// Why: mostly the app's last answer.
+    pub reason: String,
+}
+
 /// One page of reminders or jobs.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct SchedulePage {
     /// In the order of their list.
     pub rows: Vec<ScheduleLine>,
@@ -137,7 +279,8 @@ pub struct SchedulePage {
 
 /// A reminder or a job.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct ScheduleLine {
     /// The namespace of its app.
     pub namespace: String,
@@ -170,7 +313,8 @@ pub struct ScheduleLine {
 
 /// One page of dropped firings.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct DroppedPage {
     /// The latest first. Each partition keeps its last 1,024.
     pub rows: Vec<DroppedLine>,
@@ -180,7 +324,8 @@ pub struct DroppedPage {
 
 /// A firing of a reminder or job that was given up.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct DroppedLine {
     /// The namespace of its app.
     pub namespace: String,
@@ -205,7 +350,8 @@ pub struct DroppedLine {
 
 /// What one request to fire or to delete has done.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct ScheduleChanges {
     /// How many were deleted, or were fired and answered with success.
     pub done: u64,
@@ -217,7 +363,8 @@ pub struct ScheduleChanges {
 
 /// The configuration stores of Dapr's API.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct SettingStores {
     /// Ordered by namespace and name.
     pub stores: Vec<SettingStore>,
@@ -242,7 +389,8 @@ impl SettingStores {
 
 /// A configuration store of Dapr's API.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct SettingStore {
     /// The namespace of the apps that read it.
     pub namespace: String,
@@ -252,7 +400,8 @@ pub struct SettingStore {
 
 /// One page of configuration values.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct SettingPage {
     /// Dapr's are ordered by namespace, store and key; kie's by domain and project.
     pub items: Vec<SettingLine>,
@@ -262,7 +411,8 @@ pub struct SettingPage {
 
 /// A configuration value of Dapr's API or of kie. The fields of the other one are empty.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct SettingLine {
     /// Dapr: the namespace of the store.
     pub namespace: String,
@@ -290,7 +440,8 @@ pub struct SettingLine {
 
 /// The texts that a configuration value has had.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct SettingHistory {
     /// The latest first.
     pub versions: Vec<SettingVersion>,
@@ -298,7 +449,8 @@ pub struct SettingHistory {
 
 /// One text of a configuration value.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct SettingVersion {
     /// `None`: the value was deleted.
     pub value: Option<String>,

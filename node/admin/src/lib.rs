@@ -1,11 +1,46 @@
-//! The requests and answers of the cluster API, below `/cluster/v1/`, as types.
+//! The contract of the cluster API, below `/cluster/v1/`. The node, the commands and the console share it. It does no I/O.
 //!
-//! The node writes them as JSON. The console and the commands read them. Each module lists its routes.
+//! Each route has a type in [`requests`] with its parameters, and a line in the table of `routes.rs` with its method,
+//! path, right, body and response. [`AdminRoute`], [`AdminRequest`] and [`OPENAPI`] follow from these two.
+//!
+//! | format in the table | callers and handlers see | status |
+//! |---|---|---|
+//! | `NoBody` | `()` | 204 |
+//! | `Json<T>` | `T` | 200 |
+//! | `JsonOr202<T>` | `T` | 200, or 202 if the work goes on |
+//! | `JsonLike<T>` | [`body::RawJson`]; `T` only describes it | 200 |
+//! | `Binary`, `Utf8Text` | `Bytes`, `String` | |
+//! | `StateAnswer` | [`data::StateAnswer`]: one row, or JSON lines | 200 |
+//!
+//! **A client** sends what [`AdminRequest::encode`] gives. It reads a response of 2xx with
+//! [`AdminRequest::decode_response`]. Any other response has a [`body::ErrorAnswerBody`], or a text to show as it is.
+//!
+//! **A node** calls [`AdminRoute::find`], and applies the route's [`AdminRight`] and [`AdminRules`]. It matches on the
+//! route, calls [`AdminRequest::decode`] and [`AdminRequest::decode_body`], then the handler, and then
+//! [`AdminRequest::encode_response`]. The handler checks cursors, and parameters that depend on each other.
+//!
+//! **Parameters.** An unknown one is an error, even if it is empty. A known one that is empty counts as missing, unless
+//! the rules of the route say otherwise. So a handler never gets an empty text that it has not asked for.
+//!
+//! **To add a route,** write its type, its line and its handler. Then write the description again:
+//! `UPDATE_OPENAPI=1 cargo test -p callboard-admin`.
 
+pub mod body;
 pub mod calls;
 pub mod cluster;
 pub mod data;
+pub mod parameters;
+pub mod requests;
 pub mod restore;
+mod routes;
 pub mod stats;
 pub mod topics;
 pub mod upgrade;
+
+pub use routes::{
+    AdminRequest, AdminRight, AdminRoute, AdminRules, BASE_PATH, EncodedRequest, EncodedResponse, MAX_BODY,
+    NoAdminRoute, UnwritableRequest,
+};
+
+/// The description of all routes in OpenAPI 3.1, as JSON. A test keeps it equal to the types.
+pub const OPENAPI: &str = include_str!("../openapi.json");

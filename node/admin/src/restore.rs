@@ -1,25 +1,16 @@
-//! The requests by which `callboard restore` and `callboard import` load rows. All need the operator's token.
+//! The bodies of backups, restores and imports. A refusal of these requests has status 400.
 //!
-//! | request | body | answer |
-//! |---|---|---|
-//! | `POST import/batch?overwrite=&run=` | rows of many actors | counts, and the actors that need a request of their own |
-//! | `POST import?overwrite=&run=` | rows of one actor | counts |
-//! | `POST import/type` | [`ImportedType`] | 204 |
-//! | `PUT import/floor` | a number | 204: later revisions are above it, and above the node's clock in microseconds |
-//! | `POST restore/target` | | `RestoreTarget` |
-//! | `POST restore/begin` | `RestoreRequest` | `RestoreMark`, with the `run` for the later requests. The data is held |
-//! | `PUT restore/registry?run=` | rows of one table of the registry | 204 |
-//! | `PUT restore/progress?run=&steps=` | | 204 |
-//! | `POST restore/complete?run=` | | `RestoreMark`, with the restore that was open. The data is served again |
-//! | `POST restore/abandon` | | `RestoreMark`, with the restore that was open. The data is served again |
-//!
-//! An import has no `run`. A refusal has status 400. The types of restores are in `callboard_registry_core::restore_mark`,
-//! because the registry stores them.
+//! A type whose name ends in `Shape` describes the type of that name in the crate that stores or computes it:
+//! `callboard_backup::source`, `callboard_registry_core::restore_mark` or `callboard_actors::protocol`. Both sides use
+//! that type, through [`RawJson`](crate::body::RawJson). Times are in microseconds since 1970.
+
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 /// An actor type, and the app whose id begins its keys in lists. A type that the cluster knows keeps its app.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct ImportedType {
     /// The namespace of the app.
@@ -28,4 +19,202 @@ pub struct ImportedType {
     pub actor_type: String,
     /// The id of the app.
     pub app: String,
+}
+
+/// What an import has done.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct ImportedRowsShape {
+    /// Keys of state.
+    pub state: ImportCountsShape,
+    /// Reminders and jobs.
+    pub reminders: ImportCountsShape,
+}
+
+/// Rows of one kind in an import.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct ImportCountsShape {
+    /// The row was missing, or has replaced a different one.
+    pub written: u64,
+    /// The actor has a different row, and keeps it.
+    pub kept: u64,
+    /// The actor has the same row already.
+    pub same: u64,
+}
+
+/// What the import of many actors has done.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct BatchOutcomeShape {
+    /// The rows of actors, and jobs.
+    pub of_actors: ImportedRowsShape,
+    /// The rows of state stores.
+    pub of_stores: ImportedRowsShape,
+    /// The positions of the actors that need a request of their own.
+    pub left: Vec<usize>,
+}
+
+/// A cluster before a restore.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct RestoreTargetShape {
+    /// Its id.
+    pub cluster: String,
+    /// One kind of data that it has. `None`: it is empty.
+    pub data: Option<String>,
+    /// The restore that has not ended.
+    pub open: Option<OpenRestoreShape>,
+}
+
+/// Begins a run of a restore.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct RestoreRequestShape {
+    /// What it restores.
+    pub plan: RestorePlanShape,
+    /// Two runs of a plan with the same text here take the same steps.
+    pub sequence: String,
+    /// The cluster may have data.
+    pub overwrite: bool,
+    /// The highest revision that the backup proves.
+    pub highest: u64,
+}
+
+/// What a restore takes from a backup.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct RestorePlanShape {
+    /// The path of the manifest.
+    pub manifest: String,
+    /// The moment that is restored, in microseconds since 1970.
+    pub time: i64,
+    /// The moment that the operator has asked for.
+    pub at: Option<i64>,
+    /// The namespace of `types`.
+    pub namespace: String,
+    /// Actor types. Empty: the whole backup.
+    pub types: Vec<String>,
+    /// Actor ids. Empty: all.
+    pub ids: Vec<String>,
+    /// Reminders and jobs are left out.
+    pub without_reminders: bool,
+    /// Topics are left out.
+    pub without_topics: bool,
+}
+
+/// What the cluster knows of its restores.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct RestoreMarkShape {
+    /// The number of the latest run. Its later requests send it as `run`.
+    pub run: u64,
+    /// The restore that is open, or that this request has ended.
+    pub open: Option<OpenRestoreShape>,
+}
+
+/// A restore that has not ended.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct OpenRestoreShape {
+    /// What it restores.
+    pub plan: RestorePlanShape,
+    /// When its first run began, in microseconds since 1970.
+    pub since: i64,
+    /// `checking`, `loading`, `completing` or `abandoning`.
+    pub phase: String,
+    /// The cluster has had events before, so its topics stay as they are.
+    pub keeps_topics: bool,
+    /// As in the request that has begun it.
+    pub sequence: String,
+    /// How many steps the cluster has committed.
+    pub steps: u64,
+    /// The recovery generation in which its latest run began.
+    pub generation: u64,
+    /// The restore that was loading at the moment of the backup.
+    #[cfg_attr(test, schema(no_recursion))]
+    pub inherited: Option<Box<OpenRestoreShape>>,
+}
+
+/// One moment in all logs of the cluster.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct ClusterCutShape {
+    /// The id of the cluster.
+    pub cluster: String,
+    /// Its name.
+    pub cluster_name: String,
+    /// The id, `-`, and the recovery generation.
+    pub history: String,
+    /// The cut has every write that was acknowledged before this time.
+    pub at_micros: i64,
+    /// By the number of a log: the index of its last entry in the cut.
+    pub ends: BTreeMap<String, u64>,
+    /// The highest revision or epoch that the node knows, or 0.
+    pub highest: u64,
+}
+
+/// Asks for one page of the rows of a log.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct BaseScanShape {
+    /// As in the cut.
+    pub history: String,
+    /// A key of the cut's `ends`.
+    pub log: u32,
+    /// The rows must show all entries up to this index.
+    pub not_before: u64,
+    /// The `next` of the last page.
+    pub cursor: Option<String>,
+    /// Whether rows with secrets are wanted.
+    pub has_secrets: bool,
+}
+
+/// One page of rows.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct BasePageShape {
+    /// As the lines of a backup: see the page `backup-format`.
+    pub records: Vec<serde_json::Value>,
+    /// The `cursor` of the next page. `None`: this is the last one.
+    pub next: Option<String>,
+}
+
+/// Asks for the changes of a log between two cuts.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct ChangeRangeShape {
+    /// As in the cuts.
+    pub history: String,
+    /// A key of their `ends`.
+    pub log: u32,
+    /// The index of the last entry that the caller has.
+    pub after: u64,
+    /// The end of the log in the later cut.
+    pub until: u64,
+    /// Whether rows with secrets are wanted.
+    pub has_secrets: bool,
+}
+
+/// One page of changes.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct ChangePageShape {
+    /// As the lines of a backup: see the page `backup-format`.
+    pub commands: Vec<serde_json::Value>,
+    /// The index of the last entry that the page covers.
+    pub reached: u64,
 }

@@ -1,12 +1,5 @@
 //! Statistics of the last five minutes, the last turns of an actor, and slow and failed calls.
 //!
-//! | request | parameters | right | answer |
-//! |---|---|---|---|
-//! | `GET stats` | `namespace`, `type`, `seconds` (10 to 300, default 60) | reader | [`ClusterStats`] |
-//! | `GET turns` | `type`, `id`, `namespace` (default: all) | reader | [`LastTurns`] |
-//! | `GET traces` | `namespace`, `type`, `only` (`slow` or `failed`), `limit` | reader | [`NotableCalls`] |
-//! | `GET traces/{trace}` | | reader | [`Waterfall`], or 404 |
-//!
 //! A call is a call of an actor, a firing of a reminder or a timer, or an invocation of an app. It counts once, at the
 //! node where it came in. Nodes keep all of this in memory. So an answer lacks the part of each node in `silent`, and a
 //! node that starts again begins with nothing. Nodes are named by their names. Times are in RFC 3339.
@@ -18,7 +11,8 @@ pub const OTHER_NAMES: &str = "(other)";
 
 /// The calls of a period.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct CallFigures {
     /// How many calls have ended.
     pub calls: u64,
@@ -36,7 +30,8 @@ pub struct CallFigures {
 
 /// The calls of the cluster. Each list but `history` covers the last `seconds`, and begins with the most calls.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct ClusterStats {
     /// The period that the request has asked for.
     pub seconds: u64,
@@ -60,7 +55,8 @@ pub struct ClusterStats {
 
 /// Ten seconds of the history. The last point is not complete yet; its rates take that into account.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct StatsPoint {
     /// When it begins.
     pub at: String,
@@ -70,7 +66,8 @@ pub struct StatsPoint {
 
 /// The calls that came in at one node.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct NodeStats {
     /// The node's name.
     pub node: String,
@@ -82,7 +79,8 @@ pub struct NodeStats {
 
 /// The calls of one app and of its actors.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct AppStats {
     /// The app's namespace.
     pub namespace: String,
@@ -94,7 +92,8 @@ pub struct AppStats {
 
 /// The calls of one actor type.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct TypeStats {
     /// The type's namespace.
     pub namespace: String,
@@ -109,7 +108,8 @@ pub struct TypeStats {
 
 /// The calls of one method of an actor type.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct MethodStats {
     /// The type's namespace.
     pub namespace: String,
@@ -124,7 +124,8 @@ pub struct MethodStats {
 
 /// The calls of one app to another app, or to one actor type.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct CallEdge {
     /// The namespace of the callee.
     pub namespace: String,
@@ -141,7 +142,8 @@ pub struct CallEdge {
 
 /// The last turns of one actor. A node remembers those of the actors that were called last.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct LastTurns {
     /// At most 10, the latest first.
     pub turns: Vec<PastTurn>,
@@ -151,7 +153,8 @@ pub struct LastTurns {
 
 /// A turn that has ended, or a call that got no turn.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct PastTurn {
     /// When the call reached the actor's mailbox.
     pub at: String,
@@ -171,7 +174,8 @@ pub struct PastTurn {
 
 /// The slow and failed calls of the last 15 minutes. If there are many, this is a sample.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct NotableCalls {
     /// One for each trace, the latest first.
     pub calls: Vec<NotableCall>,
@@ -183,7 +187,8 @@ pub struct NotableCalls {
 
 /// A call that was slow or has failed.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct NotableCall {
     /// The id of its trace, as in `traceparent`: 32 hexadecimal digits.
     pub trace: String,
@@ -203,7 +208,8 @@ pub struct NotableCall {
 
 /// The steps of one trace on all nodes.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct Waterfall {
     /// The id of the trace.
     pub trace: String,
@@ -221,7 +227,8 @@ pub struct Waterfall {
 
 /// One bar of a waterfall.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct WaterfallStep {
     /// `call`, `mailbox` (the wait for the turn), `turn` (in the app), `write` (of state), `invoke` (an invocation at
     /// its caller) or `app` (an invocation in the app that was called).

@@ -1,16 +1,5 @@
 //! Pub/sub for operators: topics, their consumer groups, and the events that wait or are parked.
 //!
-//! | request | right | answer |
-//! |---|---|---|
-//! | `GET topics?pubsub=&topic=` | read | [`TopicList`] |
-//! | `GET topics/events?pubsub=&topic=&limit=&after=` | read | [`EventPage`]: the events that are kept |
-//! | `GET topics/parked?pubsub=&topic=&group=&limit=&after=` | read | [`EventPage`]: the parked events of a group |
-//! | `GET topics/event?pubsub=&topic=&event=&group=` | read | [`EventContent`]; `group` for a parked event |
-//! | `POST topics/redeliver?pubsub=&topic=&group=&event=` | change | [`TopicChange`]: parked events get new attempts |
-//! | `DELETE topics/parked?pubsub=&topic=&group=&event=` | change | [`TopicChange`] |
-//! | `DELETE topics/events?pubsub=&topic=` | change | [`TopicChange`]: no group gets them. Parked events stay |
-//! | `DELETE topics/group?pubsub=&topic=&group=` | change | 204: its cursor and its parked events are gone |
-//!
 //! All take `namespace=`. Without it, the list of topics covers all namespaces, and another request means the
 //! namespace that has the topic: first that of the node. `event` is [`EventLine::event`]. A change without it is about
 //! all parked events of the group. So a change refuses a parameter that is empty or unknown. An unknown topic, group or
@@ -22,18 +11,20 @@ use serde::{Deserialize, Serialize};
 
 /// The topics that have, or have had, events or a consumer group.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct TopicList {
     /// Ordered by namespace, component and name.
     pub topics: Vec<TopicLine>,
     /// A partition has more shards than it lists, so topics may be missing and sums too low. A filter avoids that.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_partial: bool,
 }
 
 /// A topic, with the sums of its shards.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct TopicLine {
     /// The namespace of the apps that use it.
     pub namespace: String,
@@ -53,7 +44,8 @@ pub struct TopicLine {
 
 /// How far a consumer group has come in a topic.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct ConsumerGroupLine {
     /// Its name: mostly the id of an app.
     pub group: String,
@@ -71,7 +63,8 @@ pub struct ConsumerGroupLine {
 
 /// One page of events. It may be short or empty, and still have a `next`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct EventPage {
     /// Ordered by shard, and within a shard by position.
     pub events: Vec<EventLine>,
@@ -81,7 +74,8 @@ pub struct EventPage {
 
 /// An event without its content.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct EventLine {
     /// Names it within its topic: the shard, `-`, and the position in the shard. It is not the id of the CloudEvent.
     pub event: String,
@@ -103,7 +97,8 @@ pub struct EventLine {
 
 /// An event with its content.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct EventContent {
     /// What a list shows of it.
     #[serde(flatten)]
@@ -118,7 +113,8 @@ pub struct EventContent {
 
 /// What a request has done to events.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
 pub struct TopicChange {
     /// How many were deleted, or wait for a delivery again.
     pub done: u64,

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// How far the upgrade of a cluster has come.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct UpgradeProgress {
     /// The protocol that the cluster uses.
@@ -14,6 +15,7 @@ pub struct UpgradeProgress {
 
 /// The program of one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct NodeVersion {
     /// The node's id, in hexadecimal digits.

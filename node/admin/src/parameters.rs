@@ -1,0 +1,211 @@
+//! The types of parameters, and their way into a URL and back.
+
+use std::collections::BTreeMap;
+
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use serde::de::{self, DeserializeOwned, Error as _};
+use serde::{Deserialize, Deserializer, Serialize};
+
+/// The parameters do not fit the route. Each text names the parameter.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidParameter {
+    /// This part of the query has a malformed escape, or is not UTF-8.
+    #[error("{0} has an invalid escape")]
+    Escape(String),
+    /// The route has no such parameter.
+    #[error("{name} is not one of the parameters of this request: [{}]", known.join(", "))]
+    Unknown {
+        /// What the caller has sent.
+        name: String,
+        /// What the route takes.
+        known: Vec<&'static str>,
+    },
+    /// This parameter must not be empty.
+    #[error("{0} is empty: give it a value, or leave it out")]
+    Empty(String),
+    /// A value is missing, or does not fit its type.
+    #[error("{0}")]
+    Value(String),
+}
+
+/// The id of a node. It is never empty: an unset variable in a script must not select the asked node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(try_from = "String")]
+pub struct NodeParameter(String);
+
+impl NodeParameter {
+    /// The id as the list of nodes shows it.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl TryFrom<String> for NodeParameter {
+    type Error = InvalidParameter;
+
+    fn try_from(id: String) -> Result<Self, InvalidParameter> {
+        if id.is_empty() { Err(InvalidParameter::Empty("node".to_owned())) } else { Ok(Self(id)) }
+    }
+}
+
+/// Confirms a recovery.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "kebab-case")]
+pub enum AcceptedLoss {
+    /// Acknowledged writes may be lost.
+    DataLoss,
+}
+
+/// Why a call is listed among the traces.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "kebab-case")]
+pub enum NotableKind {
+    /// It took long.
+    Slow,
+    /// It has failed.
+    Failed,
+}
+
+/// Numbers with a range and a default. A client may send any number, and the node checks it.
+macro_rules! bounded {
+    ($($(#[$doc:meta])* $name:ident($number:ty): $min:literal..=$max:literal, $default:literal;)*) => {$(
+        $(#[$doc])*
+        #[doc = concat!("From ", $min, " to ", $max, ". Default: ", $default, ".")]
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+        pub struct $name(pub $number);
+
+        impl $name {
+            /// The largest value that a node accepts.
+            pub const MAX: Self = Self($max);
+        }
+
+        impl Default for $name {
+            fn default() -> Self {
+                Self($default)
+            }
+        }
+
+        impl<'de> Deserialize<'de> for $name {
+            fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                let number = <$number>::deserialize(deserializer).ok().filter(|number| ($min..=$max).contains(number));
+                number.map(Self).ok_or_else(|| D::Error::custom(concat!("expected a number from ", $min, " to ", $max)))
+            }
+        }
+
+        #[cfg(test)]
+        impl utoipa::ToSchema for $name {}
+
+        #[cfg(test)]
+        impl utoipa::PartialSchema for $name {
+            fn schema() -> utoipa::openapi::RefOr<utoipa::openapi::Schema> {
+                let integer = utoipa::openapi::ObjectBuilder::new().schema_type(utoipa::openapi::Type::Integer);
+                integer.minimum(Some($min)).maximum(Some($max)).default(Some($default.into())).into()
+            }
+        }
+    )*};
+}
+
+bounded! {
+    /// The most rows of a page.
+    PageLimit(usize): 1..=1_000, 100;
+    /// How long a request waits for the end of its work, in seconds.
+    WaitSeconds(u64): 0..=3_600, 300;
+    /// The period of statistics, in seconds.
+    StatsSeconds(u64): 10..=300, 60;
+}
+
+/// Reads a flag that only adds to an answer. Every text but `true` is false.
+pub(crate) fn only_true<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
+    Ok(String::deserialize(deserializer)? == "true")
+}
+
+/// The name in a segment such as `{name}`.
+pub(crate) fn placeholder(segment: &str) -> Option<&str> {
+    segment.strip_prefix('{')?.strip_suffix('}')
+}
+
+/// The path and the query of a request. `fields` has all its fields in the form of a query.
+pub(crate) fn target(path: &str, fields: &str) -> String {
+    let mut path = path.to_owned();
+    let mut query = form_urlencoded::Serializer::new(String::new());
+    for (name, value) in form_urlencoded::parse(fields.as_bytes()) {
+        let placeholder = format!("{{{name}}}");
+        if path.contains(&placeholder) {
+            path = path.replace(&placeholder, &utf8_percent_encode(&value, NON_ALPHANUMERIC).to_string());
+        } else {
+            query.append_pair(&name, &value);
+        }
+    }
+    let query = query.finish();
+    if query.is_empty() { path } else { format!("{path}?{query}") }
+}
+
+/// The parameters of the path and of the query, by name.
+pub(crate) fn given(
+    path: &str,
+    names: &[&'static str],
+    segments: &[&str],
+    query: &str,
+) -> Result<BTreeMap<String, String>, InvalidParameter> {
+    if let Some(pair) = query.split('&').find(|pair| !has_valid_escapes(pair)) {
+        return Err(InvalidParameter::Escape(pair.to_owned()));
+    }
+    let of_path = path.split('/').zip(segments).filter_map(|(part, value)| Some((placeholder(part)?, *value)));
+    let mut given: BTreeMap<_, _> = of_path.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+    let known: Vec<_> = names.iter().copied().filter(|name| !given.contains_key(*name)).collect();
+    for (name, value) in form_urlencoded::parse(query.as_bytes()).into_owned() {
+        if !known.contains(&name.as_str()) {
+            return Err(InvalidParameter::Unknown { name, known });
+        }
+        given.insert(name, value);
+    }
+    Ok(given)
+}
+
+/// `form_urlencoded` repairs a wrong escape. The request would then be about another name than its caller has meant.
+fn has_valid_escapes(text: &str) -> bool {
+    let is_escape = |rest: &str| rest.as_bytes().get(..2).is_some_and(|two| two.iter().all(u8::is_ascii_hexdigit));
+    text.split('%').skip(1).all(is_escape) && percent_decode_str(text).decode_utf8().is_ok()
+}
+
+pub(crate) fn typed<T: DeserializeOwned>(given: &BTreeMap<String, String>) -> Result<T, InvalidParameter> {
+    let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(given).finish();
+    let deserializer = serde_urlencoded::Deserializer::new(form_urlencoded::parse(query.as_bytes()));
+    serde_path_to_error::deserialize(deserializer).map_err(|error| InvalidParameter::Value(error.to_string()))
+}
+
+/// The fields of a struct, as serde names them. Serde never sees an empty parameter, which may be unknown, too.
+pub(crate) fn names<T: DeserializeOwned>() -> &'static [&'static str] {
+    let mut probe = FieldProbe(&[]);
+    drop(T::deserialize(&mut probe));
+    probe.0
+}
+
+/// Notes which fields a struct asks for, and gives it none.
+struct FieldProbe(&'static [&'static str]);
+
+impl<'de> Deserializer<'de> for &mut FieldProbe {
+    type Error = de::value::Error;
+
+    fn deserialize_any<V: de::Visitor<'de>>(self, _visitor: V) -> Result<V::Value, Self::Error> {
+        Err(de::Error::custom("a probe has no values"))
+    }
+
+    fn deserialize_struct<V: de::Visitor<'de>>(
+        self,
+        _name: &'static str,
+        fields: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Self::Error> {
+        self.0 = fields;
+        self.deserialize_any(visitor)
+    }
+
+    serde::forward_to_deserialize_any! {
+        bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char str string bytes byte_buf option unit unit_struct
+        newtype_struct seq tuple tuple_struct map enum identifier ignored_any
+    }
+}

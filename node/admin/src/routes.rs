@@ -1,0 +1,362 @@
+//! The table of all routes, and what follows from it: their enum, their lookup, and the codec of each request.
+
+use bytes::Bytes;
+use http::{Method, StatusCode};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::body::{Binary, BodyFormat, InvalidBody, Json, JsonLike, JsonOr202, NoBody, Utf8Text};
+use crate::parameters::{self, InvalidParameter, placeholder};
+use crate::{calls::*, cluster::*, data::*, requests::*, restore::*, stats::*, topics::*, upgrade::*};
+
+/// All paths begin with this.
+pub const BASE_PATH: &str = "/cluster/v1/";
+/// The most bytes of a body with rows: twice the largest command, for the overhead of its encoding.
+pub const MAX_BODY: u64 = 32 << 20;
+
+macro_rules! routes {
+    ($($tag:literal {$(
+        $name:ident: $method:ident $path:literal, $right:ident, $body:ty => $answer:ty $(, $rule:ident = $value:expr)*;
+    )*})*) => {
+        /// A route of the cluster API. It has the name of its request type.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+        pub enum AdminRoute {
+            $($(#[doc = concat!("`", stringify!($method), " ", $path, "`")] $name,)*)*
+        }
+
+        impl AdminRoute {
+            /// In the order of the table.
+            pub const ALL: &[Self] = &[$($(Self::$name,)*)*];
+
+            /// Its HTTP method.
+            pub const fn method(self) -> Method {
+                match self { $($(Self::$name => Method::$method,)*)* }
+            }
+
+            /// Its path below [`BASE_PATH`]. `{name}` stands for the field `name` of the request.
+            pub const fn path(self) -> &'static str {
+                match self { $($(Self::$name => $path,)*)* }
+            }
+
+            /// Who may use it.
+            pub const fn right(self) -> AdminRight {
+                match self { $($(Self::$name => AdminRight::$right,)*)* }
+            }
+
+            /// How a node treats its requests.
+            pub fn rules(self) -> AdminRules {
+                let usual = AdminRules { audited: self.method() != Method::GET, ..AdminRules::default() };
+                match self { $($(Self::$name => AdminRules { $($rule: $value,)* ..usual },)*)* }
+            }
+        }
+
+        $($(impl AdminRequest for $name {
+            const ROUTE: AdminRoute = AdminRoute::$name;
+            type Body = <$body as BodyFormat>::Value;
+            type Response = <$answer as BodyFormat>::Value;
+            type BodyFormat = $body;
+            type ResponseFormat = $answer;
+        })*)*
+
+        #[cfg(test)]
+        fn describe(description: &mut openapi_test::ApiDescription) {
+            $($(description.add::<$name>($tag);)*)*
+        }
+    };
+}
+
+// Request: method and path, right, body => response, and the rules that differ from the usual ones.
+routes! {
+    "cluster" {
+        GetStatus: GET "status", Read, NoBody => Json<StatusAnswer>;
+        ListNodes: GET "nodes", Read, NoBody => Json<NodesAnswer>;
+        ListPartitions: GET "partitions", Read, NoBody => Json<PartitionsAnswer>;
+        ListMoves: GET "moves", Read, NoBody => Json<MovesAnswer>;
+        CheckReady: GET "ready", Member, NoBody => NoBody;
+        DrainNode: POST "drain", Change, NoBody => JsonOr202<DepartureAnswer>, refuses_empty = true;
+        LeaveCluster: POST "leave", Change, NoBody => JsonOr202<DepartureAnswer>, refuses_empty = true;
+        RemoveNode: POST "remove", Change, NoBody => JsonOr202<DepartureAnswer>, refuses_empty = true;
+        GetReplicas: GET "replicas", Read, NoBody => Json<ReplicasAnswer>;
+        SetReplicas: PUT "replicas", Change, NoBody => Json<ReplicasAnswer>;
+        RecoverCluster: POST "recover", Change, NoBody => JsonOr202<RecoveryAnswer>;
+        GetUpgrade: GET "upgrade", Read, NoBody => Json<UpgradeProgress>;
+        FinishUpgrade: POST "upgrade", Change, NoBody => Json<UpgradeProgress>;
+        RotateKeys: POST "keys", Change, NoBody => Json<KeysAnswer>;
+        RotateTokens: POST "tokens", Change, NoBody => NoBody;
+        GetConsole: GET "console", Read, NoBody => Json<ConsoleEntry>;
+        GetOpenapi: GET "openapi.json", Read, NoBody => JsonLike<Value>;
+    }
+    "actors" {
+        ListActors: GET "actors", Read, NoBody => Json<StoredActorPage>, held_by_restore = true;
+        GetActor: GET "actor", Read, NoBody => Json<StoredActor>;
+        DeleteActor: DELETE "actor", Change, NoBody => NoBody;
+        CallActor: POST "actor/call", Change, Binary => Json<MethodAnswer>;
+        SetActorValue: PUT "actor/state", Change, JsonLike<Value> => NoBody;
+        DeleteActorValue: DELETE "actor/state", Change, NoBody => NoBody;
+        GetState: GET "state", Read, NoBody => StateAnswer,
+            held_by_restore = true, keeps_empty = &["prefix", "key", "type", "id"];
+    }
+    "calls" {
+        ListCalls: GET "calls", Read, NoBody => Json<RunningCalls>;
+        ListActivations: GET "activations", Read, NoBody => Json<ActivationPage>;
+        GetActivation: GET "activation", Read, NoBody => Json<LiveActor>;
+        GetStats: GET "stats", Read, NoBody => Json<ClusterStats>;
+        ListTurns: GET "turns", Read, NoBody => Json<LastTurns>;
+        ListTraces: GET "traces", Read, NoBody => Json<NotableCalls>;
+        GetTrace: GET "traces/{trace}", Read, NoBody => Json<Waterfall>;
+    }
+    "schedules" {
+        ListReminders: GET "reminders", Read, NoBody => Json<RemindersAnswer>, held_by_restore = true;
+        ListJobs: GET "jobs", Read, NoBody => Json<SchedulePage>, held_by_restore = true;
+        ListFirings: GET "firings", Read, NoBody => Json<SchedulePage>;
+        ListDroppedFirings: GET "firings/dropped", Read, NoBody => Json<DroppedPage>;
+        FireReminders: POST "reminders/fire", Change, NoBody => Json<ScheduleChanges>, refuses_empty = true;
+        DeleteReminders: DELETE "reminders", Change, NoBody => Json<ScheduleChanges>,
+            refuses_empty = true, held_by_restore = true;
+    }
+    "topics" {
+        ListTopics: GET "topics", Read, NoBody => Json<TopicList>;
+        ListEvents: GET "topics/events", Read, NoBody => Json<EventPage>;
+        ListParked: GET "topics/parked", Read, NoBody => Json<EventPage>;
+        GetEvent: GET "topics/event", Read, NoBody => Json<EventContent>;
+        RedeliverParked: POST "topics/redeliver", Change, NoBody => Json<TopicChange>, refuses_empty = true;
+        DiscardParked: DELETE "topics/parked", Change, NoBody => Json<TopicChange>, refuses_empty = true;
+        PurgeTopic: DELETE "topics/events", Change, NoBody => Json<TopicChange>, refuses_empty = true;
+        RemoveConsumerGroup: DELETE "topics/group", Change, NoBody => NoBody, refuses_empty = true;
+    }
+    "configuration" {
+        ListSettingStores: GET "configuration/stores", Read, NoBody => Json<SettingStores>;
+        ListSettings: GET "configuration/items", Read, NoBody => Json<SettingPage>;
+        GetSettingHistory: GET "configuration/history", Read, NoBody => Json<SettingHistory>;
+        SetSetting: PUT "configuration/items", Change, Utf8Text => NoBody, max_body = Some(128 << 10);
+        DeleteSetting: DELETE "configuration/items", Change, NoBody => NoBody;
+        ListKieValues: GET "kie/items", Change, NoBody => Json<SettingPage>;
+        GetKieHistory: GET "kie/history", Change, NoBody => Json<SettingHistory>;
+        SetKieValue: PUT "kie/items", Change, Utf8Text => NoBody, max_body = Some(128 << 10);
+        DeleteKieValue: DELETE "kie/items", Change, NoBody => NoBody;
+    }
+    "names" {
+        ListNames: GET "names", Read, NoBody => Json<NamesAnswer>;
+        ShareName: POST "names/share", Change, NoBody => Json<NameOwnership>;
+        MoveName: POST "names/move", Change, NoBody => Json<NameOwnership>;
+        FreeName: POST "names/free", Change, NoBody => Json<NameOwnership>, refuses_empty = true;
+    }
+    "registry" {
+        ListServices: GET "services", Read, NoBody => Json<ServicesAnswer>;
+        ListInstances: GET "instances", Read, NoBody => Json<InstancesAnswer>;
+        ListSchemas: GET "schemas", Read, NoBody => Json<SchemasAnswer>;
+        ListMethods: GET "methods", Read, NoBody => Json<MethodsAnswer>;
+        SetRootPassword: PUT "registry/root-password", Change, Json<NewRootPassword> => NoBody,
+            max_body = Some(4 << 10);
+    }
+    "ingress" {
+        ListProxies: GET "proxies", Read, NoBody => Json<ProxiesAnswer>;
+        TraceProxy: GET "proxies/{name}/trace", Read, NoBody => Json<ProxyTraceAnswer>, refuses_empty = true;
+        SetEnvironment: PUT "environment", Change, Binary => NoBody, max_body = Some(1 << 20);
+    }
+    "backup" {
+        CutBackup: POST "backup/cut", Change, NoBody => JsonLike<ClusterCutShape>;
+        ReadBackupRows: POST "backup/rows", Change, JsonLike<BaseScanShape> => JsonLike<BasePageShape>,
+            audited = false, max_body = Some(1 << 20);
+        ReadBackupChanges: POST "backup/changes", Change, JsonLike<ChangeRangeShape> => JsonLike<ChangePageShape>,
+            audited = false, max_body = Some(1 << 20);
+    }
+    "restore" {
+        ImportActor: POST "import", Change, Binary => JsonLike<ImportedRowsShape>,
+            keeps_empty = &["run"], max_body = Some(MAX_BODY);
+        ImportActors: POST "import/batch", Change, Binary => JsonLike<BatchOutcomeShape>,
+            keeps_empty = &["run"], max_body = Some(MAX_BODY);
+        ImportActorType: POST "import/type", Change, Json<ImportedType> => NoBody, max_body = Some(16 << 10);
+        RaiseRevisions: PUT "import/floor", Change, Json<u64> => NoBody, max_body = Some(16 << 10);
+        InspectRestoreTarget: POST "restore/target", Change, NoBody => JsonLike<RestoreTargetShape>;
+        BeginRestore: POST "restore/begin", Change, JsonLike<RestoreRequestShape> => JsonLike<RestoreMarkShape>,
+            max_body = Some(512 << 10);
+        RestoreRegistryRows: PUT "restore/registry", Change, Binary => NoBody, max_body = Some(MAX_BODY);
+        RecordRestoreProgress: PUT "restore/progress", Change, NoBody => NoBody;
+        CompleteRestore: POST "restore/complete", Change, NoBody => JsonLike<RestoreMarkShape>;
+        AbandonRestore: POST "restore/abandon", Change, NoBody => JsonLike<RestoreMarkShape>;
+    }
+}
+
+/// Who may use a route, if the cluster asks for tokens.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AdminRight {
+    /// Apps, readers and operators.
+    Member,
+    /// Readers and operators.
+    Read,
+    /// Operators.
+    Change,
+}
+
+/// How a node treats the requests of a route.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct AdminRules {
+    /// The most bytes of the body. `None`: the node's limit for the requests of apps.
+    pub max_body: Option<u64>,
+    /// The answer is 503 while a whole backup is restored, because the route would see only a part of the rows.
+    pub held_by_restore: bool,
+    /// The audit log has each request. This is usual for all methods but `GET`.
+    pub audited: bool,
+    /// An empty parameter is an error, because a missing one means "all" or "this node". Usually it counts as missing.
+    pub refuses_empty: bool,
+    /// The parameters for which the empty text is a value.
+    pub keeps_empty: &'static [&'static str],
+}
+
+/// No route has this method and this path.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum NoAdminRoute {
+    /// 404.
+    #[error("the cluster API has no such request: see `callboard help api`, or {BASE_PATH}openapi.json")]
+    Path,
+    /// 405.
+    #[error("the cluster API has no such request: this path takes {allow}")]
+    Method {
+        /// The value of the header `Allow`.
+        allow: String,
+    },
+}
+
+impl AdminRoute {
+    /// Finds the route. `segments` are those behind [`BASE_PATH`], without escapes.
+    ///
+    /// # Errors
+    ///
+    /// The path is unknown, or has only other methods.
+    pub fn find(method: &Method, segments: &[&str]) -> Result<Self, NoAdminRoute> {
+        let at_path = Self::ALL.iter().copied().filter(|route| route.has_path(segments));
+        at_path.clone().find(|route| route.method() == method).ok_or_else(|| {
+            let methods: Vec<_> = at_path.map(|route| route.method().to_string()).collect();
+            if methods.is_empty() { NoAdminRoute::Path } else { NoAdminRoute::Method { allow: methods.join(", ") } }
+        })
+    }
+
+    fn has_path(self, segments: &[&str]) -> bool {
+        let parts = self.path().split('/');
+        parts.clone().count() == segments.len()
+            && parts.zip(segments).all(|(part, segment)| part == *segment || placeholder(part).is_some())
+    }
+}
+
+/// The parameters of one route. The table implements this.
+pub trait AdminRequest: Serialize + DeserializeOwned + Send + Sync + 'static {
+    /// Has the method, the path, the right and the rules.
+    const ROUTE: AdminRoute;
+    /// What the caller sends besides the parameters. Mostly `()`.
+    type Body: Send + 'static;
+    /// What the handler answers if it succeeds.
+    type Response: Send + 'static;
+    /// How the body is written.
+    type BodyFormat: BodyFormat<Value = Self::Body>;
+    /// How the response is written, and its status.
+    type ResponseFormat: BodyFormat<Value = Self::Response>;
+
+    /// For a client: writes the request.
+    ///
+    /// # Errors
+    ///
+    /// A parameter or the body has a type that its format cannot express.
+    fn encode(&self, body: Self::Body) -> Result<EncodedRequest, UnwritableRequest> {
+        let target = parameters::target(Self::ROUTE.path(), &serde_urlencoded::to_string(self)?);
+        Ok(EncodedRequest {
+            method: Self::ROUTE.method(),
+            target: format!("{BASE_PATH}{target}"),
+            content_type: Self::BodyFormat::content_type(&body),
+            body: Self::BodyFormat::encode(body)?,
+        })
+    }
+
+    /// For a node: reads the parameters. `segments` are as for [`AdminRoute::find`], and `query` is the text behind `?`.
+    /// If a name occurs more than once, its last value counts.
+    ///
+    /// # Errors
+    ///
+    /// A parameter is unknown, missing or not valid. The status for that is 400.
+    fn decode(segments: &[&str], query: &str) -> Result<Self, InvalidParameter> {
+        let rules = Self::ROUTE.rules();
+        let mut given = parameters::given(Self::ROUTE.path(), parameters::names::<Self>(), segments, query)?;
+        if rules.refuses_empty
+            && let Some((name, _)) = given.iter().find(|(_, value)| value.is_empty())
+        {
+            return Err(InvalidParameter::Empty(name.clone()));
+        }
+        given.retain(|name, value| !value.is_empty() || rules.keeps_empty.contains(&name.as_str()));
+        parameters::typed(&given)
+    }
+
+    /// For a node: reads the body.
+    ///
+    /// # Errors
+    ///
+    /// It does not have the format of the route. The status for that is 400.
+    fn decode_body(body: Bytes) -> Result<Self::Body, InvalidBody> {
+        Self::BodyFormat::decode(body)
+    }
+
+    /// For a node: writes the response.
+    ///
+    /// # Errors
+    ///
+    /// JSON cannot express it.
+    fn encode_response(response: Self::Response) -> Result<EncodedResponse, InvalidBody> {
+        Ok(EncodedResponse {
+            status: Self::ResponseFormat::status(&response),
+            content_type: Self::ResponseFormat::content_type(&response),
+            body: Self::ResponseFormat::encode(response)?,
+        })
+    }
+
+    /// For a client: reads the body of a response with a status of 2xx.
+    ///
+    /// # Errors
+    ///
+    /// It does not have the format of the route.
+    fn decode_response(body: Bytes) -> Result<Self::Response, InvalidBody> {
+        Self::ResponseFormat::decode(body)
+    }
+}
+
+/// A request that is ready to be sent, also more than once.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EncodedRequest {
+    /// That of its route.
+    pub method: Method,
+    /// The whole path and the query, with escapes.
+    pub target: String,
+    /// `None`: the route takes no body.
+    pub content_type: Option<&'static str>,
+    /// May be empty.
+    pub body: Bytes,
+}
+
+/// A response that is ready to be sent.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EncodedResponse {
+    /// 200, 202 or 204.
+    pub status: StatusCode,
+    /// `None`: the status is 204.
+    pub content_type: Option<&'static str>,
+    /// May be empty.
+    pub body: Bytes,
+}
+
+/// A request cannot be written.
+#[derive(Debug, thiserror::Error)]
+pub enum UnwritableRequest {
+    /// A query cannot express a field.
+    #[error(transparent)]
+    Parameters(#[from] serde_urlencoded::ser::Error),
+    /// JSON cannot express the body.
+    #[error(transparent)]
+    Body(#[from] InvalidBody),
+}
+
+#[cfg(test)]
+#[path = "openapi_test.rs"]
+mod openapi_test;
+
+#[cfg(test)]
+#[path = "routes_test.rs"]
+mod tests;

@@ -1,0 +1,96 @@
+//! Tests of the table, and of the way of requests and responses through their bytes.
+
+use super::*;
+use crate::body::JsonLines;
+use crate::parameters::{NodeParameter, PageLimit};
+
+fn read<R: AdminRequest>(query: &str) -> Result<R, InvalidParameter> {
+    R::decode(&R::ROUTE.path().split('/').collect::<Vec<_>>(), query)
+}
+
+#[test]
+fn each_route_is_found_and_only_operators_change_anything() {
+    for &route in AdminRoute::ALL {
+        let segments: Vec<_> = route.path().split('/').collect();
+        assert_eq!(AdminRoute::find(&route.method(), &segments), Ok(route));
+        let is_for_operators = route.method() != Method::GET || segments[0] == "kie";
+        assert_eq!(route.right() == AdminRight::Change, is_for_operators, "{route:?}");
+        assert_eq!(route.right() == AdminRight::Member, route == AdminRoute::CheckReady, "{route:?}");
+    }
+    assert_eq!(AdminRoute::find(&Method::GET, &["nodes", ""]), Err(NoAdminRoute::Path));
+    assert_eq!(AdminRoute::find(&Method::POST, &["replicas"]), Err(NoAdminRoute::Method { allow: "GET, PUT".into() }));
+}
+
+#[test]
+fn a_refusal_names_the_parameter() {
+    for (refusal, expected) in [
+        (read::<GetStatus>("node=").err(), "node is not one of the parameters"),
+        (read::<DrainNode>("Node=a").err(), "Node is not one of the parameters of this request: [node, wait]"),
+        (read::<TraceProxy>("name=other").err(), "name is not one"),
+        (read::<DrainNode>("node").err(), "node is empty"),
+        (read::<DeleteReminders>("type=Cat&id=").err(), "id is empty"),
+        (read::<DiscardParked>("pubsub=p&topic=t&group=g&event=").err(), "event is empty"),
+        (read::<DrainNode>("wait=3601").err(), "wait: expected a number from 0 to 3600"),
+        (read::<ListActors>("limit=0").err(), "limit: expected a number from 1 to 1000"),
+        (read::<GetActor>("type=Cat&id=").err(), "missing field `id`"),
+        (read::<ImportActor>("run=").err(), "run: "),
+        (read::<ImportActor>("overwrite=1").err(), "overwrite: "),
+        (read::<RecoverCluster>("accept=yes").err(), "accept: "),
+        (read::<ListActors>("type=%ff").err(), "type=%ff has an invalid escape"),
+        (read::<ListActors>("type=%4").err(), "type=%4 has an invalid escape"),
+        (NodeParameter::try_from(String::new()).err(), "node is empty"),
+    ] {
+        let text = refusal.expect(expected).to_string();
+        assert!(text.starts_with(expected), "{text}");
+    }
+}
+
+#[test]
+fn an_empty_filter_is_none_and_the_last_value_counts() {
+    assert_eq!(read("type=&limit=&&after"), Ok(ListActors::default()));
+    assert_eq!(read::<ListActors>("type=x&type=a+b%2B").unwrap().actor_type.as_deref(), Some("a b+"));
+    assert_eq!(read("prefix=&namespace="), Ok(GetState { prefix: Some(String::new()), ..GetState::default() }));
+    assert_eq!(read("sizes=1"), Ok(ListNodes { sizes: false }));
+    assert_eq!(read("sizes=true"), Ok(ListNodes { sizes: true }));
+}
+
+#[test]
+fn a_node_reads_what_a_client_writes() {
+    let list = ListActors { prefix: Some("a&b=%ü +".into()), limit: PageLimit(7), ..ListActors::default() };
+    assert_eq!(read(list.encode(()).unwrap().target.split_once('?').unwrap().1), Ok(list));
+    let trace = TraceProxy { name: "a/b c".into(), wait: Some(1) };
+    assert_eq!(trace.encode(()).unwrap().target, "/cluster/v1/proxies/a%2Fb%20c/trace?wait=1");
+    assert_eq!(TraceProxy::decode(&["proxies", "a/b c", "trace"], "wait=1"), Ok(trace));
+    let drain = read::<DrainNode>("node=ab").unwrap();
+    assert_eq!(drain.encode(()).unwrap().target, "/cluster/v1/drain?node=ab&wait=300");
+    assert_eq!(GetStatus {}.encode(()).unwrap().target, "/cluster/v1/status");
+}
+
+#[test]
+fn the_status_follows_from_the_response() {
+    for (done, status) in [(true, 200), (false, 202)] {
+        let answer = DepartureAnswer { done, ..DepartureAnswer::default() };
+        assert_eq!(DrainNode::encode_response(answer).unwrap().status, status);
+    }
+    assert_eq!(CheckReady::encode_response(()).unwrap().status, 204);
+}
+
+#[test]
+fn a_renamed_field_is_an_error() {
+    let json = serde_json::to_string(&StatusAnswer::default()).unwrap();
+    assert!(GetStatus::decode_response(json.replace("mayFail", "canFail").into()).is_err());
+    assert!(GetStatus::decode_response(json.into()).is_ok());
+}
+
+#[test]
+fn a_list_of_one_line_is_not_a_single_row() {
+    let sent = |answer| GetState::decode_response(GetState::encode_response(answer).unwrap().body).unwrap();
+    assert!(matches!(sent(StateAnswer::One(Box::default())), StateAnswer::One(_)));
+    let mut lines = JsonLines::default();
+    for count in 0..2 {
+        assert!(
+            matches!(sent(StateAnswer::Lines(lines.clone())), StateAnswer::Lines(got) if got.lines().count() == count)
+        );
+        lines.push(&StateListing::default()).unwrap();
+    }
+}
