@@ -17,7 +17,7 @@ const ABOUT: &str = "Each node answers for the whole cluster. An unknown paramet
     list, send `next` as `after`. Times are in RFC 3339. `x-right` says whose token an operation needs, if the cluster \
     asks for tokens: `change` that of an operator, `read` also that of a reader, `member` also that of an app.";
 
-const ERRORS: [(u16, &str); 11] = [
+const ERRORS: [(u16, &str); 12] = [
     (400, "A parameter or the body is not valid."),
     (401, "The token is missing or wrong."),
     (403, "The caller may not do this."),
@@ -27,7 +27,8 @@ const ERRORS: [(u16, &str); 11] = [
     (410, "The call has run before, and its answer was not kept."),
     (422, "Another call has used this idempotency key."),
     (429, "The caller has sent too many requests."),
-    (500, "The node or the app has failed."),
+    (500, "The node has failed."),
+    (502, "The app has failed, or cannot be reached."),
     (503, "The same request may succeed later."),
 ];
 
@@ -121,7 +122,7 @@ impl ApiDescription {
         for (status, text) in ERRORS {
             let error: RefOr<Response> = match status {
                 408 if !R::BodyFormat::HAS_BODY => continue,
-                410 | 422 if route != AdminRoute::CallActor => continue,
+                410 | 422 | 502 if route != AdminRoute::CallActor => continue,
                 _ if route == AdminRoute::SetEnvironment => {
                     let both = OneOfBuilder::new()
                         .item(self.schema::<ErrorAnswerBody>())

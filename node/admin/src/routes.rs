@@ -44,6 +44,11 @@ macro_rules! routes {
                 match self { $($(Self::$name => AdminRight::$right,)*)* }
             }
 
+            /// Whether its requests have a body.
+            pub const fn has_body(self) -> bool {
+                match self { $($(Self::$name => <$body as BodyFormat>::HAS_BODY,)*)* }
+            }
+
             /// How a node treats its requests.
             pub fn rules(self) -> AdminRules {
                 let usual = AdminRules { audited: self.method() != Method::GET, ..AdminRules::default() };

@@ -1,6 +1,6 @@
 //! What clients, apps and other nodes send to a node, and files that it reads.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::HashSet;
 use std::fmt::Debug;
 use std::future::Future;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,10 @@ use callboard::fuzzing::{
 };
 use callboard_actors::host::activation_journal::ActivationJournal;
 use callboard_actors::protocol::{convert, load, scan};
-use callboard_api::fuzzing::{MAX_PAGE, QueryParameters, bulk, cursor, items, operations, route, transaction};
+use callboard_admin::AdminRequest;
+use callboard_admin::parameters::PageLimit;
+use callboard_admin::requests::ListActors;
+use callboard_api::fuzzing::{QueryParameters, bulk, cursor_of, cursor_parts, items, operations, route, transaction};
 use callboard_app::fuzzing::{StreamRequest, answer};
 use callboard_app::path::{push_method, push_segment, push_verbatim};
 use callboard_base::compute::ComputePool;
@@ -123,16 +126,18 @@ pub fn api_state(data: &[u8]) {
 
 /// A query string. Its limits are valid, and a cursor is the same after it is printed and parsed again.
 pub fn api_admin_query(data: &[u8]) {
-    fn check<const N: usize>(query: &QueryParameters) {
-        let Ok(Some(parts)) = query.after::<N>() else { return };
-        let printed = cursor(&parts.each_ref().map(String::as_str));
-        let again = QueryParameters(BTreeMap::from([("after".to_owned(), printed)]));
-        assert_eq!(again.after::<N>().ok().flatten(), Some(parts));
+    fn check<const N: usize>(after: Option<&str>) {
+        let Ok(Some(parts)) = cursor_parts::<N>(after) else { return };
+        let printed = cursor_of(parts.clone());
+        assert_eq!(cursor_parts::<N>(Some(&printed)).ok().flatten(), Some(parts));
     }
-    let Ok(query) = QueryParameters::parse(&String::from_utf8_lossy(data)) else { return };
-    assert!(query.limit().is_ok_and(|limit| (1..=MAX_PAGE).contains(&limit)) || query.get("limit").is_some());
-    check::<2>(&query);
-    check::<3>(&query);
+    let text = String::from_utf8_lossy(data);
+    if let Ok(request) = ListActors::decode(&[], &text) {
+        assert!((1..=PageLimit::MAX.0).contains(&request.limit.0));
+    }
+    let Ok(query) = QueryParameters::parse(&text) else { return };
+    check::<2>(query.get("after"));
+    check::<3>(query.get("after"));
 }
 
 /// Any bytes on a connection, in any protocol. The connection ends after the client has closed its side.

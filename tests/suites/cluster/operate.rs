@@ -411,7 +411,7 @@ async fn the_only_storage_node_neither_drains_nor_leaves() {
     for wrong in ["wait=x", "wait=-1", "wait=99999"] {
         cluster.node(0).post(&format!("/cluster/v1/drain?{wrong}")).send().await.expect(400);
     }
-    cluster.node(0).get("/cluster/v1/drain").send().await.expect(404);
+    cluster.node(0).get("/cluster/v1/drain").send().await.expect(405);
 }
 
 #[tokio::test]

@@ -228,9 +228,14 @@ async fn requests_exist() {
     for named in requests {
         let answer = named.to(node.http()).send().await;
         let text = answer.text();
-        let is_unknown = ["the cluster API has no such request", "failed getting app id", "not implemented"]
-            .iter()
-            .any(|said| text.contains(said));
+        let is_unknown = [
+            "the cluster API has no such request",
+            "is not one of the parameters",
+            "failed getting app id",
+            "not implemented",
+        ]
+        .iter()
+        .any(|said| text.contains(said));
         assert!(!is_unknown, "{named:?}: {text}");
     }
     assert!(node.wait_end(callboard_tests::wait::TIMEOUT).await.success());

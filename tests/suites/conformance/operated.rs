@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use callboard_admin::{AdminRoute, OPENAPI};
 use callboard_tests::app::{App, Call};
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::wait::{TIMEOUT, busy, eventually};
@@ -29,6 +30,27 @@ async fn an_operator_changes_state_reminders_and_configuration() {
     state_is_changed_behind_no_instance(&node, &app).await;
     reminders_are_listed_fired_and_deleted(&node, &app).await;
     configuration_has_a_history(&node).await;
+}
+
+#[tokio::test]
+async fn the_cluster_api_serves_its_description_and_refuses_what_is_not_in_it() {
+    let app = App::hosting(&["Cat"]).await;
+    app.answers("/actors/Cat/felix/method/bark", 404, "no such method");
+    let node = Setup::new("shop").app(&app).ready().await;
+    assert!(node.get("/cluster/v1/openapi.json").send().await.expect(200).text() == OPENAPI);
+    for route in AdminRoute::ALL {
+        let path = format!("/cluster/v1/{}?colour=", route.path().replace(['{', '}'], ""));
+        let answer = node.request(route.method().as_str(), &path).send().await;
+        answer.expect_error(400, "ERR_BAD_REQUEST", "colour is not one of the parameters");
+    }
+    for way in ["drain", "leave", "remove"] {
+        let answer = node.post(&format!("/cluster/v1/{way}?node=")).send().await;
+        answer.expect_error(400, "ERR_BAD_REQUEST", "node is empty");
+    }
+    assert_eq!(node.post("/cluster/v1/replicas").send().await.expect(405).header("allow"), Some("GET, PUT"));
+    node.get("/cluster/v1/unknown").send().await.expect_error(404, "ERR_NOT_FOUND", "openapi.json");
+    node.post("/cluster/v1/actor/call?type=Dog&id=rex&method=bark").send().await.expect(404);
+    node.post("/cluster/v1/actor/call?type=Cat&id=felix&method=bark").send().await.expect(502);
 }
 
 async fn state_is_changed_behind_no_instance(node: &Node, app: &App) {

@@ -2,6 +2,7 @@
 
 use std::process::Output;
 
+use callboard_admin::AdminRoute;
 use callboard_tests::app::App;
 use callboard_tests::cluster::Cluster;
 use callboard_tests::docs::root;
@@ -104,6 +105,9 @@ const RIGHTS: &[(&str, &str, [bool; 4])] = &[
     ("GET", "/cluster/v1/console?login=true", READERS),
     ("GET", "/cluster/v1/proxies", READERS),
     ("GET", "/cluster/v1/proxies/name/trace", READERS),
+    ("GET", "/cluster/v1/openapi.json", READERS),
+    ("GET", "/cluster/v1/unknown", READERS),
+    ("POST", "/cluster/v1/unknown", OPERATORS),
     ("GET", "/cluster/v1/status", READERS),
     ("GET", "/cluster/v1/nodes", READERS),
     ("GET", "/cluster/v1/partitions", READERS),
@@ -189,16 +193,11 @@ fn every_route_has_a_row_in_the_table_of_rights() {
             assert!(has_row, "{name}::{variant} has no row");
         }
     }
-    let admin = source("http/admin.rs");
-    let arms: Vec<_> = admin.lines().filter_map(|line| line.trim().strip_prefix("(&Method::")).collect();
-    assert!(arms.len() > 15, "only {} routes of the cluster API are found", arms.len());
-    for arm in arms {
-        let (method, names) = arm.split_once("])").and_then(|(arm, _)| arm.split_once(", [")).expect("an arm");
-        let path = format!("/cluster/v1/{}", names.replace('"', "").replace(", ", "/"));
-        assert!(
-            RIGHTS.iter().any(|row| (row.0, without_query(row.1)) == (method, &*path)),
-            "{method} {path} has no row"
-        );
+    for route in AdminRoute::ALL {
+        let method = route.method();
+        let path = format!("/cluster/v1/{}", route.path().replace(['{', '}'], ""));
+        let has_row = RIGHTS.iter().any(|row| row.0 == method.as_str() && without_query(row.1) == path);
+        assert!(has_row, "{method} {path} has no row");
     }
 }
 

@@ -12,12 +12,13 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use callboard_admin::cluster::{ConsoleEntry, ConsoleRole};
+use callboard_admin::requests::GetConsole;
 use callboard_base::clock;
 use callboard_cluster::operators::OperatorRole;
 use callboard_config::PortPurpose;
 use callboard_console::{BackendAnswer, ConsoleBackend};
 use callboard_http::body::Body;
-use callboard_http::error::{json as json_answer, text};
+use callboard_http::error::{ApiError, text};
 use callboard_invoke::target;
 use callboard_machine::meta::OperatorSecret;
 use callboard_network::mtls::authority::derived;
@@ -28,7 +29,6 @@ use http::{HeaderValue, Method, Request, Response, StatusCode};
 use parking_lot::Mutex;
 
 use super::HttpApiInner;
-use super::query::QueryParameters;
 use crate::context::NodeContext;
 use crate::rights::{credentials, same};
 
@@ -128,9 +128,13 @@ impl LoginTickets {
 }
 
 /// Answers `GET console`. `role`: that of the caller's token.
-pub fn entry(node: &NodeContext, query: &QueryParameters, role: Option<OperatorRole>) -> Response<Body> {
+pub async fn entry(
+    node: &NodeContext,
+    request: GetConsole,
+    role: Option<OperatorRole>,
+) -> Result<ConsoleEntry, ApiError> {
     let secret = *node.cluster.operator_tokens.watch().borrow();
-    let wanted = role.zip(secret).filter(|_| node.ports.console.is_some() && query.get("login") == Some("true"));
+    let wanted = role.zip(secret).filter(|_| node.ports.console.is_some() && request.login);
     let entry = ConsoleEntry {
         port: node.ports.console,
         local_only: !node.config.is_reachable(PortPurpose::Console),
@@ -142,7 +146,7 @@ pub fn entry(node: &NodeContext, query: &QueryParameters, role: Option<OperatorR
         }),
         ticket: wanted.map(|(role, secret)| node.login_tickets.issue(role, secret, clock::wall().as_secs())),
     };
-    json_answer(serde_json::to_string(&entry).unwrap_or_default())
+    Ok(entry)
 }
 
 /// Sends a browser that asks the API's port for `/`, and names no app, to the console on `port`.

@@ -34,8 +34,8 @@ use http::{HeaderMap, Method, Request, Response, StatusCode, Uri};
 use hyper::body::Incoming;
 
 use super::cors::{CorsPolicy, CorsVerdict};
-use super::route::{self, ActorRoute, ApiRoute, LockRoute, RouteError};
-use super::{admin, console, pipeline, spans};
+use super::route::{self, ActorRoute, AdminPath, ApiRoute, LockRoute, RouteError};
+use super::{console, pipeline, spans};
 use crate::admission::{ApiLog, RequestAdmission, overloaded};
 use crate::rights::{AccessDenied, RouteRight, claimed_user};
 
@@ -95,7 +95,7 @@ impl ApiMiddleware {
         let routed = self.offered(routed);
         // An import may contain values that were stored under a larger limit. An upload may be a whole bundle.
         let is_admin = matches!(routed, Ok(ApiRoute::Admin(_) | ApiRoute::Ingress(_)));
-        let max_body = if is_admin { self.max_body.max(admin::MAX_BODY) } else { self.max_body };
+        let max_body = if is_admin { self.max_body.max(callboard_admin::MAX_BODY) } else { self.max_body };
         let (body, memory) = Body::received(incoming, head.version, max_body);
         let (method, uri, asked) = (head.method.clone(), head.uri.clone(), body.known_length().unwrap_or(0));
         let label = label(&routed);
@@ -173,10 +173,13 @@ impl ApiMiddleware {
         let user = (right == RouteRight::Change).then(|| claimed_user(request.headers())).flatten();
         let role = self.admission.tokens.authorize(right, request.headers_mut());
         let role = role.map_err(|denied| Box::new(refusal(right, denied)))?;
-        let is_page = || matches!(routed, Ok(ApiRoute::Admin(path)) if path.is_backup_page());
-        if right == RouteRight::Change && request.method() != Method::GET && !is_page() {
-            let (token, asked) =
-                (role.map_or("none", OperatorRole::name), format!("{} {}", request.method(), request.uri()));
+        let is_audited = match routed {
+            Ok(ApiRoute::Admin(AdminPath { route: Ok(route), .. })) => route.rules().audited,
+            Ok(_) | Err(_) => right == RouteRight::Change && request.method() != Method::GET,
+        };
+        if is_audited {
+            let token = role.map_or("none", OperatorRole::name);
+            let asked = format!("{} {}", request.method(), request.uri());
             tracing::info!(target: "audit", token, user, %client, request = asked, "an operator asks for a change");
         }
         if let Some(role) = role {

@@ -29,6 +29,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use body::Body;
+use callboard_admin::AdminRoute;
 use callboard_console::ConsoleBackend;
 use callboard_http::server::{RequestHandler, ServedAnswer};
 use callboard_http::sites::SiteRules;
@@ -136,8 +137,8 @@ impl RequestHandler for PublicApi {
             Ok(ApiRoute::Metadata) => inner.metadata(),
             Ok(ApiRoute::Healthz) => inner.healthz(request.uri().query()),
             Ok(ApiRoute::HealthzOutbound) => health::outbound(inner.phase()),
-            Ok(ApiRoute::Admin(path)) if path.is_ready(request.method()) => {
-                Box::pin(self.readiness.answer(&inner.node)).await
+            Ok(ApiRoute::Admin(path)) if path.route == Ok(AdminRoute::CheckReady) => {
+                Box::pin(self.readiness.answer(&inner.node, request.uri().query().unwrap_or_default())).await
             }
             Ok(
                 ApiRoute::Actor(_)

@@ -13,6 +13,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use callboard_admin::{AdminRight, AdminRoute, BASE_PATH, NoAdminRoute};
 use callboard_http::escaping::{UnescapeError, clean, path_unescape, query_unescape};
 use callboard_ingress_server::management::{ManagedSubject, subject_of};
 use http::Method;
@@ -64,10 +65,13 @@ impl ApiRoute {
     /// Who may use the route with this method.
     pub fn right(&self, method: &Method) -> RouteRight {
         match self {
-            // A reader's token does not open the registry.
-            Self::Admin(path) if path.0.first().is_some_and(|first| first == "kie") => RouteRight::Change,
             Self::Healthz | Self::HealthzOutbound => RouteRight::Anyone,
-            Self::Admin(path) if path.is_ready(method) => RouteRight::Member,
+            Self::Admin(AdminPath { route: Ok(route), .. }) => match route.right() {
+                AdminRight::Member => RouteRight::Member,
+                AdminRight::Read => RouteRight::Read,
+                AdminRight::Change => RouteRight::Change,
+            },
+            // An unknown route of the cluster API needs a right, too.
             Self::Admin(_) | Self::Ingress(ManagedSubject::Bundles) if method == Method::GET => RouteRight::Read,
             Self::Admin(_) | Self::Ingress(_) => RouteRight::Change,
             Self::Actor(_)
@@ -222,25 +226,12 @@ pub struct PublishRoute {
     pub is_bulk: bool,
 }
 
-/// The decoded segments after `/cluster/v1/`.
+/// A path of the cluster API.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct AdminPath(pub Vec<String>);
-
-impl AdminPath {
-    /// Whether this is the probe of load balancers.
-    pub fn is_ready(&self, method: &Method) -> bool {
-        method == Method::GET && self.0 == ["ready"]
-    }
-
-    /// Whether this reads a page for a backup. The audit log has the cuts of a backup, and not its many pages.
-    pub fn is_backup_page(&self) -> bool {
-        self.0 == ["backup", "rows"] || self.0 == ["backup", "changes"]
-    }
-
-    /// The segments, to be matched as a slice of strings.
-    pub fn segments(&self) -> Vec<&str> {
-        self.0.iter().map(String::as_str).collect()
-    }
+pub struct AdminPath {
+    pub route: Result<AdminRoute, NoAdminRoute>,
+    /// The decoded segments after [`BASE_PATH`].
+    pub segments: Vec<String>,
 }
 
 /// A parameter of the path has an invalid escape.
@@ -287,9 +278,11 @@ pub fn route(method: &Method, path: &str) -> Result<ApiRoute, RouteError> {
 }
 
 fn matched(method: &Method, path: &str) -> Result<Option<ApiRoute>, RouteError> {
-    if let Some(rest) = path.strip_prefix("/cluster/v1/") {
+    if let Some(rest) = path.strip_prefix(BASE_PATH) {
         let segments = rest.split('/').map(|segment| unescape("path", segment).map(Cow::into_owned));
-        return Ok(Some(ApiRoute::Admin(AdminPath(segments.collect::<Result<_, _>>()?))));
+        let segments: Vec<String> = segments.collect::<Result<_, _>>()?;
+        let route = AdminRoute::find(method, &segments.iter().map(String::as_str).collect::<Vec<_>>());
+        return Ok(Some(ApiRoute::Admin(AdminPath { route, segments })));
     }
     if is_of_registry(path) {
         return Ok(Some(ApiRoute::Registry));

@@ -6,6 +6,11 @@ fn actor(actor_type: &str, actor_id: &str) -> ActorPath {
     ActorPath { actor_type: actor_type.into(), actor_id: actor_id.into() }
 }
 
+fn unknown_admin(segments: &[&str]) -> ApiRoute {
+    let segments = segments.iter().copied().map(str::to_owned).collect();
+    ApiRoute::Admin(AdminPath { route: Err(NoAdminRoute::Path), segments })
+}
+
 fn routed(verb: &str, path: &str) -> ApiRoute {
     route(&verb.parse().unwrap(), path).unwrap()
 }
@@ -181,7 +186,7 @@ fn a_trailing_slash_is_dropped_only_if_the_path_matches_no_route() {
         ApiRoute::Actor(ActorRoute::SaveState { actor: actor("t", "i") })
     );
     assert_eq!(routed("GET", "/v1.0/actors/t/i/state/"), ApiRoute::Invoke);
-    assert_eq!(routed("GET", "/cluster/v1/nodes/"), ApiRoute::Admin(AdminPath(vec!["nodes".into(), String::new()])));
+    assert_eq!(routed("GET", "/cluster/v1/nodes/"), unknown_admin(&["nodes", ""]));
 }
 
 #[test]
@@ -257,10 +262,7 @@ fn the_http_port_has_the_apis_of_the_registry_without_its_pages_about_itself() {
 
 #[test]
 fn everything_below_cluster_belongs_to_the_cluster_api() {
-    assert_eq!(
-        routed("BREW", "/cluster/v1/actors/a%7C%7Cb/x"),
-        ApiRoute::Admin(AdminPath(vec!["actors".into(), "a||b".into(), "x".into()]))
-    );
+    assert_eq!(routed("BREW", "/cluster/v1/actors/a%7C%7Cb/x"), unknown_admin(&["actors", "a||b", "x"]));
     assert_eq!(routed("GET", "/cluster/v2/actors"), ApiRoute::Invoke);
 }
 

@@ -56,6 +56,12 @@ impl ManagementError {
     }
 }
 
+impl From<ManagementError> for Response<Body> {
+    fn from(error: ManagementError) -> Self {
+        error.into_response()
+    }
+}
+
 /// A request, with the segments of its path.
 pub(crate) struct ManagementCall<'a> {
     pub verb: &'a Method,

@@ -1,4 +1,4 @@
-//! What runs at this moment: the routes of [`callboard_admin::calls`].
+//! What runs at this moment: turns, waiting calls and active actors.
 //!
 //! The answers never have the span or the reentrancy id of a turn. With them, a reader could send calls that seem to
 //! come from that turn.
@@ -11,21 +11,21 @@ use callboard_admin::calls::{
     ActivationPage, ActiveActor, CallCycle, CallSummary, CycleCertainty, LiveActor, LiveTimer, RunningCalls,
     RunningTurn,
 };
+use callboard_admin::requests::{GetActivation, ListActivations, ListCalls};
 use callboard_engine::actor::deadlock::{LiveCall, LiveCallId, WaitCycle};
-use callboard_http::body::Body;
-use callboard_http::error::{ApiError, json};
+use callboard_http::error::ApiError;
 use callboard_types::NodeId;
-use http::Response;
-use serde::Serialize;
 
+use super::pages::{cursor, cursor_parts, invalid_cursor};
 use crate::context::NodeContext;
-use crate::http::query::{QueryParameters, cursor};
 
 /// How many waiting calls are listed with a turn.
 const WAITERS: usize = 10;
 
-pub async fn running(node: &NodeContext, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
-    let (limit, namespace, actor_type) = (query.limit()?, query.given("namespace"), query.given("type"));
+pub async fn running(node: &NodeContext, request: ListCalls) -> Result<RunningCalls, ApiError> {
+    let limit = request.limit.0;
+    let namespace = request.namespace.as_deref();
+    let actor_type = request.actor_type.as_deref();
     let survey = CallSurvey::take(&node.cluster.questions, Duration::ZERO).await;
     let (calls, in_cycles) = (&survey.calls, cycle_members(&survey));
     let is_wanted = |call: &LiveCall| {
@@ -52,25 +52,29 @@ pub async fn running(node: &NodeContext, query: &QueryParameters) -> Result<Resp
         calls: cycle.members.iter().take(limit).map(|at| summary(&calls[*at], &in_cycles)).collect(),
         age_ms: millis(cycle.age),
     });
-    Ok(answer(&RunningCalls {
+    Ok(RunningCalls {
         turns: turns.collect(),
         cycles: cycles.collect(),
         running: survey.running,
         waiting: survey.waiting,
         silent: names(node, &survey.silent),
-    }))
+    })
 }
 
-pub async fn activations(node: &NodeContext, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
-    let limit = query.limit()?;
-    let from = match query.after::<2>()? {
+pub async fn activations(node: &NodeContext, request: ListActivations) -> Result<ActivationPage, ApiError> {
+    let limit = request.limit.0;
+    let from = match cursor_parts::<2>(request.after.as_deref())? {
         Some([partition, slot]) => partition.parse::<u32>().ok().zip(slot.parse::<usize>().ok()),
         None => Some((0, 0)),
     };
-    let from = from.ok_or_else(|| ApiError::bad_request("after is not a cursor of this list"))?;
-    let [namespace, actor_type] = ["namespace", "type"].map(|name| query.given(name).map(str::to_owned));
-    let prefix = query.get("prefix").unwrap_or_default().to_owned();
-    let question = ActivationsQuestion { namespace, actor_type, prefix, from, limit };
+    let from = from.ok_or_else(invalid_cursor)?;
+    let question = ActivationsQuestion {
+        namespace: request.namespace,
+        actor_type: request.actor_type,
+        prefix: request.prefix.unwrap_or_default(),
+        from,
+        limit,
+    };
     let gathered = node.cluster.questions.ask_all(&question).await;
     // The page ends where the first node has stopped. That node may have more actors behind that position.
     let stopped_at = gathered.answers.values().filter_map(|answer| answer.stopped_at).min();
@@ -84,16 +88,14 @@ pub async fn activations(node: &NodeContext, query: &QueryParameters) -> Result<
     let mut actors: Vec<_> = page.map(|(_, (owner, actor))| active_actor(node, owner, actor)).collect();
     actors.sort_by_key(|actor| std::cmp::Reverse(actor.method.is_some().then_some(actor.last_turn_ms)));
     let next = end.map(|(partition, slot)| cursor(&[partition.to_string().as_str(), slot.to_string().as_str()]));
-    Ok(answer(&ActivationPage { actors, next, active, silent: names(node, &gathered.silent) }))
+    Ok(ActivationPage { actors, next, active, silent: names(node, &gathered.silent) })
 }
 
-pub async fn activation(node: &NodeContext, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
-    let (Some(actor_type), Some(id)) = (query.given("type"), query.given("id")) else {
-        return Err(ApiError::bad_request("type or id is missing"));
-    };
-    let namespace = query.given("namespace").unwrap_or(node.actors.namespace());
+pub async fn activation(node: &NodeContext, request: GetActivation) -> Result<LiveActor, ApiError> {
+    let GetActivation { namespace, actor_type, id } = request;
+    let namespace = namespace.unwrap_or_else(|| node.actors.namespace().to_owned());
     let questions = &node.cluster.questions;
-    let gathered = questions.ask_all(&LiveActorQuestion([namespace, actor_type, id].map(str::to_owned))).await;
+    let gathered = questions.ask_all(&LiveActorQuestion([namespace, actor_type, id])).await;
     let has_calls = gathered.answers.values().any(|answer| !answer.calls.is_empty());
     let survey = if has_calls { CallSurvey::take(questions, Duration::ZERO).await } else { CallSurvey::default() };
     let in_cycles = cycle_members(&survey);
@@ -112,7 +114,7 @@ pub async fn activation(node: &NodeContext, query: &QueryParameters) -> Result<R
         }
     }
     actor.timers.sort_by(|one, other| one.name.cmp(&other.name));
-    Ok(answer(&actor))
+    Ok(actor)
 }
 
 /// The calls that are part of a cycle. A certain cycle counts more than a suspected one.
@@ -157,8 +159,4 @@ fn names(node: &NodeContext, ids: &BTreeSet<NodeId>) -> Vec<String> {
 
 fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
-}
-
-fn answer(value: &impl Serialize) -> Response<Body> {
-    json(serde_json::to_string(value).unwrap_or_default())
 }

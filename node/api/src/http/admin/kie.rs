@@ -1,64 +1,71 @@
-//! The configuration values of kie, for operators. The routes are listed in [`callboard_admin::data`].
+//! The configuration values of kie, for operators.
 //!
 //! The list comes from this node's rows. Everything else is a request of the node to kie's own API, so its checks,
 //! revisions and long polls apply.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use callboard_admin::data::{SettingHistory, SettingLine, SettingPage, SettingVersion};
+use callboard_admin::requests::{DeleteKieValue, GetKieHistory, ListKieValues, SetKieValue};
 use callboard_base::clock;
-use callboard_http::body::Body;
-use callboard_http::error::{ApiCode, ApiError, no_content};
+use callboard_http::error::{ApiCode, ApiError};
 use callboard_registry_core::kie::overview::{KieListing, KieOverview, value_id};
 use callboard_registry_core::{RegistryRequest, Tenant, Verb};
 use callboard_types::Timestamp;
-use http::{Request, Response, StatusCode};
+use http::StatusCode;
 use serde_json::{Value, json};
 
-use super::settings::text_of;
-use super::stored::{answer, required};
-use super::{QueryParameters, cursor, rfc3339};
+use super::errors::try_later;
+use super::pages::{cursor_of, cursor_parts};
+use super::texts::rfc3339;
 use crate::context::NodeContext;
 
 /// How many values of one key a page has. Their long texts are read from a replica.
 const WHOLE_VALUES: usize = 30;
 
 /// The value that a request names.
-struct NamedKieValue<'a> {
+struct NamedKieValue {
     tenant: Tenant,
-    key: &'a str,
+    key: String,
     labels: BTreeMap<String, String>,
     id: String,
 }
 
-impl<'a> NamedKieValue<'a> {
-    fn of(query: &'a QueryParameters) -> Result<Self, ApiError> {
-        let name = |part: &str| query.given(part).unwrap_or("default").to_owned();
-        let (tenant, key) = (Tenant { domain: name("domain"), project: name("project") }, required(query, "key")?);
+impl NamedKieValue {
+    fn new(
+        domain: Option<String>,
+        project: Option<String>,
+        key: String,
+        pairs: Option<String>,
+    ) -> Result<Self, ApiError> {
+        let name = |given: Option<String>| given.unwrap_or_else(|| "default".to_owned());
+        let tenant = Tenant { domain: name(domain), project: name(project) };
         // The domain travels in a header.
         if tenant.domain.contains(char::is_control) {
             return Err(ApiError::bad_request("domain must not have control characters"));
         }
         let mut labels = BTreeMap::new();
-        for label in query.get("labels").unwrap_or_default().split(',').filter(|label| !label.is_empty()) {
+        for label in pairs.unwrap_or_default().split(',').filter(|label| !label.is_empty()) {
             let pair = label.split_once('=');
             let (name, value) = pair.ok_or_else(|| ApiError::bad_request("labels is name=value,name=value"))?;
             labels.insert(name.trim().to_owned(), value.trim().to_owned());
         }
-        Ok(Self { id: value_id(&tenant, key, &labels), tenant, key, labels })
+        Ok(Self { id: value_id(&tenant, &key, &labels), tenant, key, labels })
     }
 }
 
-pub async fn items(node: &NodeContext, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
-    let (key, limit) = (query.given("key"), query.limit()?);
-    let limit = if key.is_some() { limit.min(WHOLE_VALUES) } else { limit };
-    let (domain, project) = (query.given("domain"), query.given("project"));
-    let listing = KieListing { domain, project, key, after: query.after()?, limit };
-    let page = node.registry.read_rows(|rows| listing.page(rows)).await.ok_or_else(|| {
-        ApiError::new(ApiCode::Unavailable, "this node has not received the registry's rows yet")
-            .retry_after(Duration::from_secs(1))
-    })?;
+pub async fn items(node: &NodeContext, request: ListKieValues) -> Result<SettingPage, ApiError> {
+    let key = request.key.as_deref();
+    let limit = if key.is_some() { request.limit.0.min(WHOLE_VALUES) } else { request.limit.0 };
+    let listing = KieListing {
+        domain: request.domain.as_deref(),
+        project: request.project.as_deref(),
+        key,
+        after: cursor_parts(request.after.as_deref())?,
+        limit,
+    };
+    let page = node.registry.read_rows(|rows| listing.page(rows)).await;
+    let page = page.ok_or_else(|| try_later("this node has not received the registry's rows yet"))?;
     let (values, next) = page.map_err(|_| ApiError::new(ApiCode::Error, "a stored value of kie cannot be read"))?;
     let mut items = Vec::new();
     for mut value in values {
@@ -68,11 +75,12 @@ pub async fn items(node: &NodeContext, query: &QueryParameters) -> Result<Respon
         }
         items.push(line(value));
     }
-    Ok(answer(&SettingPage { items, next: next.map(|place| cursor(&place.each_ref().map(String::as_str))) }))
+    Ok(SettingPage { items, next: next.map(cursor_of) })
 }
 
-pub async fn history(node: &NodeContext, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
-    let NamedKieValue { tenant, id, .. } = NamedKieValue::of(query)?;
+pub async fn history(node: &NodeContext, request: GetKieHistory) -> Result<SettingHistory, ApiError> {
+    let NamedKieValue { tenant, id, .. } =
+        NamedKieValue::new(request.domain, request.project, request.key, request.labels)?;
     // For a value that does not exist, kie's history answers 500.
     ask(node, &tenant, Verb::Get, &["kv", id.as_str()], Value::Null).await?;
     let history = ask(node, &tenant, Verb::Get, &["revision", id.as_str()], Value::Null).await?;
@@ -81,16 +89,12 @@ pub async fn history(node: &NodeContext, query: &QueryParameters) -> Result<Resp
         at: past["update_time"].as_i64().map(|seconds| rfc3339(Timestamp::from_secs(seconds))),
     };
     let versions = history["data"].as_array().into_iter().flatten().map(version).collect();
-    Ok(answer(&SettingHistory { versions }))
+    Ok(SettingHistory { versions })
 }
 
-pub async fn set(
-    node: &NodeContext,
-    query: &QueryParameters,
-    request: Request<Body>,
-) -> Result<Response<Body>, ApiError> {
-    let NamedKieValue { tenant, key, labels, id } = NamedKieValue::of(query)?;
-    let text = text_of(request).await?;
+pub async fn set(node: &NodeContext, request: SetKieValue, text: String) -> Result<(), ApiError> {
+    let NamedKieValue { tenant, key, labels, id } =
+        NamedKieValue::new(request.domain, request.project, request.key, request.labels)?;
     if text.is_empty() {
         return Err(ApiError::bad_request("kie ignores an empty text: delete the value instead"));
     }
@@ -99,12 +103,13 @@ pub async fn set(
         let created = json!({ "key": key, "labels": labels, "value": text, "status": "enabled" });
         written = ask(node, &tenant, Verb::Post, &["kv"], created).await;
     }
-    written.map(|_value| no_content())
+    written.map(drop)
 }
 
-pub async fn delete(node: &NodeContext, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
-    let NamedKieValue { tenant, id, .. } = NamedKieValue::of(query)?;
-    ask(node, &tenant, Verb::Delete, &["kv", id.as_str()], Value::Null).await.map(|_nothing| no_content())
+pub async fn delete(node: &NodeContext, request: DeleteKieValue) -> Result<(), ApiError> {
+    let NamedKieValue { tenant, id, .. } =
+        NamedKieValue::new(request.domain, request.project, request.key, request.labels)?;
+    ask(node, &tenant, Verb::Delete, &["kv", id.as_str()], Value::Null).await.map(drop)
 }
 
 /// Sends a request to an endpoint below `/v1/{project}/kie`, and returns the JSON of its answer.

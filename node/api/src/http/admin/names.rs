@@ -1,46 +1,42 @@
 //! The owners of actor types, consumer groups and services, for operators.
-//!
-//! | request | answer |
-//! |---|---|
-//! | `GET names?namespace=&limit=&after=` | `names`, `next`, and `enforced`: whether the cluster has `--name-owners` |
-//! | `POST names/share?namespace=&kind=&name=&app=` | the name with its owners; the app is one of them |
-//! | `POST names/move?namespace=&kind=&name=&app=` | the same; the app is the only one |
-//! | `POST names/free?namespace=&kind=&name=` | the name with the owners that it had |
-//!
-//! Each name is an [`OwnedNameLine`](names::OwnedNameLine). A change without `namespace` is for that of this node.
 
+use callboard_admin::cluster::{NameOwnership, NamesAnswer};
+use callboard_admin::requests::{FreeName, ListNames, MoveName, ShareName};
 use callboard_base::clock;
-use callboard_http::body::Body;
-use callboard_http::error::{ApiCode, ApiError, json as json_answer};
+use callboard_http::error::{ApiCode, ApiError};
 use callboard_pubsub_server::broker::TopicFilter;
 use callboard_registry_core::RegistryRequest;
-use callboard_registry_core::names::{self, OwnedKind, OwnedName, OwnerChange, OwnerEdit};
-use http::{Response, StatusCode};
-use serde_json::json;
+use callboard_registry_core::names::{self, OwnedKind, OwnedName, OwnedNameLine, OwnerChange, OwnerEdit, OwnerReason};
+use http::StatusCode;
 
+use super::errors::{try_later, unavailable};
+use super::pages::{cursor, cursor_parts};
 use super::registry::read_rows;
-use super::stored::{answer, required};
-use super::{QueryParameters, cursor, unavailable};
 use crate::context::NodeContext;
 
-pub async fn list(node: &NodeContext, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
-    let limit = query.limit()?;
-    let after = query.after()?;
-    let lines = read_rows(node, |rows| names::list(rows, query.given("namespace"), after, limit)).await?;
+pub async fn list(node: &NodeContext, request: ListNames) -> Result<NamesAnswer, ApiError> {
+    let limit = request.limit.0;
+    let after = cursor_parts(request.after.as_deref())?;
+    let lines = read_rows(node, |rows| names::list(rows, request.namespace.as_deref(), after, limit)).await?;
     let last = lines.last().filter(|_| lines.len() == limit);
     let next = last.map(|line| cursor(&[&line.namespace, &line.kind, &line.name]));
-    Ok(answer(&json!({ "names": lines, "next": next, "enforced": node.registry.names().is_on() })))
+    Ok(NamesAnswer { names: lines.into_iter().map(ownership).collect(), next, enforced: node.registry.names().is_on() })
 }
 
-pub async fn change(node: &NodeContext, query: &QueryParameters, edit: OwnerEdit) -> Result<Response<Body>, ApiError> {
-    let (namespace, name) = name_of(node, query)?;
-    let change = OwnerChange { namespace, name, app_id: required(query, "app")?.to_owned(), edit };
+pub async fn share(node: &NodeContext, request: ShareName) -> Result<NameOwnership, ApiError> {
+    let (namespace, name) = name_of(node, request.namespace, &request.kind, &request.name)?;
+    let change = OwnerChange { namespace, name, app_id: request.app, edit: OwnerEdit::Share };
     commit(node, change.request(clock::wall().as_secs())).await
 }
 
-pub async fn free(node: &NodeContext, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
-    query.refuse_others(&["namespace", "kind", "name"])?;
-    let (namespace, name) = name_of(node, query)?;
+pub async fn transfer(node: &NodeContext, request: MoveName) -> Result<NameOwnership, ApiError> {
+    let (namespace, name) = name_of(node, request.namespace, &request.kind, &request.name)?;
+    let change = OwnerChange { namespace, name, app_id: request.app, edit: OwnerEdit::Move };
+    commit(node, change.request(clock::wall().as_secs())).await
+}
+
+pub async fn free(node: &NodeContext, request: FreeName) -> Result<NameOwnership, ApiError> {
+    let (namespace, name) = name_of(node, request.namespace, &request.kind, &request.name)?;
     // The next user of a group would get the events that wait for it.
     if name.kind == OwnedKind::ConsumerGroup {
         let filter = TopicFilter { namespace: Some(namespace.clone()), pubsub: None, topic: None };
@@ -54,18 +50,33 @@ pub async fn free(node: &NodeContext, query: &QueryParameters) -> Result<Respons
 }
 
 /// The namespace and the name in a request.
-fn name_of(node: &NodeContext, query: &QueryParameters) -> Result<(String, OwnedName), ApiError> {
-    let kind = OwnedKind::of_word(required(query, "kind")?);
+fn name_of(
+    node: &NodeContext,
+    namespace: Option<String>,
+    kind: &str,
+    name: &str,
+) -> Result<(String, OwnedName), ApiError> {
+    let kind = OwnedKind::of_word(kind);
     let kind = kind.ok_or_else(|| ApiError::bad_request("kind is actor-type, consumer-group or service"))?;
-    let namespace = query.given("namespace").unwrap_or(&node.config.namespace);
-    Ok((namespace.to_owned(), node.registry.names().name(namespace, kind, required(query, "name")?)))
+    let namespace = namespace.as_deref().unwrap_or(&node.config.namespace);
+    Ok((namespace.to_owned(), node.registry.names().name(namespace, kind, name)))
 }
 
-async fn commit(node: &NodeContext, request: RegistryRequest) -> Result<Response<Body>, ApiError> {
+fn ownership(OwnedNameLine { namespace, kind, name, apps, reason }: OwnedNameLine) -> NameOwnership {
+    let reason = match reason {
+        OwnerReason::Operator => "operator",
+        OwnerReason::AppId => "app-id",
+        OwnerReason::Component => "component",
+        OwnerReason::FirstUse => "first-use",
+    };
+    NameOwnership { namespace, kind, name, apps: apps.into_iter().collect(), reason: reason.to_owned() }
+}
+
+async fn commit(node: &NodeContext, request: RegistryRequest) -> Result<NameOwnership, ApiError> {
     let answered = node.registry.answer(request).await;
     let text = String::from_utf8_lossy(&answered.body).into_owned();
     match answered.status {
-        StatusCode::OK => Ok(json_answer(text)),
+        StatusCode::OK => serde_json::from_str(&text).map(ownership).map_err(try_later),
         StatusCode::BAD_REQUEST => Err(ApiError::bad_request(text)),
         StatusCode::NOT_FOUND => Err(ApiError::new(ApiCode::NotFound, text)),
         StatusCode::CONFLICT => Err(ApiError::new(ApiCode::Conflict, text)),

@@ -1,52 +1,71 @@
 //! Lists of the service registry, for all tenants. The node reads them from its own copy of the rows.
-//!
-//! | request | answer |
-//! |---|---|
-//! | `GET services?domain=&project=&service=&limit=&after=` | services, with the number of instances and of those up |
-//! | `GET instances?…` | instances |
-//! | `GET schemas?…` | contracts without their texts |
-//! | `GET methods?…` | the methods that the catalogue derives from one page of contracts |
-//! | `PUT registry/root-password` with `{"password":…}` | 204: the account `root` has this password |
-//!
-//! `service` is the name or the id of a service.
 
-use std::sync::Arc;
-use std::time::Duration;
-
-use callboard_admin::cluster::{CatalogueMethodRow, MethodsAnswer};
-use callboard_http::body::Body;
-use callboard_http::error::{ApiCode, ApiError, json as json_answer, no_content};
+use callboard_admin::cluster::{
+    CatalogueMethodRow, InstancesAnswer, MethodsAnswer, NewRootPassword, RegisteredService, SchemasAnswer,
+    ServiceInstanceRow, ServiceLabel, ServiceSchemaRow, ServicesAnswer,
+};
+use callboard_admin::requests::{ListInstances, ListMethods, ListSchemas, ListServices, SetRootPassword};
+use callboard_http::error::{ApiCode, ApiError};
 use callboard_registry_core::answer::Failure;
 use callboard_registry_core::draft::LargeRow;
-use callboard_registry_core::listing::{ListingPage, RegistryListing, SchemaOverview};
+use callboard_registry_core::listing::{ListingPage, RegistryListing, SchemaOverview, ServiceIdentity};
 use callboard_registry_core::store::RowStore;
 use callboard_registry_server::RootPasswordError;
-use http::{Request, Response};
-use serde::Serialize;
-use serde_json::{Value, json};
 
-use super::{QueryParameters, cursor};
+use super::errors::try_later;
+use super::pages::{cursor_of, cursor_parts};
 use crate::context::NodeContext;
 
-const MAX_PASSWORD_BODY: u64 = 4 << 10;
 /// A page of methods ends with the contract at which it has read this many bytes.
 const METHOD_BYTES: usize = 1 << 20;
 
-pub async fn services(node: &Arc<NodeContext>, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
-    list(node, query, "services", RegistryListing::services).await
+pub async fn services(node: &NodeContext, request: ListServices) -> Result<ServicesAnswer, ApiError> {
+    let ListServices { domain, project, service, limit, after } = request;
+    let listing = RegistryListing { domain, project, service, after: cursor_parts(after.as_deref())?, limit: limit.0 };
+    let ListingPage { rows, next } = read_rows(node, |rows| listing.services(rows)).await?;
+    let rows = rows.into_iter().map(|row| RegisteredService {
+        service: label(row.service),
+        instances: row.instances,
+        up: row.up,
+        registered_by: row.registered_by,
+        catalogue_app_id: row.catalogue_app_id,
+    });
+    Ok(ServicesAnswer { services: rows.collect(), next: next.map(cursor_of) })
 }
 
-pub async fn instances(node: &Arc<NodeContext>, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
-    list(node, query, "instances", RegistryListing::instances).await
+pub async fn instances(node: &NodeContext, request: ListInstances) -> Result<InstancesAnswer, ApiError> {
+    let ListInstances { domain, project, service, limit, after } = request;
+    let listing = RegistryListing { domain, project, service, after: cursor_parts(after.as_deref())?, limit: limit.0 };
+    let ListingPage { rows, next } = read_rows(node, |rows| listing.instances(rows)).await?;
+    let rows = rows.into_iter().map(|row| ServiceInstanceRow {
+        service: label(row.service),
+        instance_id: row.instance_id,
+        host: row.host,
+        status: row.status,
+        endpoints: row.endpoints,
+    });
+    Ok(InstancesAnswer { instances: rows.collect(), next: next.map(cursor_of) })
 }
 
-pub async fn schemas(node: &Arc<NodeContext>, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
-    list(node, query, "schemas", RegistryListing::schemas).await
+pub async fn schemas(node: &NodeContext, request: ListSchemas) -> Result<SchemasAnswer, ApiError> {
+    let ListSchemas { domain, project, service, limit, after } = request;
+    let listing = RegistryListing { domain, project, service, after: cursor_parts(after.as_deref())?, limit: limit.0 };
+    let ListingPage { rows, next } = read_rows(node, |rows| listing.schemas(rows)).await?;
+    let rows = rows.into_iter().map(|row| ServiceSchemaRow {
+        service: label(row.service),
+        schema: row.schema,
+        size: row.size,
+        summary: row.summary,
+    });
+    Ok(SchemasAnswer { schemas: rows.collect(), next: next.map(cursor_of) })
 }
 
-pub async fn methods(node: &Arc<NodeContext>, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
-    let ListingPage { rows, mut next } = page(node, query, RegistryListing::schemas).await?;
-    let (mut methods, mut bytes) = (Vec::new(), 0);
+pub async fn methods(node: &NodeContext, request: ListMethods) -> Result<MethodsAnswer, ApiError> {
+    let ListMethods { domain, project, service, limit, after } = request;
+    let listing = RegistryListing { domain, project, service, after: cursor_parts(after.as_deref())?, limit: limit.0 };
+    let ListingPage { rows, mut next } = read_rows(node, |rows| listing.schemas(rows)).await?;
+    let mut methods = Vec::new();
+    let mut bytes = 0;
     for contract in &rows {
         let Some(key) = contract.methods_key() else { continue };
         let row = node.registry.read_large(key).await;
@@ -59,8 +78,12 @@ pub async fn methods(node: &Arc<NodeContext>, query: &QueryParameters) -> Result
             break;
         }
     }
-    let next = next.map(|place| cursor(&place.each_ref().map(String::as_str)));
-    Ok(json_answer(serde_json::to_string(&MethodsAnswer { methods, next }).unwrap_or_default()))
+    Ok(MethodsAnswer { methods, next: next.map(cursor_of) })
+}
+
+fn label(service: ServiceIdentity) -> ServiceLabel {
+    let ServiceIdentity { domain, project, environment, application, name, version, service_id } = service;
+    ServiceLabel { domain, project, environment, application, name, version, service_id }
 }
 
 /// `row`: the row with the methods of the contract.
@@ -80,12 +103,8 @@ fn method_rows(contract: &SchemaOverview, row: &[u8]) -> Result<Vec<CatalogueMet
 }
 
 /// Gives the account `root` a new password, without the old one.
-pub async fn root_password(node: &NodeContext, request: Request<Body>) -> Result<Response<Body>, ApiError> {
-    let body = request.into_body().collect(MAX_PASSWORD_BODY).await;
-    let body = body.map_err(|error| ApiError::unread(error, ApiError::body_read))?;
-    let given: Value = serde_json::from_slice(&body).unwrap_or_default();
-    let password = given["password"].as_str().ok_or_else(|| ApiError::bad_request(r#"send {"password":"..."}"#))?;
-    node.registry.reset_root_password(password).await.map(|()| no_content()).map_err(|error| {
+pub async fn root_password(node: &NodeContext, _: SetRootPassword, body: NewRootPassword) -> Result<(), ApiError> {
+    node.registry.reset_root_password(&body.password).await.map_err(|error| {
         let code = match error {
             RootPasswordError::Weak(_) => return ApiError::bad_request(error),
             RootPasswordError::NoRoot => ApiCode::Conflict,
@@ -95,43 +114,13 @@ pub async fn root_password(node: &NodeContext, request: Request<Body>) -> Result
     })
 }
 
-async fn list<T: Serialize>(
-    node: &Arc<NodeContext>,
-    query: &QueryParameters,
-    name: &str,
-    rows_of: fn(&RegistryListing, &RowStore) -> Result<ListingPage<T>, Failure>,
-) -> Result<Response<Body>, ApiError> {
-    let ListingPage { rows, next } = page(node, query, rows_of).await?;
-    let next = next.map(|place| cursor(&place.each_ref().map(String::as_str)));
-    Ok(json_answer(json!({ name: rows, "next": next }).to_string()))
-}
-
-async fn page<T>(
-    node: &Arc<NodeContext>,
-    query: &QueryParameters,
-    rows_of: fn(&RegistryListing, &RowStore) -> Result<ListingPage<T>, Failure>,
-) -> Result<ListingPage<T>, ApiError> {
-    let given = |name| query.given(name).map(str::to_owned);
-    let listing = RegistryListing {
-        domain: given("domain"),
-        project: given("project"),
-        service: given("service"),
-        after: query.after()?,
-        limit: query.limit()?,
-    };
-    read_rows(node, |rows| rows_of(&listing, rows)).await
-}
-
 /// What `read` finds in the rows of this node.
 pub async fn read_rows<T>(
     node: &NodeContext,
     read: impl FnOnce(&RowStore) -> Result<T, Failure>,
 ) -> Result<T, ApiError> {
-    let page = node.registry.read_rows(read).await.ok_or_else(|| {
-        ApiError::new(ApiCode::Unavailable, "this node has not received the registry's rows yet")
-            .retry_after(Duration::from_secs(1))
-    })?;
-    page.map_err(unreadable)
+    let page = node.registry.read_rows(read).await;
+    page.ok_or_else(|| try_later("this node has not received the registry's rows yet"))?.map_err(unreadable)
 }
 
 fn unreadable(failure: Failure) -> ApiError {

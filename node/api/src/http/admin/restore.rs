@@ -1,13 +1,16 @@
 //! Begins and ends a restore: changes its mark in the registry, and its hold in the partitions.
-//! [`callboard_admin::restore`] lists the requests, and [`callboard_registry_core::restore_mark`] has their order.
+//! [`callboard_registry_core::restore_mark`] has the order of the requests.
 //!
 //! A request that is cut off leaves the mark open, so the same request can finish its work, on any node.
 
 use bytes::Bytes;
+use callboard_admin::body::RawJson;
+use callboard_admin::requests::{
+    AbandonRestore, BeginRestore, CompleteRestore, InspectRestoreTarget, RecordRestoreProgress, RestoreRegistryRows,
+};
 use callboard_base::clock;
 use callboard_engine::reminder::job;
-use callboard_http::body::Body;
-use callboard_http::error::{ApiError, json as json_answer, no_content};
+use callboard_http::error::ApiError;
 use callboard_machine::partition::topic::HEAD_KEY;
 use callboard_machine::partition::{CommandRejection, HoldScope, RestoreHold};
 use callboard_registry_core::restore_mark::{
@@ -15,26 +18,21 @@ use callboard_registry_core::restore_mark::{
 };
 use callboard_registry_core::{RegistryRequest, restore};
 use callboard_types::{SHARDS_NAMESPACE, ShardKey};
-use http::{Request, Response};
 
-use super::QueryParameters;
-use super::import::{MAX_BODY, body_of, floor_above, run_of, try_later};
+use super::errors::{try_later, unencodable};
+use super::import::floor_above;
 use crate::context::NodeContext;
 use crate::filtered_scan::{before, behind_namespace};
 
-/// The most bytes of a plan, with the names of its actors. Each partition keeps these in memory.
-const MAX_PLAN: u64 = 512 << 10;
-
-pub async fn target(node: &NodeContext) -> Result<Response<Body>, ApiError> {
+pub async fn target(node: &NodeContext, _: InspectRestoreTarget) -> Result<RawJson, ApiError> {
     let cluster = node.cluster.joined.meta.state().cluster.map(|id| id.to_string()).unwrap_or_default();
     let data = data_of(node).await?.map(str::to_owned);
     let open = restore::mark(&node.registry.rows()).open;
-    Ok(json_answer(serde_json::to_vec(&RestoreTarget { cluster, data, open }).unwrap_or_default()))
+    RawJson::of(&RestoreTarget { cluster, data, open }).map_err(unencodable)
 }
 
-pub async fn begin(node: &NodeContext, request: Request<Body>) -> Result<Response<Body>, ApiError> {
-    let body = body_of(request, MAX_PLAN).await?;
-    let asked: RestoreRequest = serde_json::from_slice(&body).map_err(ApiError::bad_request)?;
+pub async fn begin(node: &NodeContext, _: BeginRestore, body: RawJson) -> Result<RawJson, ApiError> {
+    let asked: RestoreRequest = body.parse().map_err(ApiError::bad_request)?;
     let floor = floor_above(asked.highest)?;
     let mut mark = change_mark(node, MarkChange::Begin(Box::new(asked.clone()))).await?;
     let phase = mark.open.as_ref().map(|open| open.phase);
@@ -47,44 +45,32 @@ pub async fn begin(node: &NodeContext, request: Request<Body>) -> Result<Respons
     }
     node.actors.raise_revisions(floor).await.map_err(try_later)?;
     ask_registry(node, restore::floor_request(floor, clock::wall().as_secs())).await?;
-    Ok(json_answer(serde_json::to_vec(&mark).unwrap_or_default()))
+    RawJson::of(&mark).map_err(unencodable)
 }
 
-pub async fn registry_rows(
-    node: &NodeContext,
-    query: &QueryParameters,
-    request: Request<Body>,
-) -> Result<Response<Body>, ApiError> {
-    let body = body_of(request, MAX_BODY).await?;
-    ask_registry(node, restore::rows_request(run_of(query)?, body, clock::wall().as_secs())).await?;
-    Ok(no_content())
+pub async fn registry_rows(node: &NodeContext, request: RestoreRegistryRows, body: Bytes) -> Result<(), ApiError> {
+    ask_registry(node, restore::rows_request(request.run, body, clock::wall().as_secs())).await?;
+    Ok(())
 }
 
-pub async fn progress(node: &NodeContext, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
-    let steps = query.get("steps").and_then(|steps| steps.parse().ok());
-    let steps = steps.ok_or_else(|| ApiError::bad_request("steps is a number"))?;
-    change_mark(node, MarkChange::Of(run_of(query)?, RunStep::Progress(steps))).await?;
-    Ok(no_content())
+pub async fn progress(node: &NodeContext, request: RecordRestoreProgress) -> Result<(), ApiError> {
+    change_mark(node, MarkChange::Of(request.run, RunStep::Progress(request.steps))).await?;
+    Ok(())
 }
 
-pub async fn complete(node: &NodeContext, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
-    let mark = end(node, MarkChange::Of(run_of(query)?, RunStep::Complete)).await?;
-    Ok(json_answer(serde_json::to_vec(&mark).unwrap_or_default()))
+pub async fn complete(node: &NodeContext, request: CompleteRestore) -> Result<RawJson, ApiError> {
+    let mark = end(node, MarkChange::Of(request.run, RunStep::Complete)).await?;
+    RawJson::of(&mark).map_err(unencodable)
 }
 
-pub async fn abandon(node: &NodeContext) -> Result<Response<Body>, ApiError> {
+pub async fn abandon(node: &NodeContext, _: AbandonRestore) -> Result<RawJson, ApiError> {
     let mark = end(node, MarkChange::Abandon).await?;
-    Ok(json_answer(serde_json::to_vec(&mark).unwrap_or_default()))
+    RawJson::of(&mark).map_err(unencodable)
 }
 
-/// Whether a list of stored rows would show only a part of a backup.
-pub fn holds_lists(node: &NodeContext) -> bool {
-    restore::holds_all(&node.registry.rows())
-}
-
-/// The answer to such a list.
-pub fn held() -> ApiError {
-    try_later(CommandRejection::Restoring)
+/// Refuses a list of stored rows while it would show only a part of a backup.
+pub fn check_hold(node: &NodeContext) -> Result<(), ApiError> {
+    if restore::holds_all(&node.registry.rows()) { Err(try_later(CommandRejection::Restoring)) } else { Ok(()) }
 }
 
 /// Looks at the cluster's data under the hold, so no write can come between this check and the first row.

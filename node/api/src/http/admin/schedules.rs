@@ -1,5 +1,4 @@
-//! Reminders and jobs for operators: what fires next, what was dropped, fire and delete. The routes are listed in
-//! [`callboard_admin::data`].
+//! Reminders and jobs for operators: what fires next, what was dropped, fire and delete.
 //!
 //! A request that fires or deletes handles one page, so that it ends in time however many reminders a type has.
 
@@ -9,18 +8,20 @@ use callboard_actors::owner::reads::ScanPosition;
 use callboard_actors::protocol::scan::{ReminderRow, due_cursor};
 use callboard_actors::{Error, ExtraFiring, GatheredRows, WriteSource};
 use callboard_admin::data::{DroppedLine, DroppedPage, ScheduleChanges, ScheduleLine, SchedulePage};
+use callboard_admin::parameters::PageLimit;
+use callboard_admin::requests::{DeleteReminders, FireReminders, ListDroppedFirings, ListFirings, ListJobs};
 use callboard_engine::reminder::job;
 use callboard_engine::reminder::missed::FiringStep;
-use callboard_http::body::Body;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_machine::partition::{DroppedFiring, StoredReminder};
 use callboard_raft::DueCursor;
 use callboard_types::{ActorKey, Timestamp};
 use futures_util::future::join_all;
-use http::Response;
 
-use super::stored::{answer, choose_namespace, namespace_of_type};
-use super::{QueryParameters, bounds, cursor, cursor_at, position_after, rfc3339, unavailable};
+use super::errors::unavailable;
+use super::namespaces::{choose_namespace, namespace_of_type};
+use super::pages::{bounds, cursor, cursor_at, cursor_parts, invalid_cursor, position_after};
+use super::texts::rfc3339;
 use crate::context::NodeContext;
 use crate::filtered_scan::{
     ActorRows, FilterVerdict, FilteredRows, NamespaceRows, RowFilter, before, judge_from_start, walk,
@@ -35,61 +36,80 @@ const FIRED: usize = 32;
 const DELETED: usize = 1_000;
 /// How much of an app's error is shown.
 const REASON_CHARS: usize = 256;
-/// The parameters of every request that fires or deletes.
-const CHANGE_PARAMETERS: [&str; 6] = ["namespace", "type", "app", "id", "name", "after"];
-/// The further ones of a request that fires.
-const FIRE_PARAMETERS: [&str; 2] = ["dropped", "occurrence"];
 
 /// The reminders or jobs that a request is about. `None` matches all.
-struct ScheduleFilter<'a> {
+struct ScheduleFilter {
     namespace: Option<String>,
     actor_type: Option<String>,
-    id: Option<&'a str>,
-    name: Option<&'a str>,
+    id: Option<String>,
+    name: Option<String>,
 }
 
-impl<'a> ScheduleFilter<'a> {
-    fn of_list(query: &'a QueryParameters) -> Self {
-        let actor_type = query.given("app").map(job::type_of).or_else(|| query.given("type").map(str::to_owned));
-        let name = query.given("name");
+impl ScheduleFilter {
+    /// Selects the jobs of an app, if the request names one.
+    fn with_app(mut self, app: Option<String>) -> Self {
+        self.actor_type = app.as_deref().map(job::type_of).or(self.actor_type);
         // The id of a job is its name.
-        let is_job = actor_type.as_deref().and_then(job::app_of).is_some();
-        let id = query.given("id").or(name.filter(|_| is_job));
-        Self { namespace: query.given("namespace").map(str::to_owned), actor_type, id, name }
+        if self.id.is_none() && self.actor_type.as_deref().and_then(job::app_of).is_some() {
+            self.id = self.name.clone();
+        }
+        self
+    }
+
+    /// A missing parameter means "all". So a change refuses each parameter that it would ignore: the caller has meant
+    /// fewer reminders.
+    fn for_change(self, app: Option<String>) -> Result<Self, ApiError> {
+        if self.actor_type.is_some() && app.is_some() {
+            return Err(ApiError::bad_request("give type or app, not both"));
+        }
+        Ok(self.with_app(app))
+    }
+
+    fn of_deletion(request: &DeleteReminders) -> Result<Self, ApiError> {
+        let DeleteReminders { namespace, actor_type, app, id, name, .. } = request.clone();
+        Self { namespace, actor_type, id, name }.for_change(app)
+    }
+
+    fn of_firing(request: &FireReminders) -> Result<Self, ApiError> {
+        let FireReminders { namespace, actor_type, app, id, name, dropped, occurrence, .. } = request.clone();
+        if occurrence.is_some() && !dropped {
+            return Err(ApiError::bad_request("occurrence needs dropped=true"));
+        }
+        Self { namespace, actor_type, id, name }.for_change(app)
     }
 
     /// A change is about one type in one namespace.
-    fn of_change(node: &NodeContext, query: &'a QueryParameters) -> Result<Self, ApiError> {
-        let filter = Self::of_list(query);
-        let actor_type = filter.actor_type.as_deref().ok_or_else(|| ApiError::bad_request("type or app is missing"))?;
+    fn in_one_namespace(self, node: &NodeContext) -> Result<Self, ApiError> {
+        let actor_type = self.actor_type.as_deref().ok_or_else(|| ApiError::bad_request("type or app is missing"))?;
+        let named = self.namespace.as_deref();
         let namespace = match job::app_of(actor_type) {
             Some(app_id) => {
                 let running = node.actors.namespaces_of_app(app_id);
-                choose_namespace(node, query, running.iter().map(String::as_str).collect::<BTreeSet<_>>())?
+                choose_namespace(node, named, running.iter().map(String::as_str).collect::<BTreeSet<_>>())?
             }
-            None => namespace_of_type(node, query, actor_type)?,
+            None => namespace_of_type(node, named, actor_type)?,
         };
-        Ok(Self { namespace: Some(namespace), ..filter })
+        Ok(Self { namespace: Some(namespace), ..self })
     }
 
     fn rows<'b>(&'b self, namespace: &'b str) -> ActorRows<'b> {
         let namespace = self.namespace.as_deref().unwrap_or(namespace);
-        ActorRows { namespace, actor_type: self.actor_type.as_deref(), id: self.id }
+        ActorRows { namespace, actor_type: self.actor_type.as_deref(), id: self.id.as_deref() }
     }
 
     fn holds(&self, actor: &ActorKey, name: &str) -> bool {
-        self.rows(&actor.namespace).holds(actor) && self.name.is_none_or(|only| only == name)
+        self.rows(&actor.namespace).holds(actor) && self.name.as_deref().is_none_or(|only| only == name)
     }
 
     /// One page of the reminders of a change, ordered by actor and name.
     async fn page(
         &self,
         node: &NodeContext,
-        query: &QueryParameters,
+        after: Option<&str>,
         limit: usize,
     ) -> Result<FilteredRows<ReminderRow>, ApiError> {
         let rows = self.rows("");
-        if let (Some(actor_type), Some(id), Some(name)) = (rows.actor_type, self.id, self.name) {
+        if let (Some(actor_type), Some(id), Some(name)) = (rows.actor_type, rows.id, self.name.as_deref()) {
             let actor = ActorKey::new(rows.namespace, actor_type, id);
             return match node.actors.reminder(&actor, name).await {
                 Ok(reminder) => Ok(FilteredRows { rows: vec![(actor, name.to_owned(), reminder)], more: None }),
@@ -97,31 +117,20 @@ impl<'a> ScheduleFilter<'a> {
                 Err(error) => Err(unavailable(error)),
             };
         }
-        let mut found = find(node, query, &rows, limit).await?;
+        let mut found = find(node, after, &rows, limit).await?;
         found.rows.retain(|(actor, name, _)| self.holds(actor, name));
         Ok(found)
     }
 }
 
-/// A missing parameter means "all". So a change refuses each parameter that it would ignore: the caller has meant
-/// fewer reminders. `further`: what the route takes besides [`CHANGE_PARAMETERS`].
-fn check_change(query: &QueryParameters, further: &[&str]) -> Result<(), ApiError> {
-    query.refuse_others(&[&CHANGE_PARAMETERS[..], further].concat())?;
-    if query.get("type").is_some() && query.get("app").is_some() {
-        return Err(ApiError::bad_request("give type or app, not both"));
-    }
-    if query.get("occurrence").is_some() && query.get("dropped") != Some("true") {
-        return Err(ApiError::bad_request("occurrence needs dropped=true"));
-    }
-    Ok(())
-}
-
 /// Lists from the due-time index, so the number of stored reminders does not matter.
-pub async fn firings(node: &NodeContext, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
-    let (filter, limit) = (ScheduleFilter::of_list(query), query.limit()?);
+pub async fn firings(node: &NodeContext, request: ListFirings) -> Result<SchedulePage, ApiError> {
+    let ListFirings { namespace, actor_type, app, id, name, limit: PageLimit(limit), after } = request;
+    let filter = ScheduleFilter { namespace, actor_type, id, name }.with_app(app);
+    let after = time_after(after.as_deref())?;
     let is_filtered = filter.namespace.is_some() || filter.actor_type.is_some() || filter.id.is_some();
     let visited = if is_filtered { FIRINGS_VISITED } else { limit };
-    let GatheredRows { rows, more } = node.actors.scan_due(time_after(query)?, visited).await.map_err(unavailable)?;
+    let GatheredRows { rows, more } = node.actors.scan_due(after, visited).await.map_err(unavailable)?;
     let mut page = SchedulePage::default();
     for (at, row) in rows.iter().enumerate() {
         let (actor, name, reminder) = row;
@@ -134,19 +143,19 @@ pub async fn firings(node: &NodeContext, query: &QueryParameters) -> Result<Resp
             break;
         }
     }
-    Ok(answer(&page))
+    Ok(page)
 }
 
-pub async fn jobs(node: &NodeContext, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
-    let of_app = query.given("app").map(job::type_of);
+pub async fn jobs(node: &NodeContext, request: ListJobs) -> Result<SchedulePage, ApiError> {
+    let of_app = request.app.as_deref().map(job::type_of);
     let judge_in = |namespace: &str, actor: &ActorKey, name: &str| match of_app.as_deref() {
         Some(kind) => judge_from_start(&ActorRows { namespace, actor_type: Some(kind), id: None }, actor, name),
         None => judge_job(namespace, actor),
     };
-    let filter = NamespaceRows { only: query.given("namespace"), judge_in };
-    let FilteredRows { rows, more } = find(node, query, &filter, query.limit()?).await?;
+    let filter = NamespaceRows { only: request.namespace.as_deref(), judge_in };
+    let FilteredRows { rows, more } = find(node, request.after.as_deref(), &filter, request.limit.0).await?;
     let rows = rows.iter().map(|(actor, name, job)| line(node, actor, name, job)).collect();
-    Ok(answer(&SchedulePage { rows, next: more.as_ref().map(cursor_at) }))
+    Ok(SchedulePage { rows, next: more.as_ref().map(cursor_at) })
 }
 
 /// The types of all jobs begin with the same text, so they follow each other.
@@ -159,47 +168,45 @@ fn judge_job(namespace: &str, actor: &ActorKey) -> FilterVerdict {
     }
 }
 
-pub async fn dropped(node: &NodeContext, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
-    let (rows, next) = dropped_page(node, query, &ScheduleFilter::of_list(query), query.limit()?).await?;
-    Ok(answer(&DroppedPage { rows: rows.iter().map(dropped_line).collect(), next }))
+pub async fn dropped(node: &NodeContext, request: ListDroppedFirings) -> Result<DroppedPage, ApiError> {
+    let ListDroppedFirings { namespace, actor_type, app, id, name, occurrence, limit, after } = request;
+    let filter = ScheduleFilter { namespace, actor_type, id, name }.with_app(app);
+    let (rows, next) = dropped_page(node, after.as_deref(), &filter, occurrence, limit.0).await?;
+    Ok(DroppedPage { rows: rows.iter().map(dropped_line).collect(), next })
 }
 
-pub async fn delete(node: &NodeContext, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
-    check_change(query, &[])?;
-    let FilteredRows { rows, more } = ScheduleFilter::of_change(node, query)?.page(node, query, DELETED).await?;
+pub async fn delete(node: &NodeContext, request: DeleteReminders) -> Result<ScheduleChanges, ApiError> {
+    let filter = ScheduleFilter::of_deletion(&request)?.in_one_namespace(node)?;
+    let FilteredRows { rows, more } = filter.page(node, request.after.as_deref(), DELETED).await?;
     Box::pin(delete_rows(node, WriteSource::Node, &rows))
         .await
         .map_err(|error| ApiError::new(ApiCode::Unavailable, error.to_string()))?;
-    Ok(answer(&ScheduleChanges { done: rows.len() as u64, failed: Vec::new(), next: more.as_ref().map(cursor_at) }))
+    Ok(ScheduleChanges { done: rows.len() as u64, failed: Vec::new(), next: more.as_ref().map(cursor_at) })
 }
 
-pub async fn fire(node: &NodeContext, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
-    check_change(query, &FIRE_PARAMETERS)?;
-    let filter = ScheduleFilter::of_change(node, query)?;
-    let (outcomes, next) = match query.given("dropped") {
-        None | Some("false") => {
-            let FilteredRows { rows, more } = filter.page(node, query, FIRED).await?;
-            let mut firings = Vec::new();
-            for (actor, name, reminder) in rows {
-                firings.push(fire_one(node, ExtraFiring { actor, name, data: reminder.spec.data, step: None }));
-            }
-            (join_all(firings).await, more.as_ref().map(cursor_at))
+pub async fn fire(node: &NodeContext, request: FireReminders) -> Result<ScheduleChanges, ApiError> {
+    let filter = ScheduleFilter::of_firing(&request)?.in_one_namespace(node)?;
+    let after = request.after.as_deref();
+    let (outcomes, next) = if request.dropped {
+        let (rows, next) = dropped_page(node, after, &filter, request.occurrence, FIRED).await?;
+        if rows.is_empty() && filter.name.is_some() && after.is_none() {
+            return Err(not_found());
         }
-        Some("true") => {
-            let (rows, next) = dropped_page(node, query, &filter, FIRED).await?;
-            if rows.is_empty() && filter.name.is_some() && query.given("after").is_none() {
-                return Err(not_found());
-            }
-            let mut firings = Vec::new();
-            for firing in rows {
-                firings.push(fire_again(node, firing));
-            }
-            (join_all(firings).await, next)
+        let mut firings = Vec::new();
+        for firing in rows {
+            firings.push(fire_again(node, firing));
         }
-        Some(_) => return Err(ApiError::bad_request("dropped is true or false")),
+        (join_all(firings).await, next)
+    } else {
+        let FilteredRows { rows, more } = filter.page(node, after, FIRED).await?;
+        let mut firings = Vec::new();
+        for (actor, name, reminder) in rows {
+            firings.push(fire_one(node, ExtraFiring { actor, name, data: reminder.spec.data, step: None }));
+        }
+        (join_all(firings).await, more.as_ref().map(cursor_at))
     };
     let done = outcomes.iter().filter(|outcome| outcome.is_ok()).count() as u64;
-    Ok(answer(&ScheduleChanges { done, failed: outcomes.into_iter().filter_map(Result::err).collect(), next }))
+    Ok(ScheduleChanges { done, failed: outcomes.into_iter().filter_map(Result::err).collect(), next })
 }
 
 /// Fires with the data that the firing had. If that was not kept, the same version of the reminder may still have it.
@@ -232,25 +239,24 @@ async fn fire_one(node: &NodeContext, firing: ExtraFiring) -> Result<(), String>
 /// One page of reminders, ordered by actor and name.
 async fn find(
     node: &NodeContext,
-    query: &QueryParameters,
+    after: Option<&str>,
     filter: &impl RowFilter,
     limit: usize,
 ) -> Result<FilteredRows<ReminderRow>, ApiError> {
     let position = |row: &ReminderRow| -> ScanPosition { (row.0.clone(), row.1.clone()) };
     let read = |after, limit| node.actors.scan_reminders(Some(after), limit);
-    walk(filter, position_after(node, query)?, bounds(limit), position, read).await.map_err(unavailable)
+    walk(filter, position_after(after)?, bounds(limit), position, read).await.map_err(unavailable)
 }
 
 /// One page of dropped firings, the latest first, and the cursor of the next page.
 async fn dropped_page(
     node: &NodeContext,
-    query: &QueryParameters,
-    filter: &ScheduleFilter<'_>,
+    after: Option<&str>,
+    filter: &ScheduleFilter,
+    occurrence: Option<u64>,
     limit: usize,
 ) -> Result<(Vec<DroppedFiring>, Option<String>), ApiError> {
-    let occurrence = query.given("occurrence").map(str::parse::<u64>).transpose();
-    let occurrence = occurrence.map_err(|_| ApiError::bad_request("occurrence is a number"))?;
-    let after = time_after(query)?;
+    let after = time_after(after)?;
     let wanted = |firing: &DroppedFiring| {
         let place = (firing.dropped_at, &firing.actor, &firing.name);
         filter.holds(&firing.actor, &firing.name)
@@ -273,9 +279,9 @@ fn time_cursor(DueCursor { due, actor, name }: &DueCursor) -> String {
     cursor(&[micros.as_str(), &*actor.namespace, &*actor.actor_type, &*actor.actor_id, name.as_str()])
 }
 
-fn time_after(query: &QueryParameters) -> Result<Option<DueCursor>, ApiError> {
-    let Some([micros, namespace, kind, id, name]) = query.after::<5>()? else { return Ok(None) };
-    let micros = micros.parse().map_err(|_| ApiError::bad_request("after is not a cursor of this listing"))?;
+fn time_after(after: Option<&str>) -> Result<Option<DueCursor>, ApiError> {
+    let Some([micros, namespace, kind, id, name]) = cursor_parts::<5>(after)? else { return Ok(None) };
+    let micros = micros.parse().map_err(|_| invalid_cursor())?;
     Ok(Some(DueCursor { due: Timestamp::from_micros(micros), actor: ActorKey::new(namespace, kind, id), name }))
 }
 
@@ -325,6 +331,8 @@ fn not_found() -> ApiError {
 
 #[cfg(test)]
 mod tests {
+    use callboard_admin::AdminRequest;
+
     use super::*;
 
     #[test]
@@ -340,9 +348,11 @@ mod tests {
             ("type=P&app=shop", false, false),
             ("type=P&occurrence=3", false, false),
         ] {
-            let query = QueryParameters::parse(text).expect("a query");
-            let allowed = (check_change(&query, &[]).is_ok(), check_change(&query, &FIRE_PARAMETERS).is_ok());
-            assert_eq!(allowed, (may_delete, may_fire), "{text}");
+            let deletes =
+                DeleteReminders::decode(&[], text).is_ok_and(|request| ScheduleFilter::of_deletion(&request).is_ok());
+            let fires =
+                FireReminders::decode(&[], text).is_ok_and(|request| ScheduleFilter::of_firing(&request).is_ok());
+            assert_eq!((deletes, fires), (may_delete, may_fire), "{text}");
         }
     }
 }

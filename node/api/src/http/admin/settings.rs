@@ -1,4 +1,4 @@
-//! The items of Dapr's configuration stores, for operators. The routes are listed in [`callboard_admin::data`].
+//! The items of Dapr's configuration stores, for operators.
 //!
 //! Items are rows of the built-in store, so each node can read and write them. It asks the other nodes which stores
 //! there are. Only a node with the Component has the key of an encrypted store, and it opens that only for operators.
@@ -13,25 +13,24 @@ use bytes::Bytes;
 use callboard_actors::Error;
 use callboard_actors::owner::Error as OwnerError;
 use callboard_admin::data::{SettingHistory, SettingLine, SettingPage, SettingStore, SettingStores, SettingVersion};
+use callboard_admin::requests::{DeleteSetting, GetSettingHistory, ListSettingStores, ListSettings, SetSetting};
 use callboard_base::clock;
 use callboard_cluster::operators::OperatorRole;
 use callboard_engine::parse::json::quoted;
 use callboard_engine::placement::bucket::{HISTORY_BUCKET, StateBucket};
-use callboard_http::body::Body;
-use callboard_http::error::{ApiCode, ApiError, no_content};
+use callboard_http::error::{ApiCode, ApiError};
 use callboard_machine::partition::{ActorOp, CommandRejection, StateValue, check_actor};
 use callboard_resources::StateComponent;
 use callboard_types::ActorKey;
-use http::{Request, Response};
 
-use super::stored::{answer, body_of, choose_namespace, required, shown};
-use super::{QueryParameters, cursor, rfc3339, unavailable};
+use super::errors::unavailable;
+use super::namespaces::choose_namespace;
+use super::pages::{cursor, cursor_parts};
+use super::texts::{rfc3339, shown};
 use crate::configuration_stores::{DefinedStore, DefinedStoresQuestion};
 use crate::context::NodeContext;
 use crate::operations::actors::errors::common;
 
-/// The longest text that an operator sets, as in kie.
-const MAX_TEXT: u64 = 128 << 10;
 /// The most texts in the history of one item, and their most bytes.
 const HISTORY_LENGTH: usize = 100;
 const HISTORY_BYTES: usize = 512 << 10;
@@ -56,10 +55,15 @@ impl ItemStore {
     }
 
     /// The store of a request about one item. It need not be defined yet: items may be set before their app starts.
-    async fn of(node: &NodeContext, query: &QueryParameters, role: Option<OperatorRole>) -> Result<Self, ApiError> {
-        let all = defined_stores(node, query).await;
+    async fn of(
+        node: &NodeContext,
+        namespace: Option<&str>,
+        name: Option<&str>,
+        role: Option<OperatorRole>,
+    ) -> Result<Self, ApiError> {
+        let all = defined_stores(node, namespace, name).await;
         let names: BTreeSet<&str> = all.iter().map(|store| store.name.as_str()).collect();
-        let name = match (query.given("store"), Vec::from_iter(names).as_slice()) {
+        let name = match (name, Vec::from_iter(names).as_slice()) {
             (Some(name), _) => name.to_owned(),
             (None, [only]) => (*only).to_owned(),
             (None, []) => return Err(ApiError::bad_request("no running app has a configuration store: name one")),
@@ -67,7 +71,7 @@ impl ItemStore {
                 return Err(ApiError::bad_request(format_args!("name one of the stores {}", several.join(", "))));
             }
         };
-        let namespace = choose_namespace(node, query, all.iter().map(|store| store.namespace.as_str()).collect())?;
+        let namespace = choose_namespace(node, namespace, all.iter().map(|store| store.namespace.as_str()).collect())?;
         let is_encrypted = all.iter().any(|store| store.namespace == namespace && store.is_encrypted);
         let store = Self::new(node, DefinedStore { namespace, name, is_encrypted }, role);
         check_actor(&store.bucket("")).map_err(ApiError::bad_request)?;
@@ -134,7 +138,7 @@ impl ItemStore {
     }
 
     /// Sets or deletes an item, and then records that. The two rows may be in different partitions.
-    async fn change(&self, node: &NodeContext, key: &str, value: Option<String>) -> Result<Response<Body>, ApiError> {
+    async fn change(&self, node: &NodeContext, key: &str, value: Option<String>) -> Result<(), ApiError> {
         let before = self.present(node, key).await.map_err(unavailable)?;
         let (name, now) = (key.to_owned(), clock::wall());
         let op = match &value {
@@ -148,7 +152,7 @@ impl ItemStore {
         if let Err(error) = Box::pin(self.record(node, key, before, version)).await {
             tracing::warn!(key, %error, "a configuration item has changed, but its history lacks the change");
         }
-        Ok(no_content())
+        Ok(())
     }
 
     async fn record(
@@ -176,20 +180,22 @@ impl ItemStore {
     }
 }
 
-pub async fn stores(node: &NodeContext, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
+pub async fn stores(node: &NodeContext, request: ListSettingStores) -> Result<SettingStores, ApiError> {
     let named = |DefinedStore { namespace, name, .. }: DefinedStore| SettingStore { namespace, name };
-    Ok(answer(&SettingStores { stores: defined_stores(node, query).await.into_iter().map(named).collect() }))
+    let all = defined_stores(node, request.namespace.as_deref(), request.store.as_deref()).await;
+    Ok(SettingStores { stores: all.into_iter().map(named).collect() })
 }
 
 pub async fn items(
     node: &NodeContext,
-    query: &QueryParameters,
+    request: ListSettings,
     role: Option<OperatorRole>,
-) -> Result<Response<Body>, ApiError> {
-    let (limit, after) = (query.limit()?, query.after::<3>()?);
-    let mut all = defined_stores(node, query).await;
-    if all.is_empty() && query.given("store").is_some() {
-        all.push(ItemStore::of(node, query, role).await?.defined);
+) -> Result<SettingPage, ApiError> {
+    let limit = request.limit.0;
+    let after = cursor_parts::<3>(request.after.as_deref())?;
+    let mut all = defined_stores(node, request.namespace.as_deref(), request.store.as_deref()).await;
+    if all.is_empty() && request.store.is_some() {
+        all.push(ItemStore::of(node, request.namespace.as_deref(), request.store.as_deref(), role).await?.defined);
     }
     if let Some([namespace, name, _]) = &after {
         all.retain(|store| (&store.namespace, &store.name) >= (namespace, name));
@@ -203,7 +209,7 @@ pub async fn items(
         }
         let store = ItemStore::new(node, defined.clone(), role);
         let bucket = store.bucket("");
-        if let Some(key) = query.given("key") {
+        if let Some(key) = request.key.as_deref() {
             let found = node.actors.state(&bucket, key).await.map_err(unavailable)?;
             page.items.extend(found.map(|stored| store.line(key, &stored)));
             continue;
@@ -220,53 +226,43 @@ pub async fn items(
             break;
         }
     }
-    Ok(answer(&page))
+    Ok(page)
 }
 
 pub async fn history(
     node: &NodeContext,
-    query: &QueryParameters,
+    request: GetSettingHistory,
     role: Option<OperatorRole>,
-) -> Result<Response<Body>, ApiError> {
-    let key = required(query, "key")?;
-    let store = ItemStore::of(node, query, role).await?;
+) -> Result<SettingHistory, ApiError> {
+    let key = request.key.as_str();
+    let store = ItemStore::of(node, request.namespace.as_deref(), request.store.as_deref(), role).await?;
     let (recorded, _) = store.recorded(node, key).await.map_err(unavailable)?;
     let versions = with_present(recorded, store.present(node, key).await.map_err(unavailable)?);
-    if versions.is_empty() { Err(no_item()) } else { Ok(answer(&SettingHistory { versions })) }
+    if versions.is_empty() { Err(no_item()) } else { Ok(SettingHistory { versions }) }
 }
 
-pub async fn set(
-    node: &NodeContext,
-    query: &QueryParameters,
-    request: Request<Body>,
-) -> Result<Response<Body>, ApiError> {
-    let key = required(query, "key")?;
+pub async fn set(node: &NodeContext, request: SetSetting, text: String) -> Result<(), ApiError> {
+    let key = request.key.as_str();
     // The state API refuses such a key, so no app could ask for it.
     if key.contains("||") {
         return Err(ApiError::bad_request("a key must not contain ||"));
     }
-    let text = text_of(request).await?;
-    ItemStore::of(node, query, None).await?.change(node, key, Some(text)).await
+    let store = ItemStore::of(node, request.namespace.as_deref(), request.store.as_deref(), None).await?;
+    store.change(node, key, Some(text)).await
 }
 
-pub async fn delete(node: &NodeContext, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
-    let key = required(query, "key")?;
-    ItemStore::of(node, query, None).await?.change(node, key, None).await
-}
-
-/// The body of a request that sets a value.
-pub async fn text_of(request: Request<Body>) -> Result<String, ApiError> {
-    let body = body_of(request, MAX_TEXT).await?;
-    String::from_utf8(body.to_vec()).map_err(|_| ApiError::bad_request("the value is not text in UTF-8"))
+pub async fn delete(node: &NodeContext, request: DeleteSetting) -> Result<(), ApiError> {
+    let key = request.key.as_str();
+    let store = ItemStore::of(node, request.namespace.as_deref(), request.store.as_deref(), None).await?;
+    store.change(node, key, None).await
 }
 
 /// The stores of running nodes that the request selects, in order. A store is encrypted if one node says so.
-async fn defined_stores(node: &NodeContext, query: &QueryParameters) -> Vec<DefinedStore> {
+async fn defined_stores(node: &NodeContext, namespace: Option<&str>, name: Option<&str>) -> Vec<DefinedStore> {
     let answers = node.cluster.questions.ask_all(&DefinedStoresQuestion).await.answers;
     let mut all: Vec<DefinedStore> = answers.into_values().flatten().collect();
     all.retain(|store| {
-        query.given("namespace").is_none_or(|only| only == store.namespace)
-            && query.given("store").is_none_or(|only| only == store.name)
+        namespace.is_none_or(|only| only == store.namespace) && name.is_none_or(|only| only == store.name)
     });
     all.sort_by(|a, b| (&a.namespace, &a.name, !a.is_encrypted).cmp(&(&b.namespace, &b.name, !b.is_encrypted)));
     all.dedup_by(|a, b| a.namespace == b.namespace && a.name == b.name);

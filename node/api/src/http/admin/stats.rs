@@ -1,55 +1,46 @@
-//! Statistics, last turns, and slow and failed calls: asks all nodes, and joins their answers. The routes are listed in
-//! [`callboard_admin::stats`].
+//! Statistics, last turns, and slow and failed calls: asks all nodes, and joins their answers.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use callboard_admin::parameters::NotableKind;
+use callboard_admin::requests::{GetStats, GetTrace, ListTraces, ListTurns};
 use callboard_admin::stats::{
     AppStats, CallEdge, CallFigures, ClusterStats, LastTurns, MethodStats, NodeStats, NotableCall, NotableCalls,
     PastTurn, StatsPoint, TypeStats, Waterfall, WaterfallStep,
 };
 use callboard_base::clock;
-use callboard_http::body::Body;
-use callboard_http::error::{ApiCode, ApiError, json as json_answer};
+use callboard_http::error::{ApiCode, ApiError};
 use callboard_telemetry::stats::waterfall::NodeStep;
 use callboard_telemetry::stats::{
     CallCounts, CalleeKind, ReportedCall, ReportedCounts, ReportedTurn, SLOT_SECONDS, SLOTS, SLOW, SeriesName,
     TURNS_OF_ACTOR, waterfall,
 };
 use callboard_types::{NodeId, Timestamp};
-use http::Response;
-use serde::Serialize;
 
-use super::rfc3339;
+use super::texts::rfc3339;
 use crate::context::NodeContext;
-use crate::http::query::QueryParameters;
 use crate::statistics::{
     ASKED_TOGETHER, CalleeFilter, CountsQuestion, LastTurnsQuestion, NotableQuestion, StepsQuestion,
 };
 
-/// The period if the request names none, and the longest one, in seconds.
-const PERIOD: u64 = 60;
-const LONGEST_PERIOD: u64 = SLOT_SECONDS * SLOTS as u64;
 /// How many rows a list of statistics has at most.
 const ROWS: usize = 500;
 /// How many traces deep a waterfall follows calls that have a trace of their own, and how many steps it has at most.
 const LINKED_DEPTH: usize = 4;
 const STEPS: usize = 1_000;
 
-/// `GET stats`
-pub(super) async fn stats(node: &NodeContext, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
-    let seconds = query.given("seconds").map_or(Some(PERIOD), |text| text.parse::<u64>().ok());
-    let seconds = seconds
-        .filter(|seconds| (SLOT_SECONDS..=LONGEST_PERIOD).contains(seconds))
-        .ok_or_else(|| ApiError::bad_request(format!("seconds is a number from {SLOT_SECONDS} to {LONGEST_PERIOD}")))?;
+pub async fn stats(node: &NodeContext, request: GetStats) -> Result<ClusterStats, ApiError> {
+    let seconds = request.seconds.0;
+    let filter = CalleeFilter { namespace: request.namespace, actor_type: request.actor_type };
     let questions = &node.cluster.questions;
-    let gathered = questions.ask_all(&CountsQuestion { filter: filter(query), seconds }).await;
+    let gathered = questions.ask_all(&CountsQuestion { filter, seconds }).await;
     let mut sums = StatsSums::default();
     for (id, counts) in &gathered.answers {
         sums.add(questions.process_of(*id), counts, |name| app_of(node, name));
     }
     let stats = sums.into_stats(clock::wall(), |id| questions.name(id));
-    Ok(answer(&ClusterStats { seconds, silent: names(node, &gathered.silent), ..stats }))
+    Ok(ClusterStats { seconds, silent: names(node, &gathered.silent), ..stats })
 }
 
 /// The namespace and the id of the app that has served the calls.
@@ -178,21 +169,15 @@ fn rows<K, R>(sums: BTreeMap<K, CallSum>, row: impl Fn(K, CallFigures) -> R) -> 
     all.into_iter().take(ROWS).map(|(key, figures)| row(key, figures)).collect()
 }
 
-/// `GET turns`
-pub(super) async fn turns(node: &NodeContext, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
-    let (Some(actor_type), Some(id)) = (query.given("type"), query.given("id")) else {
-        return Err(ApiError::bad_request("type or id is missing"));
-    };
-    let namespaces = match query.given("namespace") {
-        Some(only) => vec![only.to_owned()],
-        None => namespaces_of(node, actor_type),
-    };
-    let question = LastTurnsQuestion { namespaces, actor_type: actor_type.to_owned(), id: id.to_owned() };
+pub async fn turns(node: &NodeContext, request: ListTurns) -> Result<LastTurns, ApiError> {
+    let ListTurns { namespace, actor_type, id } = request;
+    let namespaces = namespace.map_or_else(|| namespaces_of(node, &actor_type), |only| vec![only]);
+    let question = LastTurnsQuestion { namespaces, actor_type, id };
     let gathered = node.cluster.questions.ask_all(&question).await;
     let mut turns: Vec<ReportedTurn> = gathered.answers.into_values().flatten().collect();
     turns.sort_by_key(|turn| Reverse(turn.arrived));
     let turns = turns.into_iter().take(TURNS_OF_ACTOR).map(past_turn).collect();
-    Ok(answer(&LastTurns { turns, silent: names(node, &gathered.silent) }))
+    Ok(LastTurns { turns, silent: names(node, &gathered.silent) })
 }
 
 /// This node's namespace, and the others in which the type is registered.
@@ -214,16 +199,15 @@ fn past_turn(turn: ReportedTurn) -> PastTurn {
     }
 }
 
-/// `GET traces`
-pub(super) async fn traces(node: &NodeContext, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
-    let limit = query.limit()?;
-    let wanted: fn(&ReportedCall) -> bool = match query.given("only") {
+pub async fn traces(node: &NodeContext, request: ListTraces) -> Result<NotableCalls, ApiError> {
+    let limit = request.limit.0;
+    let wanted: fn(&ReportedCall) -> bool = match request.only {
         None => |_| true,
-        Some("slow") => |call| u128::from(call.step.took) >= SLOW.as_micros(),
-        Some("failed") => |call| call.step.error.is_some(),
-        Some(_) => return Err(ApiError::bad_request("only is slow or failed")),
+        Some(NotableKind::Slow) => |call| u128::from(call.step.took) >= SLOW.as_micros(),
+        Some(NotableKind::Failed) => |call| call.step.error.is_some(),
     };
-    let gathered = node.cluster.questions.ask_all(&NotableQuestion { filter: filter(query) }).await;
+    let filter = CalleeFilter { namespace: request.namespace, actor_type: request.actor_type };
+    let gathered = node.cluster.questions.ask_all(&NotableQuestion { filter }).await;
     let mut calls: Vec<(NodeId, ReportedCall)> = Vec::new();
     for (id, listed) in gathered.answers {
         calls.extend(listed.into_iter().filter(wanted).map(|call| (id, call)));
@@ -242,12 +226,12 @@ pub(super) async fn traces(node: &NodeContext, query: &QueryParameters) -> Resul
         error: step.error,
     };
     let calls = calls.into_iter().take(limit).map(row).collect();
-    Ok(answer(&NotableCalls { calls, slow_ms: SLOW.as_millis() as u64, silent: names(node, &gathered.silent) }))
+    Ok(NotableCalls { calls, slow_ms: SLOW.as_millis() as u64, silent: names(node, &gathered.silent) })
 }
 
-/// `GET traces/{trace}`
-pub(super) async fn waterfall(node: &NodeContext, id: &str) -> Result<Response<Body>, ApiError> {
-    let trace = u128::from_str_radix(id, 16).map_err(|_| ApiError::bad_request("a trace has 32 hexadecimal digits"))?;
+pub async fn waterfall(node: &NodeContext, request: GetTrace) -> Result<Waterfall, ApiError> {
+    let trace = u128::from_str_radix(&request.trace, 16)
+        .map_err(|_| ApiError::bad_request("a trace has 32 hexadecimal digits"))?;
     let (mut steps, mut silent, mut truncated) = (Vec::<NodeStep>::new(), BTreeSet::new(), false);
     let (mut traces, mut asked) = (vec![trace], BTreeSet::from([trace]));
     for _ in 0..LINKED_DEPTH {
@@ -288,7 +272,7 @@ pub(super) async fn waterfall(node: &NodeContext, id: &str) -> Result<Response<B
     let steps: Vec<WaterfallStep> = waterfall::arrange(&steps).into_iter().map(bar).collect();
     let took_ms = steps.iter().map(|step| step.start_ms + step.took_ms).fold(0.0, f64::max);
     let (at, silent) = (rfc3339(Timestamp::from_micros(began)), names(node, &silent));
-    Ok(answer(&Waterfall { trace: trace_id(trace), at, took_ms, steps, truncated, silent }))
+    Ok(Waterfall { trace: trace_id(trace), at, took_ms, steps, truncated, silent })
 }
 
 /// A call with a trace of its own is in that trace, and as a copy in that of its turn. Only the copy is drawn.
@@ -296,11 +280,6 @@ fn remove_originals(steps: &mut Vec<NodeStep>) {
     let copy = |(_, step): &NodeStep| Some((step.link?.trace, step.span, step.kind.name()));
     let copied: BTreeSet<_> = steps.iter().filter_map(copy).collect();
     steps.retain(|(_, step)| !copied.contains(&(step.trace, step.span, step.kind.name())));
-}
-
-fn filter(query: &QueryParameters) -> CalleeFilter {
-    let [namespace, actor_type] = ["namespace", "type"].map(|name| query.given(name).map(str::to_owned));
-    CalleeFilter { namespace, actor_type }
 }
 
 fn names(node: &NodeContext, nodes: &BTreeSet<NodeId>) -> Vec<String> {
@@ -314,8 +293,4 @@ fn trace_id(trace: u128) -> String {
 
 fn millis(micros: u64) -> f64 {
     micros as f64 / 1e3
-}
-
-fn answer(value: &impl Serialize) -> Response<Body> {
-    json_answer(serde_json::to_string(value).unwrap_or_default())
 }

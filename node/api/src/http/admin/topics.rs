@@ -1,76 +1,85 @@
-//! Pub/sub for operators: reads the parameters, and asks the broker. The routes are listed in
-//! [`callboard_admin::topics`].
+//! Pub/sub for operators: finds the topic, and asks the broker.
 
 use callboard_actors::Error;
-use callboard_admin::topics::{TopicChange, TopicList};
-use callboard_http::body::Body;
-use callboard_http::error::{ApiCode, ApiError, no_content};
+use callboard_admin::requests::{
+    DiscardParked, GetEvent, ListEvents, ListParked, ListTopics, PurgeTopic, RedeliverParked, RemoveConsumerGroup,
+};
+use callboard_admin::topics::{EventContent, EventPage, TopicChange, TopicList};
+use callboard_http::error::{ApiCode, ApiError};
 use callboard_pubsub_server::broker::{EventAddress, TopicEdit, TopicFilter};
 use callboard_types::TopicKey;
-use http::Response;
 
-use super::stored::{answer, choose_namespace, required};
-use super::{QueryParameters, unavailable};
+use super::errors::unavailable;
+use super::namespaces::choose_namespace;
 use crate::context::NodeContext;
 
-/// The parameters of every request that changes a topic.
-const TOPIC_PARAMETERS: [&str; 3] = ["namespace", "pubsub", "topic"];
-/// The further ones of a change of parked events.
-const PARKED_PARAMETERS: [&str; 2] = ["group", "event"];
-
-pub async fn list(node: &NodeContext, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
-    Ok(answer(&listed(node, query).await?))
-}
-
-pub async fn events(node: &NodeContext, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
-    page(node, query, None).await
-}
-
-pub async fn parked(node: &NodeContext, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
-    page(node, query, Some(required(query, "group")?)).await
-}
-
-pub async fn event(node: &NodeContext, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
-    let event = address(query, "event")?.ok_or_else(|| ApiError::bad_request("event is missing"))?;
-    let topic = topic_of(node, query).await?;
-    let found = node.broker.event(&topic, query.given("group"), event).await.map_err(unavailable)?;
-    found.map(|found| answer(&found)).ok_or_else(no_event)
-}
-
-pub async fn redeliver(node: &NodeContext, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
-    change_parked(node, query, |group, event| TopicEdit::Redeliver { group, event }).await
-}
-
-pub async fn discard(node: &NodeContext, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
-    change_parked(node, query, |group, event| TopicEdit::Discard { group, event }).await
-}
-
-pub async fn purge(node: &NodeContext, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
-    query.refuse_others(&TOPIC_PARAMETERS)?;
-    Ok(answer(&change(node, query, TopicEdit::Purge).await?))
-}
-
-pub async fn remove_group(node: &NodeContext, query: &QueryParameters) -> Result<Response<Body>, ApiError> {
-    query.refuse_others(&[&TOPIC_PARAMETERS[..], &["group"][..]].concat())?;
-    change(node, query, TopicEdit::RemoveGroup { group: required(query, "group")?.to_owned() }).await?;
-    Ok(no_content())
-}
-
-async fn listed(node: &NodeContext, query: &QueryParameters) -> Result<TopicList, ApiError> {
-    let [namespace, pubsub, topic] = TOPIC_PARAMETERS.map(|name| query.given(name).map(str::to_owned));
+pub async fn list(node: &NodeContext, request: ListTopics) -> Result<TopicList, ApiError> {
+    let ListTopics { namespace, pubsub, topic } = request;
     node.broker.topics(TopicFilter { namespace, pubsub, topic }).await.map_err(unavailable)
+}
+
+pub async fn events(node: &NodeContext, request: ListEvents) -> Result<EventPage, ApiError> {
+    let after = request.after.map(|text| address("after", &text)).transpose()?;
+    let topic = topic_of(node, request.namespace, &request.pubsub, &request.topic, None).await?;
+    node.broker.events(&topic, None, after, request.limit.0).await.map_err(unavailable)
+}
+
+pub async fn parked(node: &NodeContext, request: ListParked) -> Result<EventPage, ApiError> {
+    let after = request.after.map(|text| address("after", &text)).transpose()?;
+    let topic = topic_of(node, request.namespace, &request.pubsub, &request.topic, Some(&request.group)).await?;
+    node.broker.events(&topic, Some(&request.group), after, request.limit.0).await.map_err(unavailable)
+}
+
+pub async fn event(node: &NodeContext, request: GetEvent) -> Result<EventContent, ApiError> {
+    let event = address("event", &request.event)?;
+    let group = request.group.as_deref();
+    let topic = topic_of(node, request.namespace, &request.pubsub, &request.topic, group).await?;
+    node.broker.event(&topic, group, event).await.map_err(unavailable)?.ok_or_else(no_event)
+}
+
+pub async fn redeliver(node: &NodeContext, request: RedeliverParked) -> Result<TopicChange, ApiError> {
+    let event = request.event.map(|text| address("event", &text)).transpose()?;
+    let topic = topic_of(node, request.namespace, &request.pubsub, &request.topic, Some(&request.group)).await?;
+    let changed = change(node, &topic, TopicEdit::Redeliver { group: request.group, event }).await?;
+    if event.is_some() && changed.done == 0 { Err(no_event()) } else { Ok(changed) }
+}
+
+pub async fn discard(node: &NodeContext, request: DiscardParked) -> Result<TopicChange, ApiError> {
+    let event = request.event.map(|text| address("event", &text)).transpose()?;
+    let topic = topic_of(node, request.namespace, &request.pubsub, &request.topic, Some(&request.group)).await?;
+    let changed = change(node, &topic, TopicEdit::Discard { group: request.group, event }).await?;
+    if event.is_some() && changed.done == 0 { Err(no_event()) } else { Ok(changed) }
+}
+
+pub async fn purge(node: &NodeContext, request: PurgeTopic) -> Result<TopicChange, ApiError> {
+    let topic = topic_of(node, request.namespace, &request.pubsub, &request.topic, None).await?;
+    change(node, &topic, TopicEdit::Purge).await
+}
+
+pub async fn remove_group(node: &NodeContext, request: RemoveConsumerGroup) -> Result<(), ApiError> {
+    let topic = topic_of(node, request.namespace, &request.pubsub, &request.topic, Some(&request.group)).await?;
+    change(node, &topic, TopicEdit::RemoveGroup { group: request.group }).await?;
+    Ok(())
 }
 
 /// The topic that a request names. It must exist, and have the request's `group`: a misspelled name is an error, and
 /// not an empty answer.
-async fn topic_of(node: &NodeContext, query: &QueryParameters) -> Result<TopicKey, ApiError> {
-    let (pubsub, name) = (required(query, "pubsub")?, required(query, "topic")?);
-    let TopicList { topics, .. } = listed(node, query).await?;
-    let namespace = choose_namespace(node, query, topics.iter().map(|line| line.namespace.as_str()).collect())?;
+async fn topic_of(
+    node: &NodeContext,
+    namespace: Option<String>,
+    pubsub: &str,
+    name: &str,
+    group: Option<&str>,
+) -> Result<TopicKey, ApiError> {
+    let filter =
+        TopicFilter { namespace: namespace.clone(), pubsub: Some(pubsub.to_owned()), topic: Some(name.to_owned()) };
+    let TopicList { topics, .. } = node.broker.topics(filter).await.map_err(unavailable)?;
+    let namespace =
+        choose_namespace(node, namespace.as_deref(), topics.iter().map(|line| line.namespace.as_str()).collect())?;
     let Some(line) = topics.iter().find(|line| line.namespace == namespace) else {
         return Err(ApiError::new(ApiCode::NotFound, format!("the component {pubsub} has no topic {name}")));
     };
-    if let Some(group) = query.given("group")
+    if let Some(group) = group
         && !line.groups.iter().any(|known| known.group == group)
     {
         return Err(ApiError::new(ApiCode::NotFound, format!("the topic {name} has no consumer group {group}")));
@@ -78,26 +87,8 @@ async fn topic_of(node: &NodeContext, query: &QueryParameters) -> Result<TopicKe
     Ok(TopicKey::new(namespace, pubsub, name))
 }
 
-async fn page(node: &NodeContext, query: &QueryParameters, of: Option<&str>) -> Result<Response<Body>, ApiError> {
-    let (after, limit) = (address(query, "after")?, query.limit()?);
-    let topic = topic_of(node, query).await?;
-    Ok(answer(&node.broker.events(&topic, of, after, limit).await.map_err(unavailable)?))
-}
-
-async fn change_parked(
-    node: &NodeContext,
-    query: &QueryParameters,
-    edit: fn(String, Option<EventAddress>) -> TopicEdit,
-) -> Result<Response<Body>, ApiError> {
-    query.refuse_others(&[&TOPIC_PARAMETERS[..], &PARKED_PARAMETERS[..]].concat())?;
-    let (group, event) = (required(query, "group")?.to_owned(), address(query, "event")?);
-    let changed = change(node, query, edit(group, event)).await?;
-    if event.is_some() && changed.done == 0 { Err(no_event()) } else { Ok(answer(&changed)) }
-}
-
-async fn change(node: &NodeContext, query: &QueryParameters, edit: TopicEdit) -> Result<TopicChange, ApiError> {
-    let topic = topic_of(node, query).await?;
-    node.broker.change(&topic, edit).await.map_err(|error| {
+async fn change(node: &NodeContext, topic: &TopicKey, edit: TopicEdit) -> Result<TopicChange, ApiError> {
+    node.broker.change(topic, edit).await.map_err(|error| {
         if let Error::Invalid(why) = error {
             ApiError::new(ApiCode::Conflict, why)
         } else {
@@ -106,9 +97,9 @@ async fn change(node: &NodeContext, query: &QueryParameters, edit: TopicEdit) ->
     })
 }
 
-fn address(query: &QueryParameters, name: &str) -> Result<Option<EventAddress>, ApiError> {
-    let wrong = || ApiError::bad_request(format!("{name} names an event as its list does, such as 3-17"));
-    query.given(name).map(|text| EventAddress::parse(text).ok_or_else(wrong)).transpose()
+fn address(parameter: &str, text: &str) -> Result<EventAddress, ApiError> {
+    let wrong = || ApiError::bad_request(format!("{parameter} names an event as its list does, such as 3-17"));
+    EventAddress::parse(text).ok_or_else(wrong)
 }
 
 fn no_event() -> ApiError {

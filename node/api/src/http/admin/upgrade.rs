@@ -1,23 +1,18 @@
-//! `GET upgrade` lists the version of each node, and `POST upgrade` finishes an upgrade. Both answer with
-//! [`UpgradeProgress`].
+//! Lists the version of each node, and finishes an upgrade.
 
-use std::sync::Arc;
-
+use callboard_admin::requests::{FinishUpgrade, GetUpgrade};
 use callboard_admin::upgrade::{NodeVersion, UpgradeProgress};
 use callboard_cluster::status::ClusterSurvey;
 use callboard_cluster::upgrade::{self, Error};
-use callboard_http::body::Body;
-use callboard_http::error::{ApiCode, ApiError, json as json_answer};
-use http::Response;
-use serde_json::json;
+use callboard_http::error::{ApiCode, ApiError};
 
 use crate::context::NodeContext;
 
-pub async fn progress(node: &Arc<NodeContext>) -> Response<Body> {
-    answer(node, &node.cluster.survey().await)
+pub async fn progress(node: &NodeContext, _: GetUpgrade) -> Result<UpgradeProgress, ApiError> {
+    Ok(answer(node, &node.cluster.survey().await))
 }
 
-pub async fn finish(node: &Arc<NodeContext>) -> Result<Response<Body>, ApiError> {
+pub async fn finish(node: &NodeContext, _: FinishUpgrade) -> Result<UpgradeProgress, ApiError> {
     let survey = node.cluster.survey().await;
     let answered = survey.reports.keys().copied().collect();
     upgrade::finish(&node.cluster.joined.meta, &answered).await.map_err(|error| {
@@ -30,7 +25,7 @@ pub async fn finish(node: &Arc<NodeContext>) -> Result<Response<Body>, ApiError>
     Ok(answer(node, &survey))
 }
 
-fn answer(node: &NodeContext, survey: &ClusterSurvey) -> Response<Body> {
+fn answer(node: &NodeContext, survey: &ClusterSurvey) -> UpgradeProgress {
     let state = node.cluster.joined.meta.state();
     let nodes = state.nodes.iter().map(|(id, record)| NodeVersion {
         id: id.to_string(),
@@ -39,5 +34,5 @@ fn answer(node: &NodeContext, survey: &ClusterSurvey) -> Response<Body> {
         version: survey.reports.get(id).map(|report| report.version.clone()),
         protocol: record.protocol,
     });
-    json_answer(json!(UpgradeProgress { protocol: state.protocol, nodes: nodes.collect() }).to_string())
+    UpgradeProgress { protocol: state.protocol, nodes: nodes.collect() }
 }

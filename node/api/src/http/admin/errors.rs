@@ -1,0 +1,35 @@
+//! The errors that several handlers of the cluster API have in common.
+
+use callboard_actors::Error;
+use callboard_actors::owner::Error as OwnerError;
+use callboard_admin::body::InvalidBody;
+use callboard_http::error::{ApiCode, ApiError, SOON};
+
+use crate::operations::actors::errors::EndpointErrors;
+
+pub fn try_later(why: impl std::fmt::Display) -> ApiError {
+    ApiError::new(ApiCode::Unavailable, why.to_string()).retry_after(SOON)
+}
+
+/// A read has failed.
+pub fn unavailable(error: Error) -> ApiError {
+    if let Error::Owner(OwnerError::NotServing(partition)) = error {
+        return try_later(format_args!(
+            "the owner of partition {partition} does not answer, so the list would be incomplete"
+        ));
+    }
+    try_later(error)
+}
+
+/// A write has failed. Dapr's API answers 500 to an invalid one, and this API answers 400.
+pub fn unwritten(endpoint: EndpointErrors, error: &Error) -> ApiError {
+    if let Error::Invalid(why) = error { ApiError::bad_request(why) } else { endpoint.answer(error) }
+}
+
+pub fn unencodable(error: InvalidBody) -> ApiError {
+    ApiError::new(ApiCode::Error, format!("the answer cannot be encoded: {error}"))
+}
+
+pub fn no_state() -> ApiError {
+    ApiError::new(ApiCode::NotFound, "nothing is stored under that key")
+}

@@ -1,0 +1,230 @@
+//! Reads one stored value, or exports rows as JSON lines. It never activates an actor.
+//!
+//! The app id in a key is the one that registered the type first. Without a namespace, a single value is that of this
+//! node's namespace if there is one, else that of the only namespace that has one.
+
+use std::collections::BTreeSet;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use callboard_actors::owner::reads::ScanPosition;
+use callboard_actors::protocol::scan::ReminderRow;
+use callboard_admin::body::JsonLines;
+use callboard_admin::data::{MoreLines, StateAnswer, StateListing};
+use callboard_admin::requests::GetState;
+use callboard_backup::BackupRecord;
+use callboard_cluster::operators::OperatorRole;
+use callboard_engine::placement::bucket::{StateBucket, has_secret_values, namespace_of_apps};
+use callboard_engine::reminder::job;
+use callboard_http::error::{ApiCode, ApiError};
+use callboard_machine::meta::MetaState;
+use callboard_machine::partition::StateValue;
+use callboard_raft::StateRow;
+use callboard_types::ActorKey;
+use serde::Serialize;
+
+use super::errors::{no_state, unavailable, unencodable};
+use super::pages::{bounds, cursor, cursor_at, cursor_parts, position_after};
+use super::texts::rfc3339;
+use crate::context::NodeContext;
+use crate::filtered_scan::{
+    ActorRows, FilteredRows, NamespaceRows, PrefixRows, StateRowsByPrefix, before, judge_from_start, walk,
+};
+use crate::http::state::embedded;
+
+/// The fourth part of a cursor that is among the reminders of a list of lines.
+const REMINDER_CURSOR: &str = "reminder";
+
+pub async fn state(node: &NodeContext, request: GetState, role: Option<OperatorRole>) -> Result<StateAnswer, ApiError> {
+    if let Some(prefix) = request.prefix.as_deref() {
+        return state_lines(node, prefix, &request, role).await;
+    }
+    let key = request.key.as_deref().ok_or_else(|| ApiError::bad_request("key or prefix is missing"))?;
+    let (app, kind, id, key) = match (request.actor_type.as_deref(), request.id.as_deref()) {
+        (Some(kind), Some(id)) => (None, kind, id, key),
+        (None, None) => {
+            let parts: Vec<&str> = key.split("||").collect();
+            let &[app, kind, id, key] = parts.as_slice() else {
+                let why = "key is app||type||id||key; parts that contain || go into type=, id= and key=";
+                return Err(ApiError::bad_request(why));
+            };
+            (Some(app), kind, id, key)
+        }
+        (Some(_), None) | (None, Some(_)) => return Err(ApiError::bad_request("type and id go together")),
+    };
+    let meta = node.actors.meta().borrow().clone();
+    let only = request.namespace.as_deref();
+    let own = node.actors.namespace();
+    if only.is_some_and(callboard_types::is_of_topics) {
+        return Err(ApiError::bad_request("namespace must not have a NUL"));
+    }
+    let mut namespaces = vec![only.unwrap_or(own)];
+    for (namespace, registered) in meta.types.keys() {
+        if only.is_none() && registered == kind && namespace != own {
+            namespaces.push(namespace.as_str());
+        }
+    }
+    let mut found_in = Vec::new();
+    let mut row = None;
+    for namespace in namespaces {
+        let apps = TypeApps { meta: &meta, namespace, own: &node.config.app_id };
+        if app.is_some_and(|app| apps.of(kind) != app) {
+            continue;
+        }
+        let actor = ActorKey::new(namespace, kind, id);
+        let Some(value) = node.actors.state(&actor, key).await.map_err(unavailable)? else { continue };
+        found_in.push(namespace);
+        row = Some(listing(&apps, &actor, key, &value, None, role));
+        if namespace == own {
+            break;
+        }
+    }
+    if found_in.len() > 1 {
+        let why = format!("the namespaces {} have that key; name one with --namespace", found_in.join(", "));
+        return Err(ApiError::new(ApiCode::Conflict, why));
+    }
+    row.map(Box::new).map(StateAnswer::One).ok_or_else(no_state)
+}
+
+/// Lists the rows whose key `app||type||id||key` begins with a prefix, as one JSON object per line.
+async fn state_lines(
+    node: &NodeContext,
+    prefix: &str,
+    request: &GetState,
+    role: Option<OperatorRole>,
+) -> Result<StateAnswer, ApiError> {
+    let limit = request.limit.0;
+    let meta = node.actors.meta().borrow().clone();
+    let own = node.config.app_id.as_str();
+    let after = position_after(request.after.as_deref())?;
+    if matches!(cursor_parts::<5>(request.after.as_deref()), Ok(Some([_, _, _, kind, _])) if kind == REMINDER_CURSOR) {
+        return Box::pin(reminder_lines(node, prefix, request, after)).await;
+    }
+    let judge_in = |namespace: &str, actor: &ActorKey, key: &str| {
+        let apps = TypeApps { meta: &meta, namespace, own };
+        let named = PrefixRows { namespace, prefix, apps: apps.all(), app_of: |kind: &str| apps.of(kind) };
+        judge_from_start(&StateRowsByPrefix(named), actor, key)
+    };
+    let filter = NamespaceRows { only: request.namespace.as_deref(), judge_in };
+    let position = |row: &StateRow| (row.actor.clone(), row.key.clone());
+    let read = |after, limit| node.actors.scan_state(Some(after), limit);
+    let FilteredRows { rows, more } = walk(&filter, after, bounds(limit), position, read).await.map_err(unavailable)?;
+    let mut lines = JsonLines::default();
+    for row in &rows {
+        let apps = TypeApps { meta: &meta, namespace: namespace_of_apps(&row.actor.namespace), own };
+        let line = listing(&apps, &row.actor, &row.key, &row.value, Some(cursor_at(&position(row))), role);
+        lines.push(&line).map_err(unencodable)?;
+    }
+    // A full page continues at the cursor of its last line. A page that ended early needs an extra line.
+    let reminders = request.reminders.then(|| reminder_cursor(&before("", "", "")));
+    lines_answer(lines, more.as_ref().map(cursor_at).or(reminders).filter(|_| rows.len() < limit))
+}
+
+/// A reminder or job as a backup has it, with its cursor.
+#[derive(Serialize)]
+struct ExportedSchedule {
+    #[serde(flatten)]
+    record: BackupRecord,
+    cursor: String,
+}
+
+/// Continues [`state_lines`] with the reminders and jobs whose `app||type||id||name` begins with the prefix.
+async fn reminder_lines(
+    node: &NodeContext,
+    prefix: &str,
+    request: &GetState,
+    after: Option<ScanPosition>,
+) -> Result<StateAnswer, ApiError> {
+    let judge_in = |namespace: &str, actor: &ActorKey, name: &str| {
+        judge_from_start(&ActorRows { namespace, actor_type: None, id: None }, actor, name)
+    };
+    let filter = NamespaceRows { only: request.namespace.as_deref(), judge_in };
+    let limit = request.limit.0;
+    let position = |(actor, name, _): &ReminderRow| (actor.clone(), name.clone());
+    let read = |after, limit| node.actors.scan_reminders(Some(after), limit);
+    let FilteredRows { rows, more } = walk(&filter, after, bounds(limit), position, read).await.map_err(unavailable)?;
+    let meta = node.actors.meta().borrow().clone();
+    let mut lines = JsonLines::default();
+    let mut count = 0;
+    for (actor, name, reminder) in rows {
+        let apps = TypeApps { meta: &meta, namespace: &actor.namespace, own: &node.config.app_id };
+        let app = job::app_of(&actor.actor_type).unwrap_or_else(|| apps.of(&actor.actor_type));
+        if !format!("{app}||{}||{}||{name}", actor.actor_type, actor.actor_id).starts_with(prefix) {
+            continue;
+        }
+        let cursor = reminder_cursor(&(actor.clone(), name.clone()));
+        let record = BackupRecord::Reminder { actor, name, reminder };
+        lines.push(&ExportedSchedule { record, cursor }).map_err(unencodable)?;
+        count += 1;
+    }
+    lines_answer(lines, more.as_ref().map(reminder_cursor).filter(|_| count < limit))
+}
+
+fn reminder_cursor((actor, name): &ScanPosition) -> String {
+    cursor(&[&*actor.actor_type, &*actor.actor_id, name.as_str(), REMINDER_CURSOR, &*actor.namespace])
+}
+
+/// `more` is the cursor of the next page, if this one has ended early.
+fn lines_answer(mut lines: JsonLines, more: Option<String>) -> Result<StateAnswer, ApiError> {
+    if let Some(cursor) = more {
+        lines.push(&MoreLines { more: true, cursor }).map_err(unencodable)?;
+    }
+    Ok(StateAnswer::Lines(lines))
+}
+
+/// The app ids at the beginning of state keys, by actor type.
+struct TypeApps<'a> {
+    meta: &'a MetaState,
+    namespace: &'a str,
+    own: &'a str,
+}
+
+impl<'a> TypeApps<'a> {
+    fn of(&self, actor_type: &str) -> &'a str {
+        let key = (self.namespace.to_owned(), actor_type.to_owned());
+        self.meta.types.get(&key).map_or(self.own, String::as_str)
+    }
+
+    fn all(&self) -> BTreeSet<&'a str> {
+        let registered = self.meta.types.iter().filter(|((namespace, _), _)| namespace == self.namespace);
+        registered.map(|(_, app)| app.as_str()).chain([self.own]).collect()
+    }
+
+    fn key(&self, actor: &ActorKey, key: &str) -> String {
+        format!("{}||{}||{}||{key}", self.of(&actor.actor_type), actor.actor_type, actor.actor_id)
+    }
+}
+
+/// In place of a secret value, a reader gets `null` and `"hidden":true`.
+fn listing(
+    apps: &TypeApps<'_>,
+    actor: &ActorKey,
+    key: &str,
+    stored: &StateValue,
+    cursor: Option<String>,
+    role: Option<OperatorRole>,
+) -> StateListing {
+    let hidden = role == Some(OperatorRole::Reader) && has_secret_values(actor);
+    let shown: &[u8] = if hidden { b"null" } else { &stored.value[..] };
+    let mut value = embedded(shown);
+    // JSON has line breaks only between its tokens. They would break a list of lines.
+    if value.get().contains(['\n', '\r']) {
+        value = embedded(value.get().replace(['\n', '\r'], " ").as_bytes());
+    }
+    let bucket = StateBucket::at(actor);
+    StateListing {
+        key: bucket.as_ref().map_or_else(|| apps.key(actor, key), |bucket| bucket.outside(key)),
+        actor_type: bucket.is_none().then(|| actor.actor_type.to_string()),
+        id: bucket.is_none().then(|| actor.actor_id.to_string()),
+        store: bucket.as_ref().map(|bucket| bucket.store.clone()),
+        partition_key: bucket.map(|bucket| bucket.partition_key).filter(|key| !key.is_empty()),
+        namespace: apps.namespace.to_owned(),
+        hidden,
+        etag: stored.revision.to_string(),
+        state_key: key.to_owned(),
+        value_base64: (value.get().as_bytes() != shown).then(|| STANDARD.encode(shown)),
+        value,
+        expires_at: stored.expires_at.map(rfc3339),
+        cursor,
+    }
+}
