@@ -32,6 +32,7 @@ use callboard_cluster::transport::SameProcess;
 use callboard_cluster::{STORE, founding};
 use callboard_config::{Config, NodeRole};
 use callboard_http::client::egress;
+use callboard_http::server::tls::TlsAcceptor;
 use callboard_network::discovery::RunningNode;
 use callboard_os::app_dir::HeldAppDir;
 use callboard_os::listeners::BoundListeners;
@@ -73,6 +74,8 @@ pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u
     let began = clock::monotonic();
     egress::set_own_apis(listeners.api_addresses());
     let tasks = Tasks::new();
+    let api_tls = config.api_tls.clone().map(|certificate| certificate.acceptor(&tasks)).transpose();
+    let api_tls = api_tls.context("--api-tls-cert, --api-tls-key")?;
     let resources = follow_resources(&config, reload, &tasks)?;
     config.asks_for_bearer = resources.now().api_pipeline.asks_for_token();
     let process = ProcessContext {
@@ -98,7 +101,7 @@ pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u
     let dir = data.path().to_owned();
     let setup = LocalSetup { config, dir, running: Some(entry), listeners: peer_listeners, process: process.clone() };
     let starting = wiring::start(setup, mode, StoreHandover::default());
-    let started = unless_stopped(starting, shared.as_ref(), &listeners, &process).await?;
+    let started = unless_stopped(starting, shared.as_ref(), &listeners, api_tls.as_ref(), &process).await?;
     let Some(WiredNode { member, blocks, counts }) = started else { return Ok(0) };
     // If this node alone holds the shared store, other nodes find it by this entry.
     let single_holder = shared_store::show_single_holder(&member.joined)?;
@@ -106,7 +109,7 @@ pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u
     let node = Arc::new(NodeContext::new(member, blocks, shared, store_blocks, resources, listeners.ports));
     exposure::log(&node.config, &node.ports, exposure::LinkProtection::of(&node.cluster.joined.local.peers));
     let metrics = telemetry::start(&node);
-    let servers = RunningServers::start(&node, metrics, counts, listeners)?;
+    let servers = RunningServers::start(&node, metrics, counts, listeners, api_tls.as_ref())?;
     node.phase.send_replace(NodePhase::Outbound);
     let app = child.map(|command| SupervisedApp::start(&command, &node, announce.clone())).transpose()?;
     node.tasks().spawn(TaskKind::Work, "ready", announce_when_ready(node.clone(), announce.clone(), began));
@@ -168,11 +171,12 @@ async fn unless_stopped<T>(
     member: impl Future<Output = anyhow::Result<T>>,
     shared: Option<&SharedStore>,
     listeners: &BoundListeners,
+    api_tls: Option<&TlsAcceptor>,
     process: &ProcessContext,
 ) -> anyhow::Result<Option<T>> {
     let member = warn_when_late("the store and the cluster", member);
     let trouble = shared.map_or_else(|| watch::channel(None).1, SharedStore::trouble);
-    let member = startup_responder::until(member, LATE, trouble, listeners, &process.tasks);
+    let member = startup_responder::until(member, LATE, trouble, listeners, api_tls, &process.tasks);
     tokio::select! {
         biased;
         () = process.shutdown.graceful.cancelled() => {}

@@ -44,6 +44,13 @@ storage:
   extraVolumes: []
   extraVolumeMounts: []
 
+# The cluster API (3500) and the console (9640) of the storage nodes.
+clusterApi:
+  # A Secret with tls.crt and tls.key: both ports speak TLS.
+  tlsSecret: ""
+  # Who may reach them: peers as in a NetworkPolicy. This needs tlsSecret. Empty: they stay on loopback.
+  from: []
+
 zones:
   # Spreads the storage nodes over zones, and the copies of each partition, too. Each machine needs the label
   # topology.kubernetes.io/zone. The storage nodes get the right to read Node objects.

@@ -15,6 +15,8 @@ pub struct ConsoleEntry {
     pub port: Option<u16>,
     /// Only the node's own machine can reach the port.
     pub local_only: bool,
+    /// The port speaks TLS. It takes clear text only from the node's own machine.
+    pub tls: bool,
     /// The name of the node.
     pub node: String,
     /// The name of its cluster.
@@ -29,7 +31,8 @@ impl ConsoleEntry {
     /// The address for a browser. An IPv6 `host` needs its brackets. Browsers send nothing behind `#` to a server.
     pub fn link(&self, host: &str) -> Option<String> {
         let login = self.ticket.as_ref().map(|ticket| format!("login#{ticket}")).unwrap_or_default();
-        Some(format!("http://{host}:{}/{login}", self.port?))
+        let scheme = if self.tls { "https" } else { "http" };
+        Some(format!("{scheme}://{host}:{}/{login}", self.port?))
     }
 }
 

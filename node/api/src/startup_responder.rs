@@ -8,6 +8,7 @@ use std::time::Duration;
 use callboard_base::descriptors;
 use callboard_base::tasks::Tasks;
 use callboard_http::error::{ApiCode, ApiError};
+use callboard_http::server::tls::TlsAcceptor;
 use callboard_http::server::{HttpServer, RequestHandler, ServedAnswer, ServerLimits, ServerProtocols};
 use callboard_os::listeners::BoundListeners;
 use http::header::{CONNECTION, HeaderValue, RETRY_AFTER};
@@ -45,6 +46,7 @@ pub async fn until<T>(
     late: Duration,
     mut trouble: watch::Receiver<Option<String>>,
     listeners: &BoundListeners,
+    tls: Option<&TlsAcceptor>,
     tasks: &Tasks,
 ) -> T {
     tokio::pin!(opened);
@@ -62,7 +64,7 @@ pub async fn until<T>(
     let server = HttpServer::new(tasks.clone(), ServerProtocols::Http1, limits);
     let responder = || StartupResponder { trouble: trouble.clone() };
     let ports = listeners.http.iter().chain(&listeners.public);
-    let on_ports = ports.map(|listener| server.serve("startup", listener.try_clone()?, responder()));
+    let on_ports = ports.map(|listener| server.serve_optional_tls("startup", listener.try_clone()?, tls, responder()));
     let sockets = listeners.http_unix.iter();
     let on_sockets = sockets.map(|socket| server.serve_unix("startup", socket.listener.try_clone()?, responder()));
     for served in on_ports.chain(on_sockets) {

@@ -75,6 +75,8 @@ async fn endpoints(context: &ClientContext<'_>) -> anyhow::Result<Vec<ApiEndpoin
     let running = context.registry.running();
     let others = running.iter().filter(|node| status["name"] == node.cluster);
     let others = others.filter_map(|node| ApiEndpoint::parse(&node.http_address).ok()).filter(|other| *other != first);
+    // A backup that begins over TLS never goes on in clear text.
+    let others = others.filter(|other| other.is_tls == first.is_tls);
     // Several clusters may have one name, so each node must tell the id.
     let confirmed = others.take(SPARE_NODES).map(async |other: ApiEndpoint| {
         let asked = other.ask(ApiRequest::get(STATUS).token(context.token()));

@@ -15,6 +15,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::task::JoinSet;
 
+use crate::tls;
+
 /// Longest time to open a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Most bytes of an answer that is read whole. Larger answers are streamed.
@@ -25,30 +27,47 @@ const MAX_ANSWER: usize = 256 << 20;
 pub struct ApiEndpoint {
     /// `host:port`, or `unix:/path`.
     pub authority: String,
+    /// The address begins with `https://`.
+    pub is_tls: bool,
 }
 
 impl ApiEndpoint {
-    /// Takes `http://host:port`, `host:port`, a bare port, or `unix:/path`.
+    /// Takes `https://host:port`, `http://host:port`, `host:port`, a bare port, or `unix:/path`.
     pub fn parse(text: &str) -> anyhow::Result<Self> {
-        Ok(Self { authority: api_authority(text)? })
+        let Some(rest) = text.strip_prefix("https://") else {
+            return Ok(Self { authority: api_authority(text)?, is_tls: false });
+        };
+        let authority = tls::authority(rest).with_context(|| format!("{text}: write https://host:port"))?;
+        Ok(Self { authority, is_tls: true })
     }
 
     /// As a user writes it.
     pub fn url(&self) -> String {
+        if self.is_tls {
+            return format!("https://{}", self.authority);
+        }
         let scheme = if self.authority.starts_with(UNIX_SOCKET) { "" } else { "http://" };
         format!("{scheme}{}", self.authority)
     }
 
     /// Opens a connection for several requests, one after the other.
     pub async fn connect(&self) -> anyhow::Result<ApiConnection> {
-        let connect = async {
-            match self.authority.strip_prefix(UNIX_SOCKET) {
-                Some(path) => ApiConnection::begin("localhost", UnixStream::connect(path).await?).await,
-                None => ApiConnection::begin(&self.authority, TcpStream::connect(&self.authority).await?).await,
-            }
-        };
+        if let Some(path) = self.authority.strip_prefix(UNIX_SOCKET).filter(|_| !self.is_tls) {
+            let stream = self.reach(UnixStream::connect(path)).await?;
+            return ApiConnection::begin("localhost", stream).await;
+        }
+        let stream = self.reach(TcpStream::connect(&self.authority)).await?;
+        if self.is_tls {
+            let stream = tls::handshake(&self.authority, stream).await.with_context(|| self.url())?;
+            return ApiConnection::begin(&self.authority, stream).await;
+        }
+        tls::check_clear_text(&stream).with_context(|| self.url())?;
+        ApiConnection::begin(&self.authority, stream).await
+    }
+
+    async fn reach<S>(&self, connect: impl Future<Output = std::io::Result<S>>) -> anyhow::Result<S> {
         let connected = tokio::time::timeout(CONNECT_TIMEOUT, connect).await;
-        let connected = connected.unwrap_or_else(|_| Err(anyhow::anyhow!("no answer")));
+        let connected = connected.unwrap_or_else(|_| Err(std::io::Error::other("no answer")));
         connected.with_context(|| format!("cannot reach {}; does a node run there?", self.url()))
     }
 

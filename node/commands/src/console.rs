@@ -26,7 +26,7 @@ pub struct ConsoleArgs {
 pub async fn run(context: ClientContext<'_>, args: ConsoleArgs, out: &mut impl Write) -> anyhow::Result<u8> {
     let context = context.at(args.node);
     let entry: ConsoleEntry = context.read("/cluster/v1/console?login=true").await?;
-    let (link, mut remarks) = link(&entry, &context.endpoint()?.authority)?;
+    let (link, mut remarks) = link(&entry, &context.endpoint()?.url())?;
     if args.port.is_some_and(|port| Some(port) != entry.port) {
         remarks.push("--port has no effect: the node serves the console, at its --console-port.".to_owned());
     }
@@ -38,8 +38,9 @@ pub async fn run(context: ClientContext<'_>, args: ConsoleArgs, out: &mut impl W
     Ok(0)
 }
 
-/// The link to the console of the node whose API is at `authority`, and what the user must know about it.
-fn link(entry: &ConsoleEntry, authority: &str) -> anyhow::Result<(String, Vec<String>)> {
+/// The link to the console of the node whose API is at `url`, and what the user must know about it.
+fn link(entry: &ConsoleEntry, url: &str) -> anyhow::Result<(String, Vec<String>)> {
+    let (scheme, authority) = url.split_once("://").unwrap_or(("http", url));
     let dialled = authority.rsplit_once(':').filter(|_| !authority.starts_with(UNIX_SOCKET));
     let mut host = dialled.map_or(LOOPBACK, |(host, _)| host);
     let is_local =
@@ -53,6 +54,9 @@ fn link(entry: &ConsoleEntry, authority: &str) -> anyhow::Result<(String, Vec<St
     if entry.ticket.is_some() {
         remarks.push("The link logs in once, within five minutes.".to_owned());
     }
+    // Few certificates name loopback, and the console needs no TLS there.
+    let wants_tls = if is_local { scheme == "https" } else { !entry.local_only };
+    let entry = ConsoleEntry { tls: entry.tls && wants_tls, ..entry.clone() };
     let link = entry.link(host).with_context(|| {
         format!("node {} has no console: start it with --console-port, and without --enable-console=false", entry.node)
     })?;

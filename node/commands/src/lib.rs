@@ -54,6 +54,7 @@ mod services;
 mod settings;
 mod table;
 pub mod terminal;
+mod tls;
 mod token;
 mod top;
 mod topics;

@@ -54,8 +54,8 @@ pub async fn run(context: ClientContext<'_>, args: TokenArgs, out: &mut impl Wri
     let running = context.registry.running();
     let node = node_at(&endpoint, &running).with_context(|| {
         format!(
-            "http://{}: no node of this user on this machine; the token is read from the node's data directory: ask where it runs",
-            endpoint.authority
+            "{}: no node of this user on this machine; the token is read from the node's data directory: ask where it runs",
+            endpoint.url()
         )
     })?;
     let role = args.operator.then_some(OperatorRole::Operator).or(args.reader.then_some(OperatorRole::Reader));

@@ -86,6 +86,9 @@ pub struct Config {
     pub metrics_listen: Vec<IpAddr>,
     /// `--console-listen-address`. Empty: as the APIs.
     pub console_listen: Vec<IpAddr>,
+    /// `--api-tls-cert` and `--api-tls-key`: the ports of the HTTP API and of the console also take TLS. Other machines
+    /// must use it for the cluster API and the console.
+    pub api_tls: Option<ServerCertificate>,
     /// `spec.metrics` of the Configuration files.
     pub metrics: MetricsSpec,
     /// `--join`: nodes of the cluster to join, as `host:port`. A host name may stand for several nodes.
@@ -191,6 +194,7 @@ impl Config {
             peer_listen: loopback(),
             metrics_listen: loopback(),
             console_listen: Vec::new(),
+            api_tls: None,
             metrics: MetricsSpec::default(),
             join: Vec::new(),
             standalone: false,

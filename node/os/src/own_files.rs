@@ -52,7 +52,7 @@ impl OwnFiles {
             secrets.push(files.key.clone());
             settings.extend([files.certificate.clone(), files.authority.clone()]);
         }
-        if let Some(files) = &config.registry.tls {
+        for files in config.api_tls.iter().chain(&config.registry.tls) {
             secrets.push(files.key.clone());
             settings.push(files.chain.clone());
         }

@@ -26,7 +26,9 @@ pub fn log(config: &Config, ports: &BoundPorts, links: LinkProtection) {
     let describe = |purpose: &PortPurpose| {
         let ((name, numbers), guard) = (ports_for(*purpose, config, ports), guard(*purpose, config, links));
         let numbers: Vec<String> = numbers.iter().flatten().map(u16::to_string).collect();
-        format!("{} ({name}: {})", numbers.join(" and "), guard.unwrap_or_else(|missing| missing))
+        let is_of_operators = matches!(purpose, PortPurpose::Api | PortPurpose::Console);
+        let tls = if is_of_operators && config.api_tls.is_some() { ", only over https" } else { "" };
+        format!("{} ({name}: {}{tls})", numbers.join(" and "), guard.unwrap_or_else(|missing| missing))
     };
     let line = format!("other machines can reach {}", reachable.iter().map(describe).collect::<Vec<_>>().join(", "));
     if reachable.is_empty() {
@@ -135,6 +137,12 @@ pub fn checklist(config: &Config, data: &DataDirChoice) -> Vec<String> {
             config.sync_log && *data != DataDirChoice::Ephemeral,
             "acknowledged writes are on disk",
             "leave out --ephemeral and --unsafe-no-sync",
+        ),
+        (
+            reachable(PortPurpose::Api) || reachable(PortPurpose::Console),
+            config.api_tls.is_some(),
+            "the cluster API and the console speak TLS",
+            "give --api-tls-cert",
         ),
     ];
     let lines = items.into_iter().filter(|(concerns, ..)| *concerns).map(|(_, is_met, item, remedy)| match is_met {

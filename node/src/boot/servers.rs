@@ -9,15 +9,18 @@ use callboard_base::{descriptors, held};
 use callboard_bindings::{OutputBindings, start_ticks};
 use callboard_console::ConsoleServer;
 use callboard_http::error::text;
-use callboard_http::server::{HttpServer, RequestHandler, ServedAnswer, ServerLimits, ServerProtocols};
+use callboard_http::server::tls::TlsAcceptor;
+use callboard_http::server::{
+    ConnectionTransport, HttpServer, RequestHandler, ServedAnswer, ServerLimits, ServerProtocols,
+};
 use callboard_http::sites::{LinkUse, SiteRules};
 use callboard_ingress_server::quotas::QuotaCounts;
 use callboard_invoke::endpoint::AppEndpoint;
 use callboard_os::listeners::{BoundListeners, UnixSocket};
 use callboard_telemetry::metrics::bindings::BindingMetrics;
 use callboard_telemetry::metrics::{Metrics, MetricsPort};
-use http::header::ACCEPT_LANGUAGE;
-use http::{Request, Response, StatusCode};
+use http::header::{ACCEPT_LANGUAGE, HOST, LOCATION};
+use http::{HeaderValue, Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
 
 use super::{registered, wiring};
@@ -43,6 +46,7 @@ impl RunningServers {
         metrics: Arc<Metrics>,
         counts: QuotaCounts,
         listeners: BoundListeners,
+        api_tls: Option<&TlsAcceptor>,
     ) -> anyhow::Result<Self> {
         let config = &node.config;
         let invoker = wiring::start_invoker(node)?;
@@ -72,7 +76,7 @@ impl RunningServers {
             [budget.api, budget.monitoring, budget.registry, budget.app_endpoint]
                 .map(|connections| HttpServer::new(node.tasks().clone(), protocols, limits(connections)));
         for listener in listeners.http {
-            http.serve("http", listener, api.clone())?;
+            http.serve_optional_tls("http", listener, api_tls, api.clone())?;
         }
         let ports = listeners.public.iter().chain(&listeners.metrics).filter_map(|listener| listener.local_addr().ok());
         let ports = ports.map(|address| address.port()).collect();
@@ -98,7 +102,8 @@ impl RunningServers {
         let limits_of_console = ServerLimits { head: CONSOLE_HEAD, ..limits(budget.console) };
         let console_server = HttpServer::new(node.tasks().clone(), ServerProtocols::Http1, limits_of_console);
         for listener in listeners.console {
-            console_server.serve("console", listener, console.clone())?;
+            let handler = ConsolePort { console: console.clone(), transport: ConnectionTransport::Clear };
+            console_server.serve_optional_tls("console", listener, api_tls, handler)?;
         }
         let mut sockets = Vec::new();
         if let Some(socket) = listeners.http_unix {
@@ -123,6 +128,41 @@ impl RunningServers {
             vec![ingress, endpoint_server, http, registry_server, public, grpc, metrics_server, console_server];
         Ok(Self { servers, admission, _sockets: sockets })
     }
+}
+
+/// The port of the console. If it has a certificate, other machines get no page in clear text.
+#[derive(Clone)]
+struct ConsolePort {
+    console: ConsoleServer,
+    transport: ConnectionTransport,
+}
+
+impl RequestHandler for ConsolePort {
+    async fn handle(&self, request: Request<Incoming>) -> Response<ServedAnswer> {
+        if self.transport != ConnectionTransport::Exposed {
+            return self.console.handle(request).await;
+        }
+        let why = "other machines must use this console over TLS: write https:// in its address";
+        let mut response = text(StatusCode::FORBIDDEN, why);
+        if let Some(location) = https_address(&request).filter(|_| request.method() == Method::GET) {
+            *response.status_mut() = StatusCode::FOUND;
+            response.headers_mut().insert(LOCATION, location);
+        }
+        response.map(ServedAnswer::from)
+    }
+
+    fn connected(&self, client: SocketAddr) -> Self {
+        Self { console: self.console.connected(client), transport: self.transport }
+    }
+
+    fn with_transport(self, transport: ConnectionTransport) -> Self {
+        Self { transport, ..self }
+    }
+}
+
+fn https_address(request: &Request<Incoming>) -> Option<HeaderValue> {
+    let host = request.headers().get(HOST)?.to_str().ok()?;
+    HeaderValue::try_from(format!("https://{host}{}", request.uri().path_and_query()?)).ok()
 }
 
 /// The metrics port, or the public port. Pages of other sites cannot read them either.

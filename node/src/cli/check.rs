@@ -37,6 +37,14 @@ pub fn run(launch: &NodeLaunch, mut mistakes: UsageErrors) -> Result<u8, UsageEr
     if let Some(child) = launch.child.as_ref().filter(|child| child.is_missing()) {
         mistakes.add(child.program.to_string_lossy(), "there is no such program");
     }
+    for (flags, certificate) in [
+        ("--api-tls-cert, --api-tls-key", &launch.config.api_tls),
+        ("--registry-tls-cert, --registry-tls-key", &launch.config.registry.tls),
+    ] {
+        if let Some(error) = certificate.as_ref().and_then(|certificate| certificate.check().err()) {
+            mistakes.add(flags, error.to_string());
+        }
+    }
     let ignored = check_resources(launch, &mut mistakes);
     follow::problems(&launch.config.ingress).iter().for_each(|problem| add(&mut mistakes, problem));
     if mistakes.is_empty()

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use callboard_config::PortChoice;
 use callboard_engine::parse::{duration, quantity};
+use callboard_http::server::tls::ServerCertificate;
 use callboard_os::env::ProcessEnv;
 use callboard_os::program_name::ProgramName;
 
@@ -157,6 +158,17 @@ impl<'a> FlagReader<'a> {
     /// Records that a flag has an empty value. Using the default instead could select another node's app or data.
     pub fn blank(&mut self, flag: &str) {
         self.mistakes.add(format!("--{flag}"), "empty: give a value, or leave the flag out");
+    }
+
+    /// The files of a server's certificate. Each of the two flags needs the other.
+    pub fn certificate(&mut self, chain_flag: &str, key_flag: &str) -> Option<ServerCertificate> {
+        match [chain_flag, key_flag].map(|flag| self.given.text(flag).map(PathBuf::from)) {
+            [Some(chain), Some(key)] => return Some(ServerCertificate { chain, key }),
+            [Some(_), None] => self.mistakes.add(format!("--{chain_flag}"), format!("needs --{key_flag}, too")),
+            [None, Some(_)] => self.mistakes.add(format!("--{key_flag}"), format!("needs --{chain_flag}, too")),
+            [None, None] => {}
+        }
+        None
     }
 
     pub fn bad(&mut self, flag: &str, problem: &str) {

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 
 use callboard_config::{AccountsConfig, NodeRole, PortChoice, RegistryConfig, RegistryScope};
 use callboard_engine::policy::registry_quotas::RegistryQuotas;
-use callboard_http::server::tls::ServerCertificate;
 use callboard_registry_core::accounts::ROOT;
 use callboard_registry_core::accounts::password::check_new;
 use callboard_registry_core::v4::validate;
@@ -28,9 +27,12 @@ pub fn read(reader: &mut FlagReader<'_>) -> RegistryConfig {
         reader.bad("registry-port", "give one port, or two: the second one is for configuration");
     }
     let app_port = reader.port("registry-app-port");
-    let (tls, contract) = (certificate(reader), reader.given.text("app-contract").map(PathBuf::from));
+    let tls = reader.certificate("registry-tls-cert", "registry-tls-key");
+    let contract = reader.given.text("app-contract").map(PathBuf::from);
     if tls.is_some() && ports.is_empty() {
-        reader.mistakes.add("--registry-tls-cert", "needs --registry-port, too: the port of the HTTP API has no TLS");
+        reader
+            .mistakes
+            .add("--registry-tls-cert", "needs --registry-port, too: the port of the HTTP API has --api-tls-cert");
     } else if reader.given.is_blank("registry-tls-cert") && !ports.is_empty() {
         reader.blank("registry-tls-cert");
     }
@@ -53,21 +55,6 @@ pub fn read(reader: &mut FlagReader<'_>) -> RegistryConfig {
         methods_double_encoded: reader.switch("registry-double-encoding", false),
         shared_services: reader.given.list("registry-shared-services").into_iter().collect(),
         instance_properties: instance_properties(reader),
-    }
-}
-
-fn certificate(reader: &mut FlagReader<'_>) -> Option<ServerCertificate> {
-    match ["registry-tls-cert", "registry-tls-key"].map(|flag| reader.given.text(flag).map(PathBuf::from)) {
-        [Some(chain), Some(key)] => Some(ServerCertificate { chain, key }),
-        [None, None] => None,
-        [_, key] => {
-            let (has, lacks) = match key {
-                Some(_) => ("--registry-tls-key", "--registry-tls-cert"),
-                None => ("--registry-tls-cert", "--registry-tls-key"),
-            };
-            reader.mistakes.add(has, format!("needs {lacks}, too"));
-            None
-        }
     }
 }
 

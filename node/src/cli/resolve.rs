@@ -15,6 +15,7 @@ use callboard_config::{
 };
 use callboard_engine::placement::ring::MAX_WEIGHT;
 use callboard_engine::reminder::missed;
+use callboard_http::server::tls::ServerCertificate;
 use callboard_network::discovery::RunTemplate;
 use callboard_os::env::ProcessEnv;
 use callboard_os::memory_room::memory_size;
@@ -150,6 +151,7 @@ fn launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppCommand>) -
         peer_listen,
         metrics_listen,
         console_listen: reader.addresses("console-listen-address").unwrap_or_default(),
+        api_tls: api_tls(reader),
         metrics: MetricsSpec::default(),
         join,
         standalone: reader.switch("standalone", false),
@@ -192,6 +194,16 @@ fn launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppCommand>) -
         remarks: std::mem::take(&mut reader.remarks),
         unnamed: Vec::new(),
     }
+}
+
+/// An empty flag is a mistake: the node would take the operator's token in clear text.
+fn api_tls(reader: &mut FlagReader<'_>) -> Option<ServerCertificate> {
+    for flag in ["api-tls-cert", "api-tls-key"] {
+        if reader.given.is_blank(flag) {
+            reader.blank(flag);
+        }
+    }
+    reader.certificate("api-tls-cert", "api-tls-key")
 }
 
 /// As in Dapr, an empty variable counts as absent. But most often a script has failed to fill it.

@@ -514,7 +514,9 @@ apps:
 
     #[test]
     fn flags_and_fields_that_protect_something_are_never_dropped() {
-        for flag in ["--enable-mtls", "--config=c", "--tls-ca=c", "--registry-accounts", "--data-dir=d"] {
+        for flag in
+            ["--enable-mtls", "--config=c", "--tls-ca=c", "--api-tls-cert=c", "--registry-accounts", "--data-dir=d"]
+        {
             let grammar = augment(flags::augment(Command::new("run")));
             let matches = grammar.try_get_matches_from(["run", "-f", ".", flag]).unwrap();
             assert!(!RunFileArgs::of(&matches).unwrap().refused.is_empty(), "{flag}");

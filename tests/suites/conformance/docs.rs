@@ -194,7 +194,7 @@ fn variables_stand_for_flags() {
         let parts = page.text.split(|c: char| !c.is_ascii_uppercase() && c != '_');
         for name in parts.filter_map(|word| word.strip_prefix("CALLBOARD_")) {
             let flag = format!("--{}", name.to_ascii_lowercase().replace('_', "-"));
-            let has_no_flag = ["MTLS", "LOG", "OPERATOR_TOKEN", "BACKUP_KEY"].contains(&name);
+            let has_no_flag = ["MTLS", "LOG", "OPERATOR_TOKEN", "BACKUP_KEY", "CA_FILE"].contains(&name);
             assert!(has_no_flag || has_flag(&help, &flag), "{}: CALLBOARD_{name} stands for nothing", page.name());
         }
     }

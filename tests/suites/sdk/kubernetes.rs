@@ -340,6 +340,7 @@ fn helm_accepts_the_chart_and_refuses_values_that_would_have_no_effect() {
         ("backup.keySecret=k", "backup.url"),
         ("ingress.host=a", "enabled"),
         ("ingress.enabled=true,storage.extraArgs={--ingress-environment=/e}", "ingress.extraArgs"),
+        ("clusterApi.from[0].podSelector.matchLabels.role=operator", "clusterApi.tlsSecret"),
         ("storage.copies=2", "copies"),
     ] {
         let why = helm(&format!("template CHART --set {values}")).expect_err(values);

@@ -13,4 +13,5 @@ mod owners;
 mod paths;
 mod pipelines;
 mod secrets;
+mod tls;
 mod work;

@@ -22,6 +22,10 @@ spec:
     - ports: [{ port: 9090, protocol: TCP }]
       from: {{- toYaml . | nindent 8 }}
     {{- end }}
+    {{- with .Values.clusterApi.from }}
+    - ports: [{ port: 3500, protocol: TCP }, { port: 9640, protocol: TCP }]
+      from: {{- toYaml . | nindent 8 }}
+    {{- end }}
 {{- if .Values.ingress.enabled }}
 ---
 apiVersion: networking.k8s.io/v1

@@ -5,6 +5,10 @@
 {{- if and (not $backup.url) (or $backup.keySecret $backup.credentialsSecret) }}
 {{- fail "backup.url is missing: without it the cluster makes no backup" }}
 {{- end }}
+{{- $api := .Values.clusterApi }}
+{{- if and $api.from (not (and $api.tlsSecret .Values.networkPolicy.enabled)) }}
+{{- fail "clusterApi.from needs clusterApi.tlsSecret and networkPolicy.enabled" }}
+{{- end }}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -102,7 +106,15 @@ spec:
             {{- if .Values.nameOwners }}
             - --name-owners
             {{- end }}
+            {{- if $api.tlsSecret }}
+            - --api-tls-cert=/etc/callboard/api-tls/tls.crt
+            - --api-tls-key=/etc/callboard/api-tls/tls.key
+            {{- end }}
+            {{- if $api.from }}
+            - --dapr-listen-addresses=0.0.0.0,[::]
+            {{- else }}
             # The Dapr API, the cluster API and the console stay on loopback.
+            {{- end }}
             - --dapr-public-port=3501
             - --metrics-listen-address=0.0.0.0,[::]
             # Services learn of a stop a little late. The node serves until they have.
@@ -162,6 +174,9 @@ spec:
             {{- if $backup.keySecret }}
             - { name: backup-key, mountPath: /etc/callboard/backup, readOnly: true }
             {{- end }}
+            {{- if $api.tlsSecret }}
+            - { name: api-tls, mountPath: /etc/callboard/api-tls, readOnly: true }
+            {{- end }}
             {{- with $storage.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -169,6 +184,9 @@ spec:
         - { name: tmp, emptyDir: {} }
         {{- with $backup.keySecret }}
         - { name: backup-key, secret: { secretName: {{ quote . }}, defaultMode: 288 } }
+        {{- end }}
+        {{- with $api.tlsSecret }}
+        - { name: api-tls, secret: { secretName: {{ quote . }}, defaultMode: 288 } }
         {{- end }}
         {{- with $storage.extraVolumes }}
         {{- toYaml . | nindent 8 }}

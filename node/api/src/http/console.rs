@@ -18,6 +18,7 @@ use callboard_config::PortPurpose;
 use callboard_console::{BackendAnswer, ConsoleBackend};
 use callboard_http::body::Body;
 use callboard_http::error::{json as json_answer, text};
+use callboard_http::server::ConnectionTransport;
 use callboard_invoke::target;
 use callboard_machine::meta::OperatorSecret;
 use callboard_network::mtls::authority::derived;
@@ -134,6 +135,7 @@ pub fn entry(node: &NodeContext, query: &QueryParameters, role: Option<OperatorR
     let entry = ConsoleEntry {
         port: node.ports.console,
         local_only: !node.config.is_reachable(PortPurpose::Console),
+        tls: node.config.api_tls.is_some(),
         node: node.config.node_name.clone(),
         cluster: node.config.cluster.clone(),
         role: role.map(|role| match role {
@@ -152,7 +154,11 @@ pub fn redirect(head: &Parts, port: Option<u16>) -> Option<Response<Body>> {
     }
     head.headers.get(ACCEPT)?.to_str().ok().filter(|accepted| accepted.contains("text/html"))?;
     let asked: Authority = head.headers.get(HOST)?.to_str().ok()?.parse().ok()?;
-    let address = format!("http://{}:{}/", asked.host(), port?);
+    let scheme = match head.extensions.get::<ConnectionTransport>() {
+        Some(ConnectionTransport::Tls | ConnectionTransport::Exposed) => "https",
+        Some(ConnectionTransport::Clear) | None => "http",
+    };
+    let address = format!("{scheme}://{}:{}/", asked.host(), port?);
     let mut response = text(StatusCode::FOUND, format!("The console is {address}\n"));
     response.headers_mut().insert(LOCATION, HeaderValue::try_from(address).ok()?);
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));

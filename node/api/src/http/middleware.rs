@@ -18,7 +18,7 @@ use callboard_engine::Instant;
 use callboard_http::body::Body;
 use callboard_http::error::{ApiCode, text};
 use callboard_http::observed::ReadFrame;
-use callboard_http::server::{OpenCount, ServedAnswer};
+use callboard_http::server::{ConnectionTransport, OpenCount, ServedAnswer};
 use callboard_http::sites::{LinkUse, SiteRules};
 use callboard_http::trace_context;
 use callboard_http::trace_context::TraceContext;
@@ -171,6 +171,12 @@ impl ApiMiddleware {
     ) -> Result<(), Box<Response<Body>>> {
         let right = routed.as_ref().map_or(RouteRight::App, |route| route.right(request.method()));
         let user = (right == RouteRight::Change).then(|| claimed_user(request.headers())).flatten();
+        if matches!(right, RouteRight::Read | RouteRight::Change)
+            && request.extensions().get::<ConnectionTransport>() == Some(&ConnectionTransport::Exposed)
+        {
+            let why = "other machines must use the cluster API of this node over TLS: write https:// in its address";
+            return Err(Box::new(text(StatusCode::FORBIDDEN, why)));
+        }
         let role = self.admission.tokens.authorize(right, request.headers_mut());
         let role = role.map_err(|denied| Box::new(refusal(right, denied)))?;
         let is_page = || matches!(routed, Ok(ApiRoute::Admin(path)) if path.is_backup_page());

@@ -30,7 +30,7 @@ use std::sync::Arc;
 
 use body::Body;
 use callboard_console::ConsoleBackend;
-use callboard_http::server::{RequestHandler, ServedAnswer};
+use callboard_http::server::{ConnectionTransport, RequestHandler, ServedAnswer};
 use callboard_http::sites::SiteRules;
 use callboard_http::{body, error};
 use callboard_invoke::ServiceInvoker;
@@ -60,6 +60,7 @@ pub struct HttpApi {
     inner: Arc<HttpApiInner>,
     /// The client of this connection.
     client: IpAddr,
+    transport: ConnectionTransport,
 }
 
 struct HttpApiInner {
@@ -75,7 +76,11 @@ impl HttpApi {
         let admission = RequestAdmission::new(&node.config, metrics, node.resources.clone(), operators);
         let mut middleware = ApiMiddleware::new(&node.config, sites, admission);
         middleware.console_port = node.ports.console;
-        Self { inner: Arc::new(HttpApiInner { node, invoker, middleware }), client: Ipv4Addr::LOCALHOST.into() }
+        Self {
+            inner: Arc::new(HttpApiInner { node, invoker, middleware }),
+            client: Ipv4Addr::LOCALHOST.into(),
+            transport: ConnectionTransport::Clear,
+        }
     }
 
     /// The gRPC API of the same node.
@@ -107,7 +112,11 @@ impl HttpApi {
 }
 
 impl RequestHandler for HttpApi {
-    fn handle(&self, request: Request<Incoming>) -> impl Future<Output = Response<ServedAnswer>> + Send {
+    fn handle(&self, mut request: Request<Incoming>) -> impl Future<Output = Response<ServedAnswer>> + Send {
+        // An extension costs allocations, so the calls of the node's own app get none.
+        if self.transport != ConnectionTransport::Clear {
+            request.extensions_mut().insert(self.transport);
+        }
         let (inner, client) = (&self.inner, self.client);
         inner.middleware.serve(request, client, move |routed, request| {
             match routed.as_ref().ok().filter(|_| large_requests::may_be_large(request.body())).and_then(parsed_part) {
@@ -119,6 +128,10 @@ impl RequestHandler for HttpApi {
 
     fn connected(&self, client: SocketAddr) -> Self {
         Self { client: client.ip(), ..self.clone() }
+    }
+
+    fn with_transport(self, transport: ConnectionTransport) -> Self {
+        Self { transport, ..self }
     }
 }
 

@@ -1,6 +1,7 @@
 //! Serves one connection: recognises its protocol, passes its requests to the handler, and closes it.
 
 use std::convert::Infallible;
+use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -62,16 +63,21 @@ pub(super) async fn run<S: ServerStream, H: RequestHandler>(
     _counted: OpenCount,
 ) {
     let activity = place.activity.clone();
-    let stream = WatchedStream::new(stream, activity.clone(), Some(place));
+    let mut stream = WatchedStream::new(stream, activity.clone(), Some(place));
     let served = async {
-        let (http2, stream) = tokio::select! {
+        let opened = async {
+            let transport = poll_fn(|cx| stream.inner.poll_transport(cx)).await;
+            opening(&shared, stream).await.map(|(http2, stream)| (transport, http2, stream))
+        };
+        let (transport, http2, stream) = tokio::select! {
             biased;
             () = shared.closing.cancelled() => return Ok(()),
-            opened = tokio::time::timeout(shared.limits.head_time, opening(&shared, stream)) => match opened {
+            opened = tokio::time::timeout(shared.limits.head_time, opened) => match opened {
                 Ok(opened) => opened?,
                 Err(_) => return Ok(()),
             },
         };
+        let handler = handler.with_transport(transport);
         if http2 { serve_http2(&shared, stream, handler).await } else { serve_http1(&shared, stream, handler).await }
     };
     let ended: Result<(), BoxError> = tokio::select! {

@@ -27,6 +27,7 @@ pub(crate) mod upgrade;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 pub use activity::{OpenCount, OpenCounter};
@@ -41,7 +42,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
-use self::tls::TlsListener;
+use self::tls::{OptionalTlsListener, TlsListener};
 use super::body::Body;
 
 /// Answers requests. It is cloned for each connection, so it should be cheap to clone.
@@ -57,6 +58,22 @@ pub trait RequestHandler: Clone + Send + Sync + 'static {
     fn connected(&self, _client: SocketAddr) -> Self {
         self.clone()
     }
+
+    /// The handler of a connection, once its transport is known. That is before its first request.
+    fn with_transport(self, _transport: ConnectionTransport) -> Self {
+        self
+    }
+}
+
+/// How the bytes of a connection travel.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ConnectionTransport {
+    /// Clear text. The port has no certificate, or the client is on this machine.
+    Clear,
+    /// Encrypted.
+    Tls,
+    /// Clear text from another machine, although the port has a certificate.
+    Exposed,
 }
 
 /// The body of an answer, and the count that it holds until its end.
@@ -187,6 +204,25 @@ impl HttpServer {
         Ok(())
     }
 
+    /// Like [`serve`](Self::serve). With an `acceptor`, the port also takes TLS. The handler decides what an
+    /// [exposed](ConnectionTransport::Exposed) connection may do.
+    ///
+    /// # Errors
+    ///
+    /// The runtime does not accept the socket.
+    pub fn serve_optional_tls<H: RequestHandler>(
+        &self,
+        name: &'static str,
+        listener: impl Into<BoundTcp>,
+        acceptor: Option<&TlsAcceptor>,
+        handler: H,
+    ) -> io::Result<()> {
+        let Some(acceptor) = acceptor.cloned() else { return self.serve(name, listener, handler) };
+        let listener = TlsListener { listener: listener.into().start()?, acceptor };
+        self.accept_on(name, OptionalTlsListener(listener), handler);
+        Ok(())
+    }
+
     /// Like [`serve`](Self::serve), on a Unix socket.
     ///
     /// # Errors
@@ -288,6 +324,11 @@ pub(crate) trait ServerStream: AsyncRead + AsyncWrite + Unpin + Send + 'static {
     /// Makes the client see an error, and not a normal end, when the stream is dropped. TLS does so by itself, and a
     /// Unix socket cannot.
     fn reset_on_drop(&self) {}
+
+    /// On a port that takes both TLS and clear text, this waits for the client's first byte.
+    fn poll_transport(&mut self, _cx: &mut Context<'_>) -> Poll<ConnectionTransport> {
+        Poll::Ready(ConnectionTransport::Clear)
+    }
 }
 
 impl ServerStream for TcpStream {

@@ -1,9 +1,12 @@
 //! TLS before a server, with a certificate from files that may change.
 //!
 //! The handshake is part of the connection's own task, so a slow client does not delay other clients.
+//!
+//! A port may take clear text beside TLS. The first byte tells them apart (RFC 8446, section 5.1), and the handler
+//! learns the [`ConnectionTransport`].
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -12,8 +15,11 @@ use std::time::Duration;
 
 use callboard_base::sockets::{TcpListener, TcpStream};
 use callboard_base::tasks::{TaskKind, Tasks};
+use futures_util::future::BoxFuture;
 use parking_lot::RwLock;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_rustls::Accept;
+pub use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::crypto::ring::{default_provider, sign};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -21,12 +27,13 @@ use tokio_rustls::rustls::server::{ClientHello, ResolvesServerCert};
 use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::{self, ServerConfig};
 use tokio_rustls::server::TlsStream;
-use tokio_rustls::{Accept, TlsAcceptor};
 
-use super::{AcceptConnections, ServerStream};
+use super::{AcceptConnections, ConnectionTransport, ServerStream};
 
 /// How often the files are read again.
 const READ_EVERY: Duration = Duration::from_secs(30);
+/// The first byte of a TLS connection. No HTTP request begins with it.
+const HANDSHAKE_RECORD: u8 = 22;
 
 /// The files of a server's certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,6 +69,15 @@ impl ServerCertificate {
             .with_cert_resolver(shown.clone());
         tasks.spawn(TaskKind::Service, "certificate", self.follow(shown, tasks.clone()));
         Ok(TlsAcceptor::from(Arc::new(config)))
+    }
+
+    /// Reads the files once.
+    ///
+    /// # Errors
+    ///
+    /// As for [`acceptor`](Self::acceptor).
+    pub fn check(&self) -> Result<(), CertificateError> {
+        self.read().map(drop)
     }
 
     async fn follow(self, shown: Arc<ShownCertificate>, tasks: Tasks) {
@@ -114,14 +130,47 @@ impl AcceptConnections for TlsListener {
     }
 }
 
+/// Takes TLS and clear text on one port.
+pub(super) struct OptionalTlsListener(pub TlsListener);
+
+impl AcceptConnections for OptionalTlsListener {
+    type Stream = TlsConnection;
+
+    async fn next(&self) -> io::Result<(TlsConnection, SocketAddr)> {
+        let (stream, client) = self.0.listener.next().await?;
+        let detected = TlsConnection::detect(stream, client.ip(), self.0.acceptor.clone());
+        Ok((TlsConnection::Detecting(Box::pin(detected)), client))
+    }
+}
+
+/// Whether both ends of a TCP connection are on this machine.
+pub fn stays_on_machine(local: IpAddr, peer: IpAddr) -> bool {
+    peer.to_canonical().is_loopback() || peer == local
+}
+
 pub(super) enum TlsConnection {
+    /// Waits for the first byte.
+    Detecting(BoxFuture<'static, TlsConnection>),
+    Clear(TcpStream, ConnectionTransport),
     Handshake(Box<Accept<TcpStream>>),
     Open(Box<TlsStream<TcpStream>>),
     Failed,
 }
 
 impl TlsConnection {
-    fn poll_open(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Pin<&mut TlsStream<TcpStream>>>> {
+    async fn detect(stream: TcpStream, client: IpAddr, acceptor: TlsAcceptor) -> Self {
+        let is_local = stream.local_addr().is_ok_and(|local| stays_on_machine(local.ip(), client));
+        let first = stream.peek().await;
+        match first {
+            Some(HANDSHAKE_RECORD) => Self::Handshake(Box::new(acceptor.accept(stream))),
+            Some(_) if is_local => Self::Clear(stream, ConnectionTransport::Clear),
+            Some(_) => Self::Clear(stream, ConnectionTransport::Exposed),
+            None => Self::Failed,
+        }
+    }
+
+    fn poll_open(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Pin<&mut dyn ServerStream>>> {
+        ready!(self.poll_transport(cx));
         if let Self::Handshake(handshake) = self {
             match ready!(Pin::new(handshake).poll(cx)) {
                 Ok(stream) => *self = Self::Open(Box::new(stream)),
@@ -131,14 +180,33 @@ impl TlsConnection {
                 }
             }
         }
-        Poll::Ready(match self {
-            Self::Open(stream) => Ok(Pin::new(&mut **stream)),
-            Self::Handshake(_) | Self::Failed => Err(io::ErrorKind::NotConnected.into()),
-        })
+        let stream: &mut dyn ServerStream = match self {
+            Self::Clear(stream, _) => stream,
+            Self::Open(stream) => &mut **stream,
+            Self::Detecting(_) | Self::Handshake(_) | Self::Failed => {
+                return Poll::Ready(Err(io::ErrorKind::NotConnected.into()));
+            }
+        };
+        Poll::Ready(Ok(Pin::new(stream)))
     }
 }
 
-impl ServerStream for TlsConnection {}
+impl ServerStream for TlsStream<TcpStream> {}
+
+impl ServerStream for TlsConnection {
+    fn reset_on_drop(&self) {
+        if let Self::Clear(stream, _) = self {
+            stream.reset_on_drop();
+        }
+    }
+
+    fn poll_transport(&mut self, cx: &mut Context<'_>) -> Poll<ConnectionTransport> {
+        if let Self::Detecting(detected) = self {
+            *self = ready!(detected.as_mut().poll(cx));
+        }
+        Poll::Ready(if let Self::Clear(_, transport) = self { *transport } else { ConnectionTransport::Tls })
+    }
+}
 
 impl AsyncRead for TlsConnection {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {

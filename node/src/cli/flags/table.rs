@@ -71,6 +71,14 @@ pub static FLAGS: &[FlagSpec] = &[
     FlagSpec::new("console-port", Value, Api, "PORT", "Web console [default: 9640, or a free one]"),
     FlagSpec::new("console-listen-address", Values, Api, "IP", "Address of the console [default: as the APIs]"),
     FlagSpec::new("enable-console", Switch, Api, "", "Serve the console [default: true]"),
+    FlagSpec::new(
+        "api-tls-cert",
+        Value,
+        Api,
+        "FILE",
+        "Certificate: other machines need TLS for cluster API and console",
+    ),
+    FlagSpec::new("api-tls-key", Value, Api, "FILE", "Its private key; both are read again when they change"),
     FlagSpec::new("dapr-listen-addresses", Values, Api, "IP,...", "Addresses of both APIs [default: 127.0.0.1,::1]"),
     FlagSpec::new(
         "dapr-internal-grpc-listen-address",

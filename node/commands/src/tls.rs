@@ -1,0 +1,106 @@
+//! TLS for the client of the commands: which authorities it trusts, and what a failed handshake tells the user.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use callboard_http::client::tls::{self, ClientTls};
+use callboard_http::server::tls::stays_on_machine;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+use tokio_rustls::rustls::pki_types::ServerName;
+use tokio_rustls::rustls::{self, CertificateError, ClientConfig};
+
+/// Names a PEM file with the only authorities to trust. Without it, those of the machine count.
+const CA_FILE: &str = "CALLBOARD_CA_FILE";
+/// A node that is starting lets a connection wait for some seconds.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
+const HTTPS_PORT: u16 = 443;
+
+/// The `host:port` of the text behind `https://`. `None`: it is no host with an optional port.
+pub fn authority(text: &str) -> Option<String> {
+    let text = text.trim_end_matches('/');
+    let has_port = text.contains(':') && !text.ends_with(']');
+    let authority = if has_port { text.to_owned() } else { format!("{text}:{HTTPS_PORT}") };
+    server_name(&authority).map(|_| authority)
+}
+
+fn server_name(authority: &str) -> Option<ServerName<'static>> {
+    let (host, _) = authority.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok())?;
+    ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).ok()
+}
+
+/// Begins TLS, and verifies that the certificate is for the host of `authority`.
+pub async fn handshake(authority: &str, stream: TcpStream) -> anyhow::Result<TlsStream<TcpStream>> {
+    let name = server_name(authority).context("the host is not valid")?;
+    stream.set_nodelay(true)?;
+    let handshake = TlsConnector::from(client_config()?).connect(name, stream);
+    let opened = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await.context("no answer to the TLS handshake")?;
+    opened.map_err(|error| {
+        let advice = advice(&error);
+        anyhow::Error::new(error).context(advice)
+    })
+}
+
+/// A user who names an authority wants TLS. If he forgets `https://`, the node's refusal would come too late: the token
+/// has then crossed the network.
+pub fn check_clear_text(stream: &TcpStream) -> anyhow::Result<()> {
+    if ca_file().is_some() && !stays_on_machine(stream.local_addr()?.ip(), stream.peer_addr()?.ip()) {
+        bail!("{CA_FILE} is set, so nothing goes to another machine in clear text; write https:// in the address");
+    }
+    Ok(())
+}
+
+fn ca_file() -> Option<PathBuf> {
+    std::env::var_os(CA_FILE).filter(|path| !path.is_empty()).map(PathBuf::from)
+}
+
+fn client_config() -> anyhow::Result<Arc<ClientConfig>> {
+    let Some(path) = ca_file() else { return Ok(tls::public()) };
+    let pem = std::fs::read_to_string(&path).with_context(|| format!("{CA_FILE}: cannot read {}", path.display()))?;
+    let config = tls::endpoint(&ClientTls { root_ca: Some(pem), ..ClientTls::default() });
+    config.ok().with_context(|| format!("{CA_FILE}: {} has no valid certificate in PEM form", path.display()))
+}
+
+fn advice(error: &io::Error) -> &'static str {
+    use CertificateError::{BadSignature, NotValidForName, NotValidForNameContext, Other, UnknownIssuer};
+    use rustls::Error::{InvalidCertificate, InvalidMessage};
+    match error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>()) {
+        Some(InvalidCertificate(UnknownIssuer | BadSignature)) => {
+            "an unknown authority has signed the node's certificate; set CALLBOARD_CA_FILE to its PEM file"
+        }
+        Some(InvalidCertificate(NotValidForName | NotValidForNameContext { .. })) => {
+            "the node's certificate is for another name; write one of its names in the address"
+        }
+        Some(InvalidCertificate(Other(_))) => {
+            "the node's certificate is not valid for a server; it needs a subjectAltName, and CA:FALSE"
+        }
+        Some(InvalidMessage(_)) => "this port does not speak TLS; start the node with --api-tls-cert",
+        Some(_) | None => "the TLS handshake has failed",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_https_address_is_a_host_with_an_optional_port() {
+        for (text, expected) in [
+            ("board-1:3500/", Some("board-1:3500")),
+            ("board.example", Some("board.example:443")),
+            ("[::1]:3500", Some("[::1]:3500")),
+            ("[::1]", Some("[::1]:443")),
+            ("", None),
+            ("board-1:99999", None),
+            ("board-1:3500/cluster", None),
+            ("ann@board-1:3500", None),
+            ("unix:/tmp/a.socket", None),
+        ] {
+            assert_eq!(authority(text).as_deref(), expected, "{text}");
+        }
+    }
+}
