@@ -11,8 +11,8 @@ use callboard_storage::{LogWriter, MemoryDisk, StorePair};
 use callboard_types::{ActorKey, Epoch, FailurePolicy, NodeId, PartitionId, Timestamp};
 use parking_lot::Mutex;
 
+use crate::group::config::GroupsTuning;
 use crate::group::flusher::FlushPolicy;
-use crate::group::groups::GroupsTuning;
 use crate::{ApplyObserver, Groups, GroupsConfig, NoPeers, OwnerLease, PartitionReader, PartitionReplica, StartError};
 
 mod capture_test;

@@ -13,7 +13,7 @@ use callboard_types::{NodeId, PartitionId};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
-use crate::owner::{HandoverNotice, OwnerContext, OwnerState, PartitionOwner};
+use crate::owner::{HandoverNotice, OwnerContext, OwnerServices, OwnerState, PartitionOwner};
 use crate::protocol::convert;
 
 /// The next owner gets the message of a hand-over within this time, or the activations end.
@@ -24,6 +24,8 @@ const HANDOVER_LIMIT: Duration = Duration::from_millis(500);
 #[derive(Clone, Default)]
 pub struct PartitionOwners {
     by_partition: Arc<RwLock<BTreeMap<PartitionId, Arc<PartitionOwner>>>>,
+    /// What other crates do in each epoch.
+    pub(crate) services: OwnerServices,
 }
 
 impl PartitionOwners {
@@ -111,7 +113,7 @@ impl PartitionOwners {
             stays
         });
         for (id, partition) in fresh {
-            let owner = PartitionOwner::new(partition, context.clone());
+            let owner = PartitionOwner::new(partition, context.clone(), self.services.clone());
             map.insert(id, owner.clone());
             tasks.spawn(TaskKind::Work, "owner", owner.run_until_retired());
         }

@@ -93,7 +93,7 @@ impl Actors {
 
         let (host, stop) = (context.hosts.local().clone(), Arc::new(StopFlags::default()));
         let (hosts, missed_firings) = (context.hosts.clone(), context.missed_firings.clone());
-        let services = context.services.clone();
+        let services = owners.services.clone();
         let router = Arc::new(ActorRouter {
             node,
             cluster,

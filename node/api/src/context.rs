@@ -23,8 +23,8 @@ use callboard_telemetry::metrics::publishes::PublishCounts;
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
-use super::http::console::LoginTickets;
-use super::operations::configuration::ConfigurationSubscriptions;
+use super::logins::LoginTickets;
+use super::subscriptions::ConfigurationSubscriptions;
 
 /// The building blocks that run on every node, also on that of the shared store.
 pub struct BuildingBlocks {

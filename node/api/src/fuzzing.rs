@@ -1,6 +1,6 @@
 //! Private decoders for the fuzz tests in `tests/fuzz/bodies/node.rs`. No other code may import them from here.
 
-pub use crate::http::actors::transaction::operations;
 pub use crate::http::query::{MAX_PAGE, QueryParameters, cursor};
 pub use crate::http::route::route;
 pub use crate::http::state::items::{bulk, items, transaction};
+pub use crate::operations::actors::transaction::operations;

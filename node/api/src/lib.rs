@@ -27,13 +27,17 @@ mod filtered_scan;
 #[doc(hidden)]
 pub mod fuzzing;
 mod grpc;
+mod headers;
 mod http;
 mod large_requests;
+mod logins;
 pub mod node_metrics;
 mod operations;
 mod rights;
+mod span_tags;
 pub mod startup_responder;
 pub mod statistics;
+mod subscriptions;
 
 pub use self::admission::RequestAdmission;
 pub use self::context::{BuildingBlocks, NodeContext, NodePhase};

@@ -28,7 +28,9 @@ use super::body::{self, Body};
 use super::client::egress;
 use super::client::http1::SendError;
 use super::client::net::{ClientStream, ServerAddress};
-use super::server::{OpenCount, OpenCounter};
+use super::open_count::{OpenCount, OpenCounter};
+use super::tunnel_mark::TunnelMark;
+pub use super::tunnel_mark::is_tunnel;
 
 /// Marks a request between nodes, or its answer, as part of a websocket.
 const TUNNEL: HeaderName = HeaderName::from_static("callboard-tunnel");
@@ -73,19 +75,10 @@ pub async fn all_ended() {
 #[error("too many websockets are open on this node")]
 pub struct TooMany;
 
-/// Marks a request as one for a websocket, in its extensions.
-#[derive(Debug, Clone, Copy)]
-struct TunnelMark;
-
 /// Whether the client asks for a websocket.
 pub fn is_wanted<B>(request: &Request<B>) -> bool {
     let wanted = request.headers().get(UPGRADE);
     request.method() == Method::GET && wanted.is_some_and(|wanted| wanted.as_bytes().eq_ignore_ascii_case(b"websocket"))
-}
-
-/// Whether the request carries the data of a websocket.
-pub fn is_tunnel<B>(request: &Request<B>) -> bool {
-    request.extensions().get::<TunnelMark>().is_some()
 }
 
 /// Adds the headers of the upgrade. They are not forwarded, because they belong to one connection.

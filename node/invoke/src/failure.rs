@@ -12,8 +12,8 @@ use callboard_types::ErrorClass;
 use http::{Response, StatusCode};
 
 use super::external;
+use super::headers::REFUSED;
 use super::method::MethodError;
-use super::remote::REFUSED;
 use super::request::InvokeRequest;
 
 #[derive(Debug, thiserror::Error)]

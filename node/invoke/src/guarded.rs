@@ -27,8 +27,7 @@ use http::{HeaderMap, Request, Response};
 use http_body::{Body as HttpBody, Frame};
 
 use super::proxy::{self, GRPC_STATUS};
-use super::request::InvokeRequest;
-use super::search::StartTimeout;
+use super::request::{InvokeRequest, StartTimeout};
 use super::{ServiceInvoker, timed};
 
 /// Says that a gRPC call streams messages.

@@ -11,6 +11,10 @@ use http::header::{
 };
 use http::{HeaderMap, Method};
 
+/// Why the app's node has not called the app. The answer then does not come from the app. Status 403 means that access
+/// control denies it, 421 that nothing was sent to the app.
+pub(crate) const REFUSED: HeaderName = HeaderName::from_static("callboard-refused");
+
 pub(super) const CALLER_APP_ID: HeaderName = HeaderName::from_static("dapr-caller-app-id");
 pub(super) const CALLER_NAMESPACE: HeaderName = HeaderName::from_static("dapr-caller-namespace");
 const CALLEE_APP_ID: HeaderName = HeaderName::from_static("dapr-callee-app-id");

@@ -23,6 +23,7 @@
 //! unless the user's policy says so. The API is that of Dapr's "Service invocation API reference".
 
 mod access;
+mod app_service;
 pub mod callbacks;
 mod contract;
 mod ejection;

@@ -19,9 +19,8 @@ use http::{Request, Response, Version};
 
 use super::failure::{LocalError, UnansweredCall};
 use super::remote::HASH_KEY;
-use super::request::InvokeRequest;
+use super::request::{InvokeRequest, StartTimeout};
 use super::resolver::CalleeLocation;
-use super::search::StartTimeout;
 use super::target::APP_ID;
 use super::{ServiceInvoker, method};
 

@@ -29,27 +29,24 @@ use callboard_http::client::http2::{Http2Answer as Exchange, Http2Pool};
 use callboard_http::client::net::{DialError, ServerAddress, TlsTarget};
 use callboard_http::{internal_headers, tunnel};
 use callboard_network::mtls::{SecuredLinks, TlsMaterial};
-use callboard_network::peer::{AddressDirectory, HEADERS, INVOKE_PATH, NodeLinks, PeerReach, PeerRequests};
-use callboard_telemetry::metrics::invocations::CallKind;
+use callboard_network::peer::{AddressDirectory, HEADERS, INVOKE_PATH, NodeLinks, PeerReach};
 use callboard_telemetry::traces::span;
 use callboard_telemetry::traces::span::Span;
 use callboard_types::{ClusterId, NodeId};
-use futures_util::future::BoxFuture;
 use http::header::{HeaderName, HeaderValue};
-use http::{HeaderMap, Request, Response, StatusCode, Uri};
-use hyper::body::Incoming;
+use http::{HeaderMap, Request, Response, Uri};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+pub use super::app_service::AppService;
 use super::ejection::CALLEE_EJECTION;
 use super::headers::{CALLER_APP_ID, CallerMachine, forwarded_by};
-use super::local::access_of;
-use super::{ServiceInvoker, identity};
+use super::identity;
 
 /// Calls with the same key go to the same instance.
 pub(crate) const HASH_KEY: HeaderName = HeaderName::from_static("callboard-hash-key");
 /// The id of the caller's cluster. Calls from another cluster are refused.
-const CLUSTER: HeaderName = HeaderName::from_static("callboard-cluster");
+pub(crate) const CLUSTER: HeaderName = HeaderName::from_static("callboard-cluster");
 /// How long to wait for a new connection to another node.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// If only the connections for apps need a tunnel, the node's port is tried again after this time.
@@ -268,7 +265,7 @@ impl RemoteApps {
     }
 
     /// Whether the request comes from a node of this cluster.
-    fn admits(&self, headers: &HeaderMap) -> bool {
+    pub(crate) fn admits(&self, headers: &HeaderMap) -> bool {
         headers.get(&CLUSTER) == Some(&self.cluster)
     }
 }
@@ -326,84 +323,3 @@ impl Drop for CountedCall<'_> {
         self.0.under_way.fetch_sub(1, Ordering::Relaxed);
     }
 }
-
-/// Receives the calls that other nodes send to this node's app.
-pub struct AppService {
-    /// Leads to the app.
-    pub invoker: ServiceInvoker,
-    /// The largest request body in bytes.
-    pub limit: u64,
-}
-
-impl PeerRequests for AppService {
-    fn serve(&self, mut request: Request<Incoming>) -> BoxFuture<'static, Response<tonic::body::Body>> {
-        let invoker = self.invoker.clone();
-        tunnel::decode_request(&mut request);
-        // These may stream without a limit, because the node does not hold their body.
-        let streams = tunnel::is_tunnel(&request) || request.headers().contains_key(internal_headers::PROXIED);
-        let limit = if streams { u64::MAX } else { self.limit };
-        Box::pin(async move {
-            let app = invoker.local_app();
-            let (head, body) = request.into_parts();
-            let (body, _until_answer) = Body::received(body, head.version, limit);
-            let mut request = Request::from_parts(head, body);
-            let refused = |status, why: &str| {
-                let mut response = Response::new(tonic::body::Body::empty());
-                *response.status_mut() = status;
-                let why = HeaderValue::from_bytes(why.as_bytes()).unwrap_or_else(|_| HeaderValue::from_static("1"));
-                response.headers_mut().insert(REFUSED, why);
-                response
-            };
-            let admitted = invoker.remote().is_some_and(|remote| remote.admits(request.headers()));
-            let path = request.uri().path_and_query().and_then(|path| path.as_str().strip_prefix(INVOKE_PATH));
-            let Some(Ok(path)) = path.filter(|_| admitted).map(Uri::try_from) else {
-                return refused(StatusCode::MISDIRECTED_REQUEST, "the call comes from another cluster");
-            };
-            *request.uri_mut() = path;
-            request.headers_mut().remove(CLUSTER);
-            if let Some(why) = app.denied(&request) {
-                return refused(StatusCode::FORBIDDEN, &why);
-            }
-            let caller = request.headers().get(&CALLER_APP_ID).cloned();
-            let caller = caller.as_ref().and_then(|caller| caller.to_str().ok()).unwrap_or_default();
-            let websocket = tunnel::is_tunnel(&request).then(|| tunnel::admit(tunnel::TunnelEntry::Node, caller));
-            let websocket = match websocket.transpose() {
-                Ok(place) => place,
-                Err(error) => return refused(StatusCode::BAD_GATEWAY, &error.to_string()),
-            };
-            let is_proxied = request.headers().contains_key(internal_headers::PROXIED);
-            let kind = if is_proxied { CallKind::Streaming } else { CallKind::Unary };
-            app.counted.receive(caller, kind);
-            identity::strip(request.headers_mut());
-            let is_head = request.method() == http::Method::HEAD;
-            match app.receive(access_of(request.headers()), request).await {
-                Ok(mut response) => {
-                    app.counted.reply(caller, kind, response.status());
-                    // Only nodes may set this header, not apps.
-                    response.headers_mut().remove(&REFUSED);
-                    // HTTP/2 shows where a body ends. Only the answer to HEAD needs this header, as it has no body.
-                    if is_head {
-                        // Apps that speak gRPC answer HEAD with a body, too.
-                        *response.body_mut() = Body::empty();
-                    } else {
-                        response.headers_mut().remove(http::header::CONTENT_LENGTH);
-                    }
-                    tunnel::encode_answer(&mut response);
-                    if let Some(place) = websocket {
-                        response = response.map(|body| body.holding(place));
-                    }
-                    response.map(tonic::body::Body::new)
-                }
-                Err(error) => {
-                    tracing::debug!(%error, "cannot pass another node's call to the app");
-                    let (status, why) = error.for_node();
-                    refused(status, &why)
-                }
-            }
-        })
-    }
-}
-
-/// Why the app's node has not called the app. The answer then does not come from the app. Status 403 means that access
-/// control denies it, 421 that nothing was sent to the app.
-pub(crate) const REFUSED: HeaderName = HeaderName::from_static("callboard-refused");

@@ -1,10 +1,13 @@
 //! What the node knows about one call while it finds the callee: who calls, which method, and how long it may wait.
 
-use http::Uri;
+use std::time::Duration;
+
+use callboard_app::STARTS_WITHIN;
+use callboard_http::grpc::headers::timeout;
 use http::header::HeaderValue;
+use http::{HeaderMap, Uri};
 
 use super::method::InvokedMethod;
-use super::search::StartTimeout;
 
 /// Which part of this node makes a call. Access lists and services may admit one and not the other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,5 +55,30 @@ pub fn uri(method: &InvokedMethod, query: Option<&str>) -> Result<Uri, http::uri
     match query {
         Some(query) => Uri::try_from(format!("{}?{query}", method.path)),
         None => Uri::try_from(&*method.path),
+    }
+}
+
+/// The longest wait for an app whose node stops and starts again. The SDKs give up after a minute.
+const RESTARTS_WITHIN: Duration = Duration::from_secs(55);
+
+/// How long a call waits for an app that starts.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct StartTimeout {
+    pub(crate) start: Duration,
+    /// A restart takes longer, because the old node must drain first.
+    pub(crate) restart: Duration,
+}
+
+impl StartTimeout {
+    pub(super) const NONE: Self = Self { start: Duration::ZERO, restart: Duration::ZERO };
+
+    /// A little less than the caller's own time limit, so that the caller gets the reason.
+    pub(super) fn of(headers: &HeaderMap) -> Self {
+        let limit = timeout(headers).map_or(Duration::MAX, |timeout| timeout / 10 * 9);
+        Self { start: STARTS_WITHIN.min(limit), restart: RESTARTS_WITHIN.min(limit) }
+    }
+
+    pub(super) const fn is_none(self) -> bool {
+        self.start.is_zero()
     }
 }

@@ -10,19 +10,16 @@
 
 use std::time::Duration;
 
-use callboard_app::STARTS_WITHIN;
 use callboard_base::clock;
 use callboard_engine::policy::resiliency::retry::{FailureKind, RetryAttempts, RetryPolicy};
 use callboard_http::error::ApiError;
-use callboard_http::grpc::headers::timeout;
 use callboard_resources::executor::{AttemptOutcome, CallFailure};
-use http::HeaderMap;
 use tokio::sync::watch;
 
 use super::external::ExternalClient;
 use super::failure::LocalError;
 use super::remote::RemoteApps;
-use super::request::InvokeRequest;
+use super::request::{InvokeRequest, StartTimeout};
 use super::resolver::{AppResolver, CalleeLocation, ResolveError};
 use super::services::ServiceDirectory;
 
@@ -30,30 +27,6 @@ use super::services::ServiceDirectory;
 const MAX_OTHERS: usize = 5;
 /// Longer than gossip needs to report that an app is gone.
 const GOSSIP_DELAY: Duration = Duration::from_secs(1);
-/// The longest wait for an app whose node stops and starts again. The SDKs give up after a minute.
-const RESTARTS_WITHIN: Duration = Duration::from_secs(55);
-
-/// How long a call waits for an app that starts.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct StartTimeout {
-    start: Duration,
-    /// A restart takes longer, because the old node must drain first.
-    restart: Duration,
-}
-
-impl StartTimeout {
-    pub(super) const NONE: Self = Self { start: Duration::ZERO, restart: Duration::ZERO };
-
-    /// A little less than the caller's own time limit, so that the caller gets the reason.
-    pub(super) fn of(headers: &HeaderMap) -> Self {
-        let limit = timeout(headers).map_or(Duration::MAX, |timeout| timeout / 10 * 9);
-        Self { start: STARTS_WITHIN.min(limit), restart: RESTARTS_WITHIN.min(limit) }
-    }
-
-    pub(super) const fn is_none(self) -> bool {
-        self.start.is_zero()
-    }
-}
 
 type ResolvedCallee = Result<CalleeLocation, ResolveError>;
 

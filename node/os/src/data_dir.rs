@@ -21,6 +21,7 @@ use callboard_network::discovery;
 use callboard_types::GroupId;
 use rustix::fs::Access;
 
+pub use super::dir_lock::{LOCK, lock_if_free};
 use super::env::ProcessEnv;
 use super::{ballast, checked, port_holder, temporary_data};
 
@@ -31,8 +32,6 @@ const LOCK_RETRY_PAUSE: Duration = Duration::from_millis(20);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Last word in the lock file while its process drains.
 const DRAINING: &str = "draining";
-/// Locked by the node that uses the directory.
-pub const LOCK: &str = "lock";
 /// The file with the cluster's name.
 const CLUSTER: &str = "cluster";
 /// Most nodes with the same name on one machine.
@@ -438,20 +437,6 @@ pub fn is_in_use(path: &Path) -> bool {
 
 fn pid_of(signature: &str) -> Option<u32> {
     signature.strip_prefix("process ")?.split(' ').next()?.parse().ok()
-}
-
-/// Locks a data directory. `None` if a process uses it.
-///
-/// # Errors
-///
-/// If the lock file cannot be opened.
-pub fn lock_if_free(path: &Path) -> io::Result<Option<File>> {
-    let lock = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path.join(LOCK))?;
-    match lock.try_lock() {
-        Ok(()) => Ok(Some(lock)),
-        Err(TryLockError::WouldBlock) => Ok(None),
-        Err(TryLockError::Error(error)) => Err(error),
-    }
 }
 
 /// Notes in the lock file that this process will soon release the directory, so that the next process waits for it.

@@ -6,6 +6,7 @@ pub mod app_process;
 pub mod ballast;
 pub mod checked;
 pub mod data_dir;
+mod dir_lock;
 pub mod disk_room;
 pub mod env;
 pub mod listeners;

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use tempfile::TempDir;
 
-use super::data_dir::{LOCK, lock_if_free};
+use super::dir_lock::{LOCK, lock_if_free};
 
 /// How the names of these folders begin, and no folder that a user has named.
 const PREFIX: &str = "callboard-ephemeral-";

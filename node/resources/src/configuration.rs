@@ -17,11 +17,10 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_yaml_ng::Value;
 
-use super::IgnoreReason;
 use super::api::ApiRules;
 use super::document::ResourceDocument;
+use super::error::IgnoreReason;
 use super::misspelling::lost_rule;
-use super::pipelines::PipelineSpec;
 use super::secrets::SecretRules;
 use super::startup_config::{is_enabled, trust_domain_of};
 use super::telemetry_parts::{LoggingSpec, TelemetryParts};
@@ -209,4 +208,23 @@ fn ignored(key: &str, value: &Value) -> Vec<IgnoreReason> {
 fn broken<T: DeserializeOwned>(key: &str, value: &Value) -> Vec<IgnoreReason> {
     let error = serde_yaml_ng::from_value::<Option<T>>(value.clone()).err();
     error.into_iter().map(|error| IgnoreReason::BrokenPart(format!("configuration spec.{key}: {error}"))).collect()
+}
+
+/// `spec.httpPipeline` or `spec.appHttpPipeline`.
+#[derive(Debug, Default, PartialEq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct PipelineSpec {
+    pub(crate) handlers: Vec<PipelineHandler>,
+}
+
+#[derive(Debug, Default, PartialEq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct PipelineHandler {
+    pub(crate) name: String,
+    #[serde(rename = "type")]
+    pub(crate) kind: String,
+    /// Each type has only one version.
+    version: serde_yaml_ng::Value,
+    /// It has no effect in Dapr either.
+    selector: serde_yaml_ng::Value,
 }

@@ -5,10 +5,11 @@
 //! line break to a block at the end of a file, and refuses `'x'#comment`. The tests below hold these cases.
 
 use callboard_os::env::is_node_secret;
+use callboard_os::own_files::OwnFiles;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use super::{ResourceReader, misspelling};
+use super::misspelling;
 
 /// Looks up an environment variable.
 pub type EnvVars = fn(&str) -> Option<String>;
@@ -435,6 +436,23 @@ pub(super) fn expand(text: &str, env: EnvVars) -> String {
     }
     expanded.push_str(rest);
     expanded
+}
+
+/// The node that reads the resources. Decides which of them are meant for it.
+#[derive(Debug, Clone, Copy)]
+pub struct ResourceReader<'a> {
+    /// A resource with `scopes` must name this app.
+    pub app_id: &'a str,
+    /// `NAMESPACE`, if the environment sets it.
+    pub namespace: Option<&'a str>,
+    /// The environment variables, for `envRef` and for Configuration files.
+    pub env: EnvVars,
+    /// No resource reaches these files.
+    pub own_files: &'a OwnFiles,
+    /// `--ignore-middleware`.
+    pub ignored_middleware: &'a [String],
+    /// Such an app can have no `appHttpPipeline`.
+    pub app_speaks_grpc: bool,
 }
 
 #[cfg(test)]

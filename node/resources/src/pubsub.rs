@@ -10,11 +10,11 @@ use callboard_engine::work::WorkBudget;
 use callboard_pubsub_core::component::{ComponentUser, PubsubComponent, SCOPE_SETTINGS, is_known_setting};
 use callboard_pubsub_core::subscription::{SubscriptionKind, SubscriptionSpec, TopicSubscription};
 
+use super::ResourceReader;
 use super::document::{ComponentSpec, ResourceDocument};
 use super::misspelling::{mentions, resembles};
 use super::secrets::SecretStores;
 use super::store::CONNECTION;
-use super::{ResourceReader, Resources};
 
 const TYPE: &str = "pubsub.";
 
@@ -74,12 +74,6 @@ pub(super) fn subscription(document: ResourceDocument) -> Result<TopicSubscripti
     let spec = SubscriptionSpec::from_json(spec.to_string().as_bytes());
     spec.and_then(|spec| spec.compile(SubscriptionKind::Declarative, &WorkBudget::default()))
         .map_err(|why| why.to_string())
-}
-
-/// A warning for each Subscription whose component does not exist.
-pub(super) fn without_component(resources: &Resources) -> Vec<String> {
-    let lacking = resources.subscriptions.iter().filter(|one| resources.pubsub(&one.pubsub).is_none());
-    lacking.map(|one| format!("topic {} has no subscriber: there is no pub/sub {}", one.topic, one.pubsub)).collect()
 }
 
 /// Logs what the component is, and which settings have no effect.

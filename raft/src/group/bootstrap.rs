@@ -15,8 +15,8 @@ use callboard_machine::meta::{
 use callboard_types::{ClusterId, GroupId, PartitionId, ReplicaId, Timestamp};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use super::groups::GroupsInner;
 use super::holding::hold_first;
+use super::inner::GroupsInner;
 use super::replica::GroupReplica;
 use crate::error::StartError;
 

@@ -6,30 +6,29 @@
 //!
 //! Opening ends when every group whose only voter is here has a leader and has applied all of its log.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use callboard_machine::meta::{ClusterSettings, MetaState, NodeRecord};
+use callboard_machine::meta::{ClusterSettings, NodeRecord};
 use callboard_machine::partition::RestoreHold;
-use callboard_storage::{
-    CompactionRoom, DiskPlan, Error, LogDb, LogWrite, LogWriter, StorePair, WriterConfig, WriterStats,
-};
+use callboard_storage::{CompactionRoom, DiskPlan, Error, LogDb, LogWrite, StorePair, WriterConfig, WriterStats};
 use callboard_types::{ClusterId, GroupId, NodeId, PartitionId, ReplicaId, Timestamp};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
+use super::config::{GroupsConfig, GroupsTuning};
 use super::flusher::{FlushPolicy, StateFlusher};
 use super::full_disk::RefusedData;
-use super::holding::{self, ReplicaHoldings};
+use super::holding;
+use super::inner::{GroupsInner, HeldPartitions, fail};
 use super::partition::PartitionReplica;
 use super::quiescence::HeartbeatCoalescer;
-use super::replica::{GroupReplica, NodeStores, ReplicaOptions};
+use super::replica::{GroupReplica, NodeStores};
 use super::status::{DataAlarms, GroupStatus};
 use super::{bootstrap, server, snapshot_transfer};
-use crate::convert::ReplicaRecord;
 use crate::error::{ChangeError, HoldError, StartError};
 use crate::log::log_store::{LogMeter, LogShared};
 use crate::log::marked_log::MarkedLog;
@@ -37,78 +36,17 @@ use crate::log::tail::TailBudget;
 use crate::network::{RaftTransport, ReceiveError};
 use crate::recovery::force_single_voter;
 use crate::state::group_state::{AppliedState, GroupState};
-use crate::state::meta_copy::MetaCopy;
 use crate::state::meta_publisher::MetaPublisher;
-use crate::state::registry_feed::RegistryFeed;
-use crate::state::state_machine::{ApplyObserver, LiveHeader, MetaRules, PartitionRules, RegistryRules, StateMachine};
-use crate::type_config::{ElectionTiming, ReplicaMember};
+use crate::state::state_machine::ApplyObserver;
+use crate::type_config::ReplicaMember;
 
 /// Bytes of synced log entries that a node keeps in memory, over all its groups.
 const TAIL_BYTES: usize = 32 << 20;
-
-/// The settings of the groups, fixed at start.
-#[derive(Debug, Clone)]
-pub struct GroupsConfig {
-    /// This node. It is written into the memberships and claims of its replicas.
-    pub node: NodeId,
-    /// Data partitions' heartbeat and election timeouts; the leader lease equals `election_max`.
-    pub heartbeat: Duration,
-    /// The shortest time without a leader's message after which a voter campaigns.
-    pub election_min: Duration,
-    /// The longest such time. A voter respects its leader's lease for this long.
-    pub election_max: Duration,
-    /// What all logs keep together after a purge, for replicas that are behind.
-    pub kept_log_bytes: u64,
-    /// The state store is flushed and logs are purged after this many bytes of log, or after this time.
-    pub flush_bytes: u64,
-    /// The longest time between two flushes.
-    pub flush_every: Duration,
-    /// Proposals in flight per group; one more is answered `Busy`.
-    pub max_proposals: usize,
-}
-
-/// Options that only tests and a recovery change.
-pub(crate) struct GroupsTuning {
-    pub flush: FlushPolicy,
-    pub start_writer: fn(Arc<dyn LogDb>, WriterConfig) -> Result<LogWriter, Error>,
-    /// Groups in which the replica here becomes the only voter.
-    pub alone: BTreeSet<GroupId>,
-}
 
 /// All groups of this node. Clones share them.
 #[derive(Clone)]
 pub struct Groups {
     pub(crate) inner: Arc<GroupsInner>,
-}
-
-/// The partitions of a node.
-pub type HeldPartitions = Arc<BTreeMap<PartitionId, PartitionReplica>>;
-
-pub(crate) struct GroupsInner {
-    config: GroupsConfig,
-    pub(crate) stores: NodeStores,
-    observer: Arc<dyn ApplyObserver>,
-    transport: Arc<dyn RaftTransport>,
-    pub(crate) flusher: Arc<StateFlusher>,
-    pub(crate) publisher: Arc<MetaPublisher>,
-    pub(crate) registry_feed: Arc<RegistryFeed>,
-    pub(crate) meta_copy: Mutex<MetaCopy>,
-    /// The replicas of all groups, in no order.
-    pub(crate) replicas: watch::Sender<Vec<Arc<GroupReplica>>>,
-    pub(crate) partitions: watch::Sender<HeldPartitions>,
-    pub(crate) holdings: tokio::sync::Mutex<ReplicaHoldings>,
-    /// Permits for snapshots that this node receives.
-    snapshots: Arc<Semaphore>,
-    pub(crate) changes: watch::Sender<u64>,
-    /// What the replicas here do not take, because the disk is full.
-    pub(crate) full: RwLock<RefusedData>,
-    /// See [`DataAlarms::kept_stores`].
-    kept_stores: Mutex<Vec<String>>,
-    /// The flusher, the task that frees the changes of backups, that of coalesced heartbeats, and one follower per group.
-    tasks: Mutex<JoinSet<()>>,
-    failure: watch::Sender<Option<String>>,
-    /// One bootstrap at a time.
-    pub(crate) forming: tokio::sync::Mutex<()>,
 }
 
 impl Groups {
@@ -602,106 +540,4 @@ impl Groups {
     fn led(&self, group: GroupId) -> Result<Arc<GroupReplica>, ChangeError> {
         self.inner.replica(group).ok_or(ChangeError::NotLeader { group, leader: None })
     }
-}
-
-impl GroupsInner {
-    pub(crate) fn node(&self) -> NodeId {
-        self.config.node
-    }
-
-    pub(crate) fn meta_state(&self) -> Arc<MetaState> {
-        self.publisher.state()
-    }
-
-    /// The replica of `group` on this node.
-    pub(crate) fn replica(&self, group: GroupId) -> Option<Arc<GroupReplica>> {
-        self.replicas.borrow().iter().find(|replica| replica.group == group).cloned()
-    }
-
-    /// Opens the replicas that the node holds, and elects those that are the only voter of their group.
-    async fn open_replicas(&self, records: BTreeMap<GroupId, ReplicaRecord>) -> Result<(), StartError> {
-        for (group, record) in records {
-            self.open_replica(group, record).await?;
-        }
-        let replicas = self.replicas.borrow().clone();
-        futures_util::future::try_join_all(replicas.iter().map(|replica| replica.lead_alone())).await?;
-        Ok(())
-    }
-
-    pub(crate) async fn open_replica(
-        &self,
-        group: GroupId,
-        record: ReplicaRecord,
-    ) -> Result<Arc<GroupReplica>, StartError> {
-        let applied = AppliedState::read(&*self.stores.state, record.row_prefix)?;
-        let state = GroupState::new(group, record.replica, record.row_prefix, applied);
-        let member = ReplicaMember { node: self.config.node, address: String::new() };
-        let live = LiveHeader::new();
-        let (rules, timing) = match group {
-            GroupId::Meta => {
-                (StateMachine::Meta(Box::new(MetaRules::new(self.publisher.clone()))), ElectionTiming::META)
-            }
-            GroupId::Partition(PartitionId::REGISTRY) => {
-                (StateMachine::Registry(RegistryRules::new(self.registry_feed.clone())), self.timing())
-            }
-            GroupId::Partition(partition) => {
-                let rules = PartitionRules::new(partition, live.clone(), self.observer.clone());
-                (StateMachine::Partition(rules), self.timing())
-            }
-        };
-        let opening = ReplicaOptions {
-            stores: &self.stores,
-            transport: self.transport.clone(),
-            snapshots: self.snapshots.clone(),
-            member,
-            timing,
-            max_proposals: self.config.max_proposals,
-        };
-        let replica = Arc::new(GroupReplica::open(opening, state, rules).await?);
-        self.replicas.send_modify(|replicas| replicas.push(replica.clone()));
-        if let GroupId::Partition(partition) = group
-            && partition.holds_actors()
-        {
-            let db = self.stores.state.clone();
-            let handle = PartitionReplica::new(partition, self.config.node, replica.clone(), live, db);
-            self.partitions.send_modify(|held| drop(Arc::make_mut(held).insert(partition, handle)));
-        }
-        let (followed, failure, changes) = (replica.clone(), self.failure.clone(), self.changes.clone());
-        let mut tasks = self.tasks.lock();
-        // Removes the finished tasks of dropped replicas.
-        while tasks.try_join_next().is_some() {}
-        tasks.spawn(async move {
-            let why = followed.clone().follow(changes).await;
-            if !followed.is_leaving() {
-                fail(&failure, format!("group {} has ended: {why}", followed.group));
-            }
-        });
-        Ok(replica)
-    }
-
-    /// Removes the replica from the lists, so that no caller finds it any more.
-    pub(crate) fn forget_replica(&self, replica: &Arc<GroupReplica>) {
-        if let GroupId::Partition(partition) = replica.group {
-            self.partitions.send_modify(|held| drop(Arc::make_mut(held).remove(&partition)));
-        }
-        self.replicas.send_modify(|replicas| replicas.retain(|other| !Arc::ptr_eq(other, replica)));
-        self.changes.send_modify(|changes| *changes += 1);
-    }
-
-    fn timing(&self) -> ElectionTiming {
-        let GroupsConfig { heartbeat, election_min, election_max, .. } = self.config;
-        ElectionTiming { heartbeat, election_min, election_max }
-    }
-}
-
-/// Reports a failure. Only the first one counts.
-fn fail(failure: &watch::Sender<Option<String>>, why: String) {
-    failure.send_if_modified(|first| {
-        let is_first = first.is_none();
-        if is_first {
-            tracing::error!(%why, "the Raft groups of this node have failed");
-            *first = Some(why);
-        }
-        is_first
-    });
 }

@@ -14,7 +14,7 @@ use callboard_machine::meta::MetaState;
 use callboard_storage::{Error, LogWrite, StateBatch, StateDb, StateTable, StateView, StorePair, keyspace};
 use callboard_types::{GroupId, ReplicaId};
 
-use super::groups::GroupsInner;
+use super::inner::GroupsInner;
 use super::replica::GroupReplica;
 use crate::convert::{ReplicaRecord, Storable};
 use crate::error::{HoldError, StartError};

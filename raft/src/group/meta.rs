@@ -8,7 +8,8 @@ use callboard_storage::Error;
 use callboard_types::GroupId;
 use tokio::sync::watch;
 
-use super::groups::{Groups, GroupsInner};
+use super::groups::Groups;
+use super::inner::GroupsInner;
 use crate::convert::follow::{MetaAt, MetaUpdate};
 use crate::error::{FeedError, ProposeError};
 use crate::type_config::{LogProposal, ProposalAnswer};

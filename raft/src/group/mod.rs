@@ -3,10 +3,12 @@
 pub mod bootstrap;
 pub mod capture;
 pub mod changes;
+pub mod config;
 pub mod flusher;
 pub mod full_disk;
 pub mod groups;
 pub mod holding;
+pub mod inner;
 pub mod log_growth;
 pub mod meta;
 pub mod owner_lease;

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use openraft::raft::{AppendEntriesResponse, VoteRequest, VoteResponse};
 use tokio::time::Instant;
 
-use super::groups::GroupsInner;
+use super::inner::GroupsInner;
 use super::replica::GroupReplica;
 use crate::convert::peer::{
     GroupHeartbeat, PeerMessage, ReplicaRequest, ReplicaResponse, decode_message, encode_acknowledged,

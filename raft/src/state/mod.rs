@@ -16,3 +16,6 @@ pub mod snapshot;
 pub mod state_machine;
 pub mod state_store;
 pub mod write_batch;
+
+/// Rows that a scan reads in one step; a scan may read this many more than it returns.
+pub(crate) const SCAN_STEP: usize = 64;

@@ -17,7 +17,7 @@ use callboard_storage::keyspace::{self, RowCounter};
 use callboard_storage::{Error, StateTable, StateView};
 use callboard_types::{ActorKey, Timestamp};
 
-use super::reader::SCAN_STEP;
+use super::SCAN_STEP;
 use super::write_batch::WriteBatch;
 use crate::convert::{ClockRecord, DroppedCount, Storable};
 

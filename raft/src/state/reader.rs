@@ -20,6 +20,7 @@ use callboard_machine::partition::{DroppedFiring, IntentId, StateValue, StoredRe
 use callboard_storage::{CacheLookup, Error, KeyValue, StateDb, StateTable, keyspace};
 use callboard_types::{ActorKey, Epoch, Timestamp};
 
+use super::SCAN_STEP;
 use super::group_state::GroupState;
 use super::partition_tables::{PartitionHeader, state_value};
 use super::state_machine::LiveHeader;
@@ -30,8 +31,6 @@ mod topics;
 
 use seek::ActorSeek;
 
-/// Rows that a scan reads in one step; a scan may read this many more than it returns.
-pub(crate) const SCAN_STEP: usize = 64;
 /// The most rows that a scan returns, even if its caller asks for more.
 pub const MAX_SCAN: usize = 10_000;
 /// The row with which a scan reaches this size is the last one that it returns.

@@ -49,7 +49,7 @@ impl RegistryRows for RegistryTables<'_> {
         // Deletes each row by its key: deleted ranges of a batch must not overlap, and prefixes of requests may.
         let mut range = keyspace::registry_range(self.row_prefix, prefix);
         loop {
-            let rows = self.rows.scan(StateTable::State, range.clone(), super::reader::SCAN_STEP)?;
+            let rows = self.rows.scan(StateTable::State, range.clone(), super::SCAN_STEP)?;
             let Some((last, _)) = rows.last() else { return Ok(()) };
             range.start = keyspace::after(last);
             rows.into_iter().for_each(|(key, _)| self.rows.delete(StateTable::State, key));

@@ -16,7 +16,6 @@ use tokio::sync::Semaphore;
 
 use super::host_client::HostClient;
 use super::reminder_shares::ReminderShares;
-use super::services::OwnerServices;
 use crate::protocol::handover::HandoverNotice;
 
 /// What all owners of the node share.
@@ -54,8 +53,6 @@ pub struct OwnerContext {
     pub reminder_shares: Arc<ReminderShares>,
     /// Limits the reminder turns that have waited or run for longer.
     pub late_reminder_turns: Arc<Semaphore>,
-    /// What other crates do in each epoch.
-    pub services: OwnerServices,
     /// Runs the work that goes on without a caller, and says when the node stops.
     pub tasks: Tasks,
 }

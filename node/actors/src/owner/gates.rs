@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use callboard_base::held::HeldMemory;
-use callboard_base::problems::NodeProblems;
+use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 use callboard_engine::actor::handlers::WriteOrigin;
 use callboard_engine::actor::output_gate::{CommitNumber, GateLimits, OutputGate};
 use callboard_machine::limits::{MAX_COMMAND_BYTES, MAX_OPS};
@@ -19,7 +19,7 @@ use callboard_types::{ActorKey, FencingToken, NodeId, ShardKey, Timestamp, Write
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
-use super::intents::{HeldIntent, writes_discarded};
+use super::held_intent::HeldIntent;
 
 /// So many types with gates are known by name. If there are more, actors of all types look for a gate.
 const NAMED_TYPES: usize = 16;
@@ -198,4 +198,11 @@ impl ActivationGates {
             gate.fail();
         }
     }
+}
+
+/// The problem of a type whose failed turns have taken other writes with them.
+pub(super) fn writes_discarded(actor: &ActorKey) -> Problem {
+    let what = format!("failed turns of {} have discarded writes that may come from other clients", actor.actor_type);
+    let advice = "let other clients call a method of the actor, and let its turns pass their traceparent on";
+    Problem::new(ProblemKind::WritesDiscarded, what, advice).about(&*actor.actor_type)
 }

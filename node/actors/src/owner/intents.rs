@@ -20,6 +20,8 @@ use callboard_machine::partition::{ActorOp, IntentId};
 use callboard_types::{ActorKey, Epoch, Timestamp};
 use tokio::sync::{Mutex, mpsc};
 
+use super::gates::writes_discarded;
+use super::held_intent::HeldIntent;
 use super::reads::OwnerReads;
 use super::writes::{OwnerWrites, StateWrite};
 use crate::protocol::owner_error::Error;
@@ -40,26 +42,6 @@ pub(super) struct ReminderIntents {
     reads: OwnerReads,
     writes: Arc<OwnerWrites>,
     problems: NodeProblems,
-}
-
-/// An intent in the log. It lives as long as its change is held. When it is dropped, the owner checks whether a commit
-/// has deleted it.
-pub(super) struct HeldIntent {
-    pub id: IntentId,
-    ended: mpsc::Sender<IntentId>,
-}
-
-impl HeldIntent {
-    /// The operation that deletes it.
-    pub fn resolution(&self) -> ActorOp {
-        ActorOp::Intent { id: self.id, record: None }
-    }
-}
-
-impl Drop for HeldIntent {
-    fn drop(&mut self) {
-        let _left_to_next_epoch = self.ended.try_send(self.id);
-    }
 }
 
 impl ReminderIntents {
@@ -181,13 +163,6 @@ pub(super) fn reminders_dropped(actor: &ActorKey) -> Problem {
         None => (format!("reminders of {} were dropped", actor.actor_type), "see why with `callboard reminders`"),
     };
     Problem::new(ProblemKind::RemindersDropped, what, advice).about(&*actor.actor_type)
-}
-
-/// The problem of a type whose failed turns have taken other writes with them.
-pub(super) fn writes_discarded(actor: &ActorKey) -> Problem {
-    let what = format!("failed turns of {} have discarded writes that may come from other clients", actor.actor_type);
-    let advice = "let other clients call a method of the actor, and let its turns pass their traceparent on";
-    Problem::new(ProblemKind::WritesDiscarded, what, advice).about(&*actor.actor_type)
 }
 
 #[cfg(test)]

@@ -49,6 +49,7 @@ mod call_tracker;
 mod context;
 mod drain;
 mod gates;
+mod held_intent;
 mod held_reads;
 pub(crate) mod host_catalog;
 pub mod host_client;

@@ -31,6 +31,7 @@ use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard};
 use tokio_util::sync::CancellationToken;
 
 use super::context::OwnerContext;
+use super::services::OwnerServices;
 use super::state::OwnerState;
 use super::takeover::EpochTakeover;
 use crate::protocol::handover::{DrainOutcome, HandoverNotice};
@@ -51,6 +52,7 @@ const DAMAGED_CLAIM_DELAY: Duration = Duration::from_secs(2);
 pub struct PartitionOwner {
     partition: PartitionReplica,
     context: OwnerContext,
+    services: OwnerServices,
     /// `None` while this node does not own the partition.
     state: RwLock<Option<Arc<OwnerState>>>,
     /// Notified when an epoch of this node begins.
@@ -68,11 +70,12 @@ pub struct PartitionOwner {
 }
 
 impl PartitionOwner {
-    pub(crate) fn new(partition: PartitionReplica, context: OwnerContext) -> Arc<Self> {
+    pub(crate) fn new(partition: PartitionReplica, context: OwnerContext, services: OwnerServices) -> Arc<Self> {
         let notice = context.handovers.lock().remove(&partition.id());
         Arc::new(Self {
             partition,
             context,
+            services,
             state: RwLock::new(None),
             began: Notify::new(),
             claim_lock: Arc::default(),
@@ -161,7 +164,7 @@ impl PartitionOwner {
             () = state.intents.run() => {}
             () = state.moves.follow_hosts() => {}
             () = state.moves.leave_withdrawn_hosts() => {}
-            () = state.services.run(&self.context.services) => {}
+            () = state.services.run(&self.services) => {}
         }
         *self.state.write() = None;
         state.end();

@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
 
 use super::stage_test::{Stage, TIMEOUT, answered, cat, upsert};
-use super::{DrainOutcome, EpochService, Error, OwnedEpoch, OwnerService};
+use super::{DrainOutcome, EpochService, Error, OwnedEpoch, OwnerService, OwnerServices};
 use crate::protocol::{ActorRequest, ServiceRequest};
 
 /// Gives each epoch to the test, counts effects, and answers a request with its body.
@@ -53,14 +53,15 @@ async fn ask(stage: &Stage) -> Result<Bytes, Error> {
 async fn added(stage: &Stage) -> (Arc<MirrorService>, OwnedEpoch) {
     let (epochs, mut begun) = mpsc::unbounded_channel();
     let service = Arc::new(MirrorService { epochs, effects: AtomicUsize::new(0) });
+    let services = OwnerServices::default();
     let adding = async {
         let weak = Arc::<MirrorService>::downgrade(&service);
-        stage.context.services.add("mirror", weak);
+        services.add("mirror", weak);
         answered(begun.recv()).await.expect("the service begins")
     };
     let epoch = tokio::select! {
         biased;
-        () = stage.owner.services.run(&stage.context.services) => panic!("the services end"),
+        () = stage.owner.services.run(&services) => panic!("the services end"),
         epoch = adding => epoch,
     };
     (service, epoch)

@@ -165,7 +165,7 @@ impl Stage {
         let groups = groups(&memory).await;
         let context = context(change(AppConfig::new(app.port())), committing, folder.path(), &groups, &tasks).await;
         let replica = groups.partition(P).expect("the partition is here");
-        let partition = PartitionOwner::new(replica.clone(), context.clone());
+        let partition = PartitionOwner::new(replica.clone(), context.clone(), OwnerServices::default());
         // The loop of the owner is dropped when it serves, so only the test can end the epoch.
         tokio::select! {
             () = partition.clone().run_until_retired() => panic!("the owner stops"),
@@ -345,7 +345,6 @@ async fn context(app: AppConfig, held: Vec<String>, folder: &Path, groups: &Grou
         reminder_turns: Arc::new(PermitShares::new(16)),
         reminder_shares: Arc::default(),
         late_reminder_turns: Arc::new(Semaphore::new(16)),
-        services: OwnerServices::default(),
         tasks: tasks.clone(),
     }
 }

@@ -31,7 +31,7 @@ use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use http::{HeaderMap, Version};
 
 use crate::context::NodeContext;
-use crate::http::actors::transaction::{Error as Unfit, TTL, expiry_of};
+use crate::operations::actors::transaction::{Error as Unfit, TTL, expiry_of};
 use crate::operations::{actors as api, idempotency};
 
 fn own_actor(node: &NodeContext, actor_type: &str, actor_id: &str) -> Result<ActorKey, ApiError> {

@@ -70,12 +70,12 @@ use reflection::ReflectionService;
 
 use super::admission::{ApiLog, RequestAdmission, overloaded};
 use super::context::{NodeContext, NodePhase};
-use super::http::FORCE_SHUTDOWN;
-use super::http::spans::tag_headers;
+use super::headers::FORCE_SHUTDOWN;
 use super::large_requests::begin_in_pool;
 use super::operations::locks::LockRequestKind;
 use super::operations::{self, ShutdownKind};
 use super::rights::{AccessDenied, RouteRight};
+use super::span_tags::tag_headers;
 
 /// The gRPC API of a node; clones share it.
 #[derive(Clone)]

@@ -10,8 +10,8 @@ use callboard_telemetry::traces::span::Span;
 use http::request::Parts;
 
 use crate::context::NodeContext;
-use crate::http::spans::tag_topic;
 use crate::operations::publish::PublishCall;
+use crate::span_tags::tag_topic;
 
 pub async fn one(
     node: &NodeContext,

@@ -14,7 +14,7 @@ use http::Response;
 use prost::{Message, Name};
 
 use super::unary;
-use crate::http::spans::tag_store;
+use crate::span_tags::tag_store;
 
 /// A request to a store.
 pub trait StoreRequest: Name + Default {

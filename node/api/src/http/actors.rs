@@ -26,7 +26,6 @@ use crate::operations::actors as api;
 
 mod reminders;
 mod state;
-pub mod transaction;
 
 /// Answers one call of the actors API. Requests about reminders, timers and deletions are rare. Their futures are boxed,
 /// so that those of calls and state stay small.

@@ -10,6 +10,7 @@ pub mod admin;
 mod bindings;
 mod configuration;
 pub mod console;
+mod console_gateway;
 mod cors;
 mod health;
 mod jobs;
@@ -37,7 +38,7 @@ use callboard_invoke::ServiceInvoker;
 use callboard_telemetry::metrics::Metrics;
 use error::{ApiError, no_content, text};
 use futures_util::future::{BoxFuture, Either};
-use http::header::{HeaderName, HeaderValue};
+use http::header::HeaderValue;
 use http::{HeaderMap, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use middleware::ApiMiddleware;
@@ -47,12 +48,9 @@ use route::{ActorRoute, ApiRoute, RouteError};
 use super::admission::RequestAdmission;
 use super::context::{NodeContext, NodePhase};
 use super::grpc::GrpcApi;
+use super::headers::FORCE_SHUTDOWN;
 use super::large_requests::{self, ParsedPart};
 use super::operations;
-
-/// The header that says when a value expires.
-const TTL_EXPIRES: HeaderName = HeaderName::from_static("metadata.ttlexpiretime");
-pub const FORCE_SHUTDOWN: HeaderName = HeaderName::from_static("dapr-force-shutdown");
 
 /// The HTTP API of a node; clones share it.
 #[derive(Clone)]
@@ -97,7 +95,7 @@ impl HttpApi {
 
     /// The cluster API for the console of the same node.
     pub fn console(&self) -> Arc<dyn ConsoleBackend> {
-        Arc::new(console::ConsoleGateway(self.inner.clone()))
+        Arc::new(console_gateway::ConsoleGateway(self.inner.clone()))
     }
 
     /// The API of the public port.

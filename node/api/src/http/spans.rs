@@ -2,19 +2,14 @@
 //!
 //! Names contain no ids, because there would be too many names.
 
-use std::fmt::Display;
-
 use callboard_http::body::Body;
 use callboard_http::trace_context::TraceContext;
 use callboard_invoke::target::{self, RequestedTarget};
 use callboard_telemetry::traces::span::Span;
-use http::{HeaderMap, Request};
+use http::Request;
 
 use super::route::{ActorRoute, ApiRoute, LockRoute, RouteError, StateCall};
-
-/// Traces show the headers with this prefix, except those with these endings, which are binary or secret.
-const OF_USERS: &str = "dapr-";
-const HIDDEN: [&str; 2] = ["-bin", "-token"];
+use crate::span_tags::{tag_headers, tag_store, tag_topic};
 
 pub fn begin(trace: &TraceContext, routed: &Result<ApiRoute, RouteError>, request: &Request<Body>) -> Span {
     let mut span = Span::request(trace, || name(routed, request));
@@ -28,16 +23,6 @@ pub fn begin(trace: &TraceContext, routed: &Result<ApiRoute, RouteError>, reques
         tag_target(&mut span, routed, request);
     }
     span
-}
-
-/// Adds the headers that users want to see.
-pub fn tag_headers(span: &mut Span, headers: &HeaderMap) {
-    for (name, value) in headers {
-        let name = name.as_str();
-        if name.starts_with(OF_USERS) && !HIDDEN.iter().any(|end| name.ends_with(end)) {
-            span.set_attribute(name.to_owned(), String::from_utf8_lossy(value.as_bytes()));
-        }
-    }
 }
 
 /// What the request is about: an app, an actor, or a store.
@@ -92,21 +77,6 @@ fn tag_target(span: &mut Span, routed: &Result<ApiRoute, RouteError>, request: &
         )
         | Err(_) => {}
     }
-}
-
-/// Adds the store of a request. `system`: what the store has. `statement`: what the request does.
-pub fn tag_store(span: &mut Span, system: &str, store: &str, statement: impl Display) {
-    span.set_attribute("db.system", system);
-    span.set_attribute("db.connection_string", system);
-    span.set_attribute("db.name", store);
-    span.set_attribute("db.statement", statement);
-}
-
-/// Adds the topic of a publish.
-pub fn tag_topic(span: &mut Span, topic: &str) {
-    span.set_attribute("messaging.system", "pubsub");
-    span.set_attribute("messaging.destination", topic);
-    span.set_attribute("messaging.destination_kind", "topic");
 }
 
 /// The app that an invocation names, and its method.

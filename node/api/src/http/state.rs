@@ -14,10 +14,10 @@ use http::{HeaderMap, Request, Response};
 use serde::Serialize;
 use serde_json::value::RawValue;
 
-use super::TTL_EXPIRES;
 use super::query::QueryParameters;
 use super::route::{StateCall, StateRoute};
 use crate::context::NodeContext;
+use crate::headers::TTL_EXPIRES;
 use crate::large_requests::{begin_in_pool, hold_copies};
 use crate::operations::state as api;
 use crate::operations::state::{BulkItem, FoundValue, RequestMetadata};

@@ -7,7 +7,7 @@
 //! page by page, and keeps only their keys and etags. If the app refuses a change, the subscription forgets the
 //! item's etag after a pause. So the app gets the item again, with the value that it has then.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use callboard_base::clock;
 use callboard_base::tasks::TaskKind;
 use callboard_engine::Instant;
 use callboard_http::body::Body;
-use callboard_http::error::{ApiCode, ApiError, SOON};
+use callboard_http::error::{ApiCode, ApiError};
 use callboard_http::grpc::detail::ErrorDetail;
 use callboard_machine::limits;
 use callboard_proto::dapr::common::ConfigurationItem;
@@ -25,17 +25,15 @@ use callboard_resources::StateComponent;
 use callboard_telemetry::metrics::components::ComponentKind;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Method, Request};
-use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use super::state::{self, BulkItem, FoundValue, RequestMetadata};
 use crate::context::{NodeContext, NodePhase};
+use crate::subscriptions::OpenSubscription;
 
 /// The pause between two comparisons of a subscription's items.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How many subscriptions a node has at most.
-const MAX_SUBSCRIPTIONS: usize = 1_000;
 /// How many items of one store are read without their keys, and watched. As many keys may be named.
 const MAX_ITEMS: usize = limits::MAX_OPS;
 /// The most bytes of items that are read without their keys.
@@ -174,43 +172,6 @@ fn find(node: &NodeContext, store: &str) -> Result<Arc<StateComponent>, ApiError
     })
 }
 
-/// The subscriptions of this node's app.
-#[derive(Default)]
-pub struct ConfigurationSubscriptions {
-    /// By id.
-    open: Mutex<HashMap<String, OpenSubscription>>,
-    /// Cancelled when all of them end.
-    closed: CancellationToken,
-    /// The stores in which the app has found nothing. Only stores of the resource files get here.
-    checked_stores: Mutex<BTreeSet<String>>,
-}
-
-struct OpenSubscription {
-    store: String,
-    ended: CancellationToken,
-}
-
-impl ConfigurationSubscriptions {
-    /// Ends all subscriptions, and refuses new ones. Called when the node closes its servers, and not before: the
-    /// provider of Dapr's SDK for .NET subscribes again at once when its stream ends.
-    pub fn close(&self) {
-        self.closed.cancel();
-    }
-
-    fn add(&self, watch: &ConfigurationWatch) -> Result<(), ApiError> {
-        if self.closed.is_cancelled() {
-            return Err(ApiError::new(ApiCode::Unavailable, "the node is stopping"));
-        }
-        let mut open = self.open.lock();
-        if open.len() >= MAX_SUBSCRIPTIONS {
-            let why = format!("this node has its limit of {MAX_SUBSCRIPTIONS} subscriptions to configuration items");
-            return Err(ApiError::new(ApiCode::TooManyRequests, why).retry_after(SOON));
-        }
-        open.insert(watch.id.clone(), OpenSubscription { store: watch.store.clone(), ended: watch.ended.clone() });
-        Ok(())
-    }
-}
-
 /// A subscription. It ends when this is dropped.
 pub struct ConfigurationWatch {
     node: Arc<NodeContext>,
@@ -245,7 +206,8 @@ impl ConfigurationWatch {
         if watch.seen.is_empty() {
             Box::pin(warn_if_empty(node, &component)).await;
         }
-        node.subscriptions.add(&watch)?;
+        let subscription = OpenSubscription { store: watch.store.clone(), ended: watch.ended.clone() };
+        node.subscriptions.add(watch.id.clone(), subscription)?;
         Ok(watch)
     }
 

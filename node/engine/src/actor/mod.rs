@@ -13,7 +13,8 @@ mod drift;
 pub mod fence;
 pub mod handlers;
 mod idle;
-pub mod lease_wait;
 pub mod mailbox;
 pub mod output_gate;
 mod table;
+
+pub use fence::lease_wait;

@@ -33,9 +33,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::egress;
 use super::forward_proxy::ServerRoute;
 use super::net::{ByteMeter, ClientStream, DialError, ServerAddress, describe};
+use crate::body;
 use crate::body::Body;
-use crate::server::OpenCounter;
-use crate::{MAX_HEADERS, body};
+use crate::limits::MAX_HEADERS;
+use crate::open_count::OpenCounter;
 
 /// How long a request waits for a free connection. The limit is needed because the requests that use the connections
 /// may themselves wait for this one.

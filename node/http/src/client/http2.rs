@@ -32,7 +32,7 @@ use parking_lot::{Mutex, MutexGuard};
 use super::http1::{ReadError, SendError, WriteGate};
 use super::net::{DialError, ServerAddress, describe};
 use crate::body::Body;
-use crate::{CONNECTION_WINDOW, body, tunnel};
+use crate::{CONNECTION_WINDOW, body, tunnel_mark};
 
 /// How many calls share a connection before another one is opened.
 const CALLS_PER_CONNECTION: usize = 2_048;
@@ -176,7 +176,7 @@ impl Http2Pool {
         // one.
         for _ in 0..2 {
             // A websocket has its own connection: its unread data could use up the window that all calls share.
-            let used = match tunnel::is_tunnel(&request) {
+            let used = match tunnel_mark::is_tunnel(&request) {
                 true => ConnectionUse::on(&self.connect().await?, calls),
                 false => self.connection(calls).await?,
             };

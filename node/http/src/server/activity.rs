@@ -1,86 +1,14 @@
-//! Counts open connections and requests, and decides when a connection is idle or stuck.
+//! Counts the requests of a connection, and decides when it is idle or stuck.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
-use callboard_base::shares::FairPlace;
 use callboard_engine::Instant;
 use futures_util::task::AtomicWaker;
-use tokio::sync::Notify;
 
 use super::ServerLimits;
-
-/// Counts open connections or requests, up to a limit. Each one holds an [`OpenCount`] until it ends.
-#[derive(Debug)]
-pub struct OpenCounter {
-    open: AtomicUsize,
-    most: usize,
-    none_left: Notify,
-}
-
-/// One open connection or request. Dropping it lowers the count.
-#[derive(Debug)]
-pub struct OpenCount {
-    counter: Arc<OpenCounter>,
-    _place: Option<Box<FairPlace>>,
-}
-
-impl OpenCounter {
-    /// A counter at 0 that allows `most` at a time.
-    pub fn new(most: usize) -> Arc<Self> {
-        Arc::new(Self { open: AtomicUsize::new(0), most, none_left: Notify::new() })
-    }
-
-    /// Counts one more. `None` if the limit is reached.
-    pub fn take(self: &Arc<Self>) -> Option<OpenCount> {
-        if self.open.fetch_add(1, Ordering::AcqRel) < self.most {
-            return Some(OpenCount { counter: self.clone(), _place: None });
-        }
-        self.release();
-        None
-    }
-
-    /// How many are open. A refused [`take`](Self::take) counts for a moment.
-    pub fn count(&self) -> usize {
-        self.open.load(Ordering::Acquire)
-    }
-
-    /// Resolves when the count is 0.
-    pub async fn ended(&self) {
-        loop {
-            let mut notified = std::pin::pin!(self.none_left.notified());
-            // Registered before the count is read, so that no end is missed.
-            notified.as_mut().enable();
-            if self.count() == 0 {
-                return;
-            }
-            notified.await;
-        }
-    }
-
-    fn release(&self) {
-        if self.open.fetch_sub(1, Ordering::AcqRel) == 1 {
-            self.none_left.notify_waiters();
-        }
-    }
-}
-
-impl OpenCount {
-    /// Holds a place in another limit for as long as this counts.
-    #[must_use]
-    pub fn holding(mut self, place: FairPlace) -> Self {
-        self._place = Some(Box::new(place));
-        self
-    }
-}
-
-impl Drop for OpenCount {
-    fn drop(&mut self) {
-        self.counter.release();
-    }
-}
 
 /// What a connection is doing: its requests in flight, and since when it has been waiting.
 #[derive(Debug)]
@@ -269,6 +197,7 @@ impl Drop for RequestInFlight {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::open_count::OpenCounter;
 
     const LIMITS: ServerLimits = ServerLimits {
         connections: 1,

@@ -21,18 +21,17 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
 use super::activity::{ConnectionActivity, ConnectionVerdict, HeadProgress, RequestInFlight};
+use super::header_guard::PREFACE;
+use super::shared::ServerShared;
+use super::stream::ServerStream;
 use super::table::ConnectionPlace;
 use super::unread::{RequestTasks, WaitingAnswer};
-use super::{
-    HeaderGuard, OpenCount, OpenCounter, RequestHandler, ServedAnswer, ServerProtocols, ServerShared, ServerStream,
-    upgrade,
-};
+use super::{HeaderGuard, OpenCount, OpenCounter, RequestHandler, ServedAnswer, ServerProtocols, upgrade};
 use crate::client::egress;
 use crate::error::text;
-use crate::{CONNECTION_WINDOW, MAX_HEADERS, body};
+use crate::limits::MAX_HEADERS;
+use crate::{CONNECTION_WINDOW, body};
 
-/// The first bytes of an HTTP/2 connection.
-pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// The most concurrent requests of an HTTP/2 connection. An SDK sends all calls of its app over one connection, and one
 /// call may wait until another is answered. So this is more than the requests that the node handles at a time.
 /// All connections of a server share this number: a request costs its client only a few bytes.

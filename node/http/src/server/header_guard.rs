@@ -13,7 +13,8 @@ use std::task::{Context, Poll, ready};
 use callboard_base::held::HeldMemory;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::connection::PREFACE;
+/// The first bytes of an HTTP/2 connection.
+pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// A block with more fields ends its connection. A proxy can give a message 1,000 headers, and nodes add some.
 const MAX_FIELDS: usize = 1_200;

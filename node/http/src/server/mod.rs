@@ -18,116 +18,40 @@
 
 mod activity;
 mod connection;
+mod handler;
 mod header_guard;
+mod limits;
+mod shared;
+mod stream;
 mod table;
 pub mod tls;
 mod unread;
 pub(crate) mod upgrade;
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use activity::{OpenCount, OpenCounter};
-use callboard_base::sockets::{BoundTcp, TcpListener, TcpStream};
+use callboard_base::sockets::BoundTcp;
 use callboard_base::tasks::{TaskKind, Tasks};
 pub use header_guard::HeaderGuard;
-use http::{Request, Response};
-use hyper::body::Incoming;
 pub use table::{ConnectionPlace, ConnectionTable};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::{UnixListener, UnixStream};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::UnixListener;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
+pub use self::handler::{RequestHandler, ServedAnswer};
+pub use self::limits::{ServerLimits, ServerProtocols};
+use self::shared::ServerShared;
+use self::stream::{AcceptConnections, ServerStream};
 use self::tls::TlsListener;
-use super::body::Body;
-
-/// Answers requests. It is cloned for each connection, so it should be cheap to clone.
-pub trait RequestHandler: Clone + Send + Sync + 'static {
-    /// Whether the handler is meant for strangers. All others refuse the calls that a node sends for its callers: see
-    /// [`egress`](super::client::egress).
-    const IS_PUBLISHED: bool = false;
-
-    /// Answers one request. The server drops the future if the client leaves.
-    fn handle(&self, request: Request<Incoming>) -> impl Future<Output = Response<ServedAnswer>> + Send;
-
-    /// The handler for a connection of this client.
-    fn connected(&self, _client: SocketAddr) -> Self {
-        self.clone()
-    }
-}
-
-/// The body of an answer, and the count that it holds until its end.
-#[derive(Debug)]
-pub struct ServedAnswer {
-    /// What the client gets.
-    pub body: Body,
-    /// The request's place in a limit of the handler. It is free again when the body has been sent or dropped.
-    pub slot: Option<OpenCount>,
-}
-
-impl From<Body> for ServedAnswer {
-    fn from(body: Body) -> Self {
-        Self { body, slot: None }
-    }
-}
-
-/// The protocols that a server accepts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ServerProtocols {
-    /// Only HTTP/1.1.
-    Http1,
-    /// HTTP/1.1, and HTTP/2 without TLS: at once or after `Upgrade: h2c`.
-    Http1AndH2c,
-    /// Only HTTP/2 without TLS, as gRPC clients speak it.
-    H2c,
-}
-
-/// The limits of a server.
-#[derive(Debug, Clone, Copy)]
-pub struct ServerLimits {
-    /// The most open connections of all its listeners together, with those that have become websockets.
-    pub connections: usize,
-    /// The largest head of a request in bytes.
-    pub head: usize,
-    /// How long a head may take. Counts from its first byte or, for the first request, from the start of the
-    /// connection.
-    pub head_time: Duration,
-    /// How long a connection may be idle between two requests.
-    pub idle: Duration,
-    /// How long a client may read nothing while an answer waits for it.
-    pub unread: Duration,
-}
-
-impl Default for ServerLimits {
-    fn default() -> Self {
-        let (head_time, idle) = (Duration::from_secs(10), Duration::from_secs(180));
-        Self { connections: 10_000, head: 4 << 10, head_time, idle, unread: Duration::MAX }
-    }
-}
+pub use super::open_count::{OpenCount, OpenCounter};
 
 /// Serves any number of listeners; clones share the connections.
 #[derive(Clone)]
 pub struct HttpServer {
     shared: Arc<ServerShared>,
-}
-
-struct ServerShared {
-    tasks: Tasks,
-    limits: ServerLimits,
-    protocols: ServerProtocols,
-    /// Cancelled when the server stops accepting connections. Requests in flight may end.
-    closing: CancellationToken,
-    /// Cancelled when all connections are cut.
-    cut: CancellationToken,
-    table: Arc<ConnectionTable>,
-    /// The connections that the server still serves itself. It waits for these when it closes.
-    connections: Arc<OpenCounter>,
-    refusals: Arc<OpenCounter>,
-    /// The HTTP/2 requests in flight, beyond the first few of each connection.
-    streams: Arc<OpenCounter>,
 }
 
 /// How many connections above the limit are answered with 503 at a time: a sixteenth of the limit, and at most this
@@ -137,10 +61,6 @@ const REFUSALS: usize = 64;
 const REFUSAL_TIME: Duration = Duration::from_secs(1);
 /// The pause after a failed accept. Its usual cause is a lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-
-/// Detects a client that has disappeared without closing the connection, even during a request.
-const KEEPALIVE: socket2::TcpKeepalive =
-    socket2::TcpKeepalive::new().with_time(Duration::from_secs(60)).with_interval(Duration::from_secs(15));
 
 const REFUSAL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/json\r\nretry-after: 1\r\n\
     connection: close\r\ncontent-length: 68\r\n\r\n{\"errorCode\":\"ERR_OVERLOADED\",\"message\":\"too many open connections\"}";
@@ -282,46 +202,6 @@ async fn refuse<S: ServerStream>(mut stream: S, _counted: OpenCount) {
     };
     // The connection is closed in any case.
     let _ = tokio::time::timeout(REFUSAL_TIME, answered).await;
-}
-
-pub(crate) trait ServerStream: AsyncRead + AsyncWrite + Unpin + Send + 'static {
-    /// Makes the client see an error, and not a normal end, when the stream is dropped. TLS does so by itself, and a
-    /// Unix socket cannot.
-    fn reset_on_drop(&self) {}
-}
-
-impl ServerStream for TcpStream {
-    fn reset_on_drop(&self) {
-        TcpStream::reset_on_drop(self);
-    }
-}
-
-impl ServerStream for UnixStream {}
-
-trait AcceptConnections: Send + Sync + 'static {
-    type Stream: ServerStream;
-
-    /// The next connection, and the address of its client.
-    fn next(&self) -> impl Future<Output = io::Result<(Self::Stream, SocketAddr)>> + Send;
-}
-
-impl AcceptConnections for TcpListener {
-    type Stream = TcpStream;
-
-    async fn next(&self) -> io::Result<(TcpStream, SocketAddr)> {
-        let (stream, client) = self.accept().await?;
-        stream.keep_alive(&KEEPALIVE);
-        Ok((stream, client))
-    }
-}
-
-impl AcceptConnections for UnixListener {
-    type Stream = UnixStream;
-
-    /// Clients of a Unix socket are on this machine.
-    async fn next(&self) -> io::Result<(UnixStream, SocketAddr)> {
-        self.accept().await.map(|(stream, _)| (stream, (Ipv4Addr::LOCALHOST, 0).into()))
-    }
 }
 
 #[cfg(test)]

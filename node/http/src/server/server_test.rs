@@ -4,10 +4,15 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::BufMut;
+use callboard_base::sockets::TcpStream;
+use http::{Request, Response};
+use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::net::UnixStream;
 use tokio::sync::Notify;
 
 use super::*;
+use crate::body::Body;
 
 /// Answers `<method> <target> <version> <body>`. For some targets it first waits for `release`.
 #[derive(Clone, Default)]
@@ -115,7 +120,7 @@ async fn http2_is_recognised_by_its_preface_even_when_it_comes_in_pieces() {
     let body = Body::incoming(response.into_body(), http::Version::HTTP_2, 100).collect(100).await.unwrap();
     assert_eq!(body, "GET /x HTTP/2.0 ");
     let mut dribbled = rig.connect().await;
-    for byte in connection::PREFACE {
+    for byte in header_guard::PREFACE {
         dribbled.write_all(&[*byte]).await.unwrap();
         dribbled.flush().await.unwrap();
     }
@@ -196,7 +201,7 @@ async fn an_upgrade_is_answered_101_and_the_request_on_stream_one() {
         stream.write_all(request.as_bytes()).await.unwrap();
         let head = read_until(&mut stream, "\r\n\r\n").await.to_lowercase();
         assert!(head.starts_with("http/1.1 101 ") && head.contains("upgrade: h2c"), "{head}");
-        let mut opening = connection::PREFACE.to_vec();
+        let mut opening = header_guard::PREFACE.to_vec();
         opening.extend_from_slice(&[0, 0, 0, SETTINGS, 0, 0, 0, 0, 0]);
         stream.write_all(&opening).await.unwrap();
         let (acknowledged, text) = answer_of(&mut stream, 1).await;
@@ -302,7 +307,7 @@ async fn an_http2_client_that_does_not_take_one_answer_loses_only_this_one() {
     let limits = ServerLimits { unread: Duration::from_millis(100), ..short(200, 60_000) };
     let rig = ServerRig::new(ServerProtocols::Http1AndH2c, limits);
     let mut stream = rig.connect().await;
-    let mut opening = connection::PREFACE.to_vec();
+    let mut opening = header_guard::PREFACE.to_vec();
     // The windows of all streams are closed at first.
     opening.extend_from_slice(&[0, 0, 6, SETTINGS, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 0]);
     opening.extend_from_slice(&get(1));
@@ -392,7 +397,7 @@ async fn a_connection_without_a_request_makes_room_for_a_new_client() {
     let long = Duration::from_secs(600);
     let limits = ServerLimits { connections: 1, head_time: long, idle: long, ..ServerLimits::default() };
     let rig = ServerRig::new(ServerProtocols::Http1AndH2c, limits);
-    let mut http2 = connection::PREFACE.to_vec();
+    let mut http2 = header_guard::PREFACE.to_vec();
     http2.extend_from_slice(&[0, 0, 0, SETTINGS, 0, 0, 0, 0, 0]);
     let offer = format!("GET /x HTTP/1.1\r\nhost: h\r\n{OFFER}\r\n");
     let answered = b"GET /x HTTP/1.1\r\nhost: h\r\n\r\n";
@@ -470,7 +475,7 @@ async fn a_unix_socket_is_served_like_a_port() {
 async fn stalled_http2(rig: &ServerRig) -> TcpStream {
     let mut stream = rig.connect().await;
     let settings = [0, 0, 6, SETTINGS, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 0];
-    stream.write_all(&[connection::PREFACE, &settings].concat()).await.unwrap();
+    stream.write_all(&[header_guard::PREFACE, &settings].concat()).await.unwrap();
     stream
 }
 

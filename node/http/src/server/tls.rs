@@ -23,7 +23,7 @@ use tokio_rustls::rustls::{self, ServerConfig};
 use tokio_rustls::server::TlsStream;
 use tokio_rustls::{Accept, TlsAcceptor};
 
-use super::{AcceptConnections, ServerStream};
+use super::stream::{AcceptConnections, ServerStream};
 
 /// How often the files are read again.
 const READ_EVERY: Duration = Duration::from_secs(30);

@@ -27,8 +27,11 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::activity::ConnectionActivity;
-use super::connection::{PREFACE, WatchedStream, opening, serve_http2};
-use super::{RequestHandler, ServedAnswer, ServerShared, ServerStream};
+use super::connection::{WatchedStream, opening, serve_http2};
+use super::header_guard::PREFACE;
+use super::shared::ServerShared;
+use super::stream::ServerStream;
+use super::{RequestHandler, ServedAnswer};
 use crate::body::Body;
 
 const HTTP2_SETTINGS: HeaderName = HeaderName::from_static("http2-settings");

@@ -13,13 +13,11 @@ use callboard_ingress_core::flow::{CompiledProxy, ProxySource, compile};
 use callboard_ingress_core::route_settings::ShortOrFull;
 use callboard_ingress_core::routing::{PathConflict, ProxyTable, compile_route};
 
+use super::bundle::{BundleSource, kind_name};
+use super::certificates::HostCertificates;
 use super::environment::LoadedEnvironment;
-use super::sources::{BundleSource, kind_name};
-use super::store::{ClusterEnvironment, ClusterOrganization};
-use super::tls::HostCertificates;
-
-/// The environment of deployments if the node's environment file names no other one.
-pub const USUAL_ENVIRONMENT: &str = "default";
+use super::sources::WantedDeployments;
+use super::store::ClusterOrganization;
 
 /// What is served at the moment. A deployment replaces it as a whole; requests that have begun keep theirs.
 #[derive(Default)]
@@ -65,20 +63,6 @@ pub struct DeployedBundle {
 
 /// The files of shared flows, by name.
 type SharedFlows = BTreeMap<String, Arc<BundleFiles>>;
-
-/// Everything that the deployments of a node are made from.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct WantedDeployments {
-    pub environment: Arc<LoadedEnvironment>,
-    pub organization: Arc<ClusterOrganization>,
-    pub bundles: Vec<BundleSource>,
-    /// What could not be read. The version that was read before is used instead.
-    pub problems: Vec<String>,
-    /// The cluster's environment file as this node has read it last. `None`: the node uses none.
-    pub of_cluster: Option<ClusterEnvironment>,
-    /// As [`ServedProxies::lacks_environment`].
-    pub lacks_environment: bool,
-}
 
 /// Compiles the wanted deployments. Unchanged proxies are reused, with their counters.
 pub(crate) fn compile_all(wanted: &WantedDeployments, before: &ServedProxies, config: &IngressConfig) -> ServedProxies {
@@ -357,6 +341,7 @@ mod tests {
     use callboard_ingress_core::routing::plain_route;
 
     use super::*;
+    use crate::environment::USUAL_ENVIRONMENT;
 
     fn bundle(kind: BundleKind, file: &str, text: &'static str) -> BundleSource {
         let mut files = BundleFiles::new(kind);

@@ -10,9 +10,12 @@ use callboard_ingress_core::organization::Organization;
 use callboard_ingress_core::outside::TlsChoice;
 use callboard_ingress_core::route_settings::ShortOrFull;
 use callboard_ingress_core::routing::compile_route;
-use callboard_ingress_core::secret::EnvironmentValue;
+use callboard_ingress_core::secret::{EnvironmentValue, SecretSource};
+use callboard_os::own_files::{IS_OWN, PROCESSES};
+use callboard_resources::may_be_read;
 
-use super::secrets::check_source;
+/// The environment of deployments if the node's environment file names no other one.
+pub const USUAL_ENVIRONMENT: &str = "default";
 
 /// An environment in which all certificates and keys are PEM texts or named secrets, not paths.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -123,6 +126,16 @@ fn read_pem(value: &mut EnvironmentValue, folder: Option<&Path>) -> Result<(), S
         *text = read.map_err(|error| format!("it is no PEM text, and no file that can be read: {error}"))?;
     }
     Ok(())
+}
+
+/// Refuses a name that no node would read. It needs neither the file nor the variable.
+pub(crate) fn check_source(source: &SecretSource) -> Result<(), &'static str> {
+    match source {
+        SecretSource::Env(name) if !may_be_read(name) => Err(IS_OWN),
+        SecretSource::File(path) if Path::new(path).starts_with(PROCESSES) => Err(IS_OWN),
+        SecretSource::File(path) if !Path::new(path).is_absolute() => Err("its path must begin with /"),
+        SecretSource::Env(_) | SecretSource::File(_) => Ok(()),
+    }
 }
 
 #[cfg(test)]

@@ -17,8 +17,8 @@ use http::Response;
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use tokio::sync::oneshot;
 
+use super::context::NodeClock;
 use super::gzip;
-use super::ingress::NodeClock;
 use super::outside::RequestOutside;
 use super::traces::RequestTrace;
 

@@ -10,13 +10,12 @@ use callboard_ingress_core::bundle::BundleKind;
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
-use super::deployments::{
-    DeployedBundle, ServedProxies, WantedDeployments, caller_of, compile_all, compiled_aloud, shared_flows,
-};
+use super::certificates::HostCertificates;
+use super::deployments::{DeployedBundle, ServedProxies, caller_of, compile_all, compiled_aloud, shared_flows};
 use super::environment::LoadedEnvironment;
 use super::secrets::NodeSecrets;
+use super::sources::WantedDeployments;
 use super::store::{BundleStore, ClusterDeployments, ClusterOrganization};
-use super::tls::HostCertificates;
 use super::{IngressContext, health, probes, sources};
 
 /// How long a request waits for the deployments of a node that has just started.

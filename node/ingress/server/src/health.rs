@@ -5,8 +5,9 @@
 use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 use callboard_config::IngressConfig;
 
-use super::deployments::{ServedProxies, WantedDeployments};
-use super::sources::kind_name;
+use super::bundle::kind_name;
+use super::deployments::ServedProxies;
+use super::sources::WantedDeployments;
 
 const SEE_LOG: &str = "read the reason in the log of that node, and correct it";
 

@@ -3,13 +3,12 @@
 //! The pure crate `callboard-ingress-core` decides what happens with a request. This crate gives it a network and time:
 //!
 //! ```text
-//!   ingress      what all requests share
+//!   ingress      what all requests share; `context`: what it needs from the node
 //!   server       takes a request of a client, and sends the answer
 //!   forwarded    what the ingress believes of a client, and tells a target
 //!   flows        runs the flow of a request, and the steps that follow its answer
-//!   outside      sends the calls that flows ask for
+//!   outside      sends the calls that flows ask for, and reads the bodies that they need
 //!   scripts      the processes that run scripts
-//!   bodies       reads the bodies that flows need
 //!   gzip         compresses the answers of routes
 //!   background   limits the work after clients have their answers
 //!   pace         ends calls if the transfer of a body stops
@@ -19,7 +18,7 @@
 //!   maps         key value maps, which the cluster keeps
 //!   oauth_tokens OAuth tokens, which the cluster keeps
 //!   quotas       counts requests together with other nodes
-//!   tls          the certificates of the TLS port
+//!   tls          the TLS port, with its `certificates`
 //!   probes       checks the health of target servers
 //!   syslog       delivers the lines that flows log
 //!   traces       records the steps of requests for users who wait for this
@@ -29,16 +28,17 @@
 //!   sources      where bundles come from: a folder; `store`: the cluster
 //!   deployments  compiles them, and checks them before a deployment
 //!   follow       watches them, and replaces what is served
-//!   management   imports and deploys bundles, in the shape of the vendor's API
-//!   organization that API for products, developers, apps, target servers and maps
+//!   management   bundles, products, developers, apps, target servers and maps, in the shape of the vendor's API
 //! ```
 
 // The future of a flow contains the futures of all kinds of calls. Its layout is deeper than the default limit.
 #![recursion_limit = "256"]
 
 mod background;
-mod bodies;
+mod bundle;
+mod certificates;
 mod client;
+mod context;
 pub mod deployments;
 mod egress;
 mod environment;
@@ -52,7 +52,6 @@ pub mod management;
 mod maps;
 mod memory;
 mod oauth_tokens;
-mod organization;
 mod outside;
 mod pace;
 mod probes;
@@ -67,6 +66,7 @@ mod syslog;
 pub mod tls;
 pub mod traces;
 
+pub use context::{ActorCaller, IngressContext};
 pub use deployments::ServedProxies;
-pub use ingress::{ActorCaller, Ingress, IngressContext};
+pub use ingress::Ingress;
 pub use scripts::process as script_process;

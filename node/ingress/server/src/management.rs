@@ -3,6 +3,8 @@
 //! An import accepts an incomplete bundle, because tools send its parts one by one. A deployment needs a bundle without
 //! errors. Otherwise its answer lists all errors.
 
+mod organization;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,14 +23,13 @@ use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use serde_json::{Value, json};
 
-use super::deployments::{DeployedBundle, USUAL_ENVIRONMENT, check, check_environment, own_proxies};
-use super::environment::LoadedEnvironment;
+use super::bundle::{BundleSource, kind_name};
+use super::certificates::HostCertificates;
+use super::deployments::{DeployedBundle, check, check_environment, own_proxies};
+use super::environment::{LoadedEnvironment, USUAL_ENVIRONMENT};
 use super::follow::LiveDeployments;
 use super::maps::KeyValueMaps;
-use super::organization;
-use super::sources::{BundleSource, kind_name};
 use super::store::{ClusterDeployments, ClusterOrganization};
-use super::tls::HostCertificates;
 
 /// The largest zip, and the largest single file.
 const MAX_BODY: u64 = 15 << 20;

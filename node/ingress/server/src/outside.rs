@@ -1,5 +1,9 @@
 //! Sends the calls that a flow asks for, and gives it the answers.
 
+mod bodies;
+mod message_log;
+mod script_steps;
+
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -46,7 +50,7 @@ use parking_lot::Mutex;
 use super::pace::{IdleLimit, UploadProgress, WatchedUpload};
 use super::scripts::ScriptLease;
 use super::spans::{self, TraceHeaders};
-use super::{Ingress, ServedProxies, bodies, egress};
+use super::{Ingress, ServedProxies, egress};
 
 /// How deep proxies may call each other on one node.
 const MAX_DEPTH: u8 = 3;

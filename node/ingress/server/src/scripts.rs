@@ -8,7 +8,7 @@
 //! process, but no permit. The memory of a borrowed process counts as body memory.
 
 pub mod process;
-mod step;
+pub mod step;
 
 use std::io;
 use std::rc::Rc;
@@ -21,16 +21,13 @@ use callboard_base::compute::lower_priority;
 use callboard_base::descriptors;
 use callboard_base::held::HeldMemory;
 use callboard_base::shares::PermitShares;
-use callboard_ingress_core::outside::scripts::{ScriptOutside, ScriptStep};
 use callboard_ingress_script::ScriptFailure;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
-use tokio_util::sync::CancellationToken;
 
 use self::process::{FRESH_BYTES, ScriptProcess};
-use self::step::{AdmittedScript, RequestRealm};
-use super::outside::RequestOutside;
+use self::step::{AdmittedScript, RequestRealm, ScriptRequest};
 
 /// So many processes are allowed, however small the node is.
 const FEWEST_PROCESSES: usize = 16;
@@ -39,8 +36,6 @@ const MAX_IDLE: usize = 16;
 /// So does a process that still has more bytes with its next realm.
 const MAX_IDLE_BYTES: u64 = 12 << 20;
 const LONGEST_IDLE: Duration = Duration::from_secs(60);
-/// The longest wait for a process and a permit.
-const LONGEST_WAIT: Duration = Duration::from_secs(10);
 
 type IdleScriptThreads = Mutex<Vec<(ThreadId, SyncSender<ScriptSession>)>>;
 
@@ -53,20 +48,20 @@ pub struct ScriptPool {
 }
 
 /// The process of a request. It becomes free when this is dropped.
-pub struct ScriptLease(SyncSender<QueuedScript>);
+pub struct ScriptLease(pub SyncSender<QueuedScript>);
 
 /// What a thread gets with a request.
 struct ScriptSession {
     steps: Receiver<QueuedScript>,
-    outside: Arc<RequestOutside>,
+    outside: Arc<dyn ScriptRequest>,
     runtime: Handle,
     _places: [OwnedSemaphorePermit; 2],
 }
 
-struct QueuedScript {
-    step: AdmittedScript,
+pub struct QueuedScript {
+    pub step: AdmittedScript,
     /// Gets the result of [`RequestRealm::run`].
-    done: oneshot::Sender<(Result<(), ScriptFailure>, bool)>,
+    pub done: oneshot::Sender<(Result<(), ScriptFailure>, bool)>,
 }
 
 impl Default for ScriptPool {
@@ -80,14 +75,13 @@ impl Default for ScriptPool {
 }
 
 impl ScriptPool {
-    async fn places(&self, user: &str) -> Option<[OwnedSemaphorePermit; 2]> {
+    pub async fn places(&self, user: &str) -> Option<[OwnedSemaphorePermit; 2]> {
         Some([self.shares.permit(user).await?, self.processes.clone().acquire_owned().await.ok()?])
     }
 
     /// Gives the request to an idle thread, or starts one. `None`: that has failed.
-    fn lease(&self, outside: &RequestOutside, places: [OwnedSemaphorePermit; 2]) -> Option<ScriptLease> {
+    pub fn lease(&self, outside: Arc<dyn ScriptRequest>, places: [OwnedSemaphorePermit; 2]) -> Option<ScriptLease> {
         let (lease, steps) = sync_channel(1);
-        let outside = Arc::new(outside.without_bodies());
         let session = ScriptSession { steps, outside, runtime: Handle::current(), _places: places };
         let waiting = self.idle.lock().pop();
         if let Some((_, thread)) = waiting {
@@ -99,36 +93,6 @@ impl ScriptPool {
             thread.spawn(move || serve_requests(session, &idle).unwrap_or_else(warn)).map_err(warn).ok()?;
         }
         Some(ScriptLease(lease))
-    }
-}
-
-impl ScriptOutside for RequestOutside {
-    async fn run_script(&self, step: ScriptStep) -> Result<(), ScriptFailure> {
-        let ScriptStep { time_limit, work } = step;
-        let user = self.user.clone();
-        let admission = async {
-            let processor = self.ingress.context.tasks.compute().admit(&user);
-            if self.script.lock().is_some() {
-                return Some((processor.await.ok()?, self.script.lock().take()?));
-            }
-            let places = self.ingress.scripts.places(&user).await?;
-            Some((processor.await.ok()?, self.ingress.scripts.lease(self, places)?))
-        };
-        let admitted = tokio::time::timeout(LONGEST_WAIT, admission).await;
-        let (processor, lease) = admitted.ok().flatten().ok_or(ScriptFailure::Busy)?;
-        let written = Arc::new(HeldMemory::with_headroom());
-        self.memory.lock().push(written.clone());
-        let client_left = CancellationToken::new();
-        let _client = client_left.clone().drop_guard();
-        let (done, result) = oneshot::channel();
-        let step = AdmittedScript { user, work, time_limit, processor, client_left, written };
-        lease.0.try_send(QueuedScript { step, done }).map_err(|_no_process| ScriptFailure::Busy)?;
-        // The thread keeps the time limit, which does not include the start of a process.
-        let (result, is_kept) = result.await.map_err(|_no_process| ScriptFailure::Busy)?;
-        if is_kept {
-            *self.script.lock() = Some(lease);
-        }
-        result
     }
 }
 

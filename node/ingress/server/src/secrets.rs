@@ -7,10 +7,9 @@ use std::path::Path;
 
 use callboard_ingress_core::secret::SecretSource;
 use callboard_os::env::ProcessEnv;
-use callboard_os::own_files::{IS_OWN, OwnFiles, PROCESSES};
-use callboard_resources::may_be_read;
+use callboard_os::own_files::OwnFiles;
 
-use super::environment::LoadedEnvironment;
+use super::environment::{LoadedEnvironment, check_source};
 
 /// The largest file with a secret. A trust store may have many certificates.
 const MAX_SECRET: u64 = 1 << 20;
@@ -61,18 +60,10 @@ impl NodeSecrets {
     }
 }
 
-/// Refuses a name that no node would read. It needs neither the file nor the variable.
-pub(crate) fn check_source(source: &SecretSource) -> Result<(), &'static str> {
-    match source {
-        SecretSource::Env(name) if !may_be_read(name) => Err(IS_OWN),
-        SecretSource::File(path) if Path::new(path).starts_with(PROCESSES) => Err(IS_OWN),
-        SecretSource::File(path) if !Path::new(path).is_absolute() => Err("its path must begin with /"),
-        SecretSource::Env(_) | SecretSource::File(_) => Ok(()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use callboard_os::own_files::IS_OWN;
+
     use super::*;
 
     #[test]

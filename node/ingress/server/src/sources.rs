@@ -1,77 +1,16 @@
 //! Where bundles and the environment come from: the command line, and a folder. `store` reads those of the cluster.
 
-use std::collections::BTreeMap;
-use std::hash::Hasher;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use callboard_config::IngressConfig;
 use callboard_ingress_core::bundle::{BundleFiles, BundleKind, XmlElement};
-use callboard_ingress_core::environment::IngressEnvironment;
-use callboard_ingress_core::flow::ProxySource;
-use callboard_registry_core::bundles::BundleFile;
-use xxhash_rust::xxh3::Xxh3;
 
-use super::deployments::{USUAL_ENVIRONMENT, WantedDeployments};
+pub use super::bundle::BundleSource;
 use super::environment::LoadedEnvironment;
 use super::secrets::NodeSecrets;
-use super::store::ClusterEnvironment;
-
-/// A bundle that is to be served.
-#[derive(Debug, Clone, PartialEq)]
-pub struct BundleSource {
-    /// By the top folder of its files.
-    pub kind: BundleKind,
-    /// Proxies call a shared flow by this name.
-    pub name: String,
-    /// The cluster numbers the imports of a name.
-    pub revision: u32,
-    /// Where it is deployed. Empty: a folder of this node has it.
-    pub environment: String,
-    /// Read, but not compiled yet.
-    pub files: Arc<BundleFiles>,
-    /// The folder or zip on this node. Empty: the cluster has it.
-    pub origin: PathBuf,
-    /// Paths and digests of its files, if the cluster has it.
-    pub listing: Vec<(String, BundleFile)>,
-}
-
-/// The name of the kind in the registry.
-pub(crate) const fn kind_name(kind: BundleKind) -> &'static str {
-    match kind {
-        BundleKind::Proxy => "proxy",
-        BundleKind::SharedFlow => "sharedflow",
-    }
-}
-
-impl BundleSource {
-    /// What a proxy is compiled from.
-    pub fn source<'a>(
-        &'a self,
-        shared_flows: &'a BTreeMap<String, Arc<BundleFiles>>,
-        environment: &'a IngressEnvironment,
-    ) -> ProxySource<'a> {
-        let names = [&*self.environment, &*environment.name, USUAL_ENVIRONMENT];
-        let place = names.into_iter().find(|name| !name.is_empty()).unwrap_or_default();
-        let Self { name, revision, files, .. } = self;
-        ProxySource { name, revision: *revision, files, shared_flows, environment, place }
-    }
-
-    /// Equal digests mean equal proxies.
-    pub fn digest(&self, shared: &BTreeMap<String, Arc<BundleFiles>>, environment: &LoadedEnvironment) -> u64 {
-        let mut hasher = Xxh3::new();
-        hasher.write(self.name.as_bytes());
-        hasher.write(self.environment.as_bytes());
-        hasher.write_u32(self.revision);
-        for (path, content) in std::iter::once(&self.files).chain(shared.values()).flat_map(|files| &files.files) {
-            hasher.write(path.as_bytes());
-            hasher.write(content);
-        }
-        hasher.write(format!("{:?}", environment.settings).as_bytes());
-        hasher.finish()
-    }
-}
+use super::store::{ClusterEnvironment, ClusterOrganization};
 
 /// The environment and the bundles of this node. `cluster`: the cluster's environment file, used if the command line
 /// names none. `last`: replaces what cannot be read now, and gives the organization.
@@ -256,6 +195,20 @@ fn collect(top: &Path, folder: &Path, links: FollowedLinks, found: &mut Vec<(Str
         }
     }
     Ok(())
+}
+
+/// Everything that the deployments of a node are made from.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct WantedDeployments {
+    pub environment: Arc<LoadedEnvironment>,
+    pub organization: Arc<ClusterOrganization>,
+    pub bundles: Vec<BundleSource>,
+    /// What could not be read. The version that was read before is used instead.
+    pub problems: Vec<String>,
+    /// The cluster's environment file as this node has read it last. `None`: the node uses none.
+    pub of_cluster: Option<ClusterEnvironment>,
+    /// As [`ServedProxies::lacks_environment`].
+    pub lacks_environment: bool,
 }
 
 #[cfg(test)]

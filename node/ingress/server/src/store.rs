@@ -15,8 +15,8 @@ use callboard_registry_server::ServiceRegistry;
 use futures_util::future::join_all;
 use tokio::io::AsyncWriteExt;
 
-use super::deployments::USUAL_ENVIRONMENT;
-use super::sources::{BundleSource, kind_name};
+use super::bundle::{BundleSource, kind_name};
+use super::environment::USUAL_ENVIRONMENT;
 
 /// The name under which the registry has the organization, beside the environment file.
 pub const ORGANIZATION: &str = "organization";

@@ -1,59 +1,14 @@
-//! Certificates of the ingress port, by the host name that a client asks for.
+//! Accepts TLS at the ingress port, with the certificates that the node serves at the moment.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use callboard_ingress_core::environment::KeyPair;
 use tokio_rustls::TlsAcceptor;
-use tokio_rustls::rustls::crypto::ring::{default_provider, sign};
-use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::crypto::ring::default_provider;
 use tokio_rustls::rustls::server::{ClientHello, ResolvesServerCert};
 use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::{self, ServerConfig};
 
 use super::Ingress;
-
-/// Certificates that are ready for use.
-#[derive(Debug, Default)]
-pub(crate) struct HostCertificates(BTreeMap<String, Arc<CertifiedKey>>);
-
-impl HostCertificates {
-    /// # Errors
-    ///
-    /// A certificate and its key do not fit together, or are no PEM.
-    pub(crate) fn new(pairs: &BTreeMap<String, KeyPair>) -> Result<Self, String> {
-        let mut hosts = BTreeMap::new();
-        for (host, pair) in pairs {
-            // A host has no certificate if this node lacks its named secret.
-            let Some((chain, key)) = pair.texts() else { continue };
-            let key = certified(chain, key).map_err(|error| format!("the certificate of {host}: {error}"))?;
-            hosts.insert(host.to_ascii_lowercase(), Arc::new(key));
-        }
-        Ok(Self(hosts))
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    /// The certificate for the host, for `*.` and its domain, or for `*`.
-    fn find(&self, host: &str) -> Option<Arc<CertifiedKey>> {
-        let host = host.to_ascii_lowercase();
-        let wild = host.split_once('.').map(|(_, domain)| format!("*.{domain}")).unwrap_or_default();
-        [&*host, &*wild, "*"].into_iter().find_map(|name| self.0.get(name).cloned())
-    }
-}
-
-fn certified(chain: &str, key: &str) -> Result<CertifiedKey, Box<dyn std::error::Error>> {
-    // The errors of the PEM reader may quote a line of the key.
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain.as_bytes()).collect();
-    let chain = chain.map_err(|_| "it is no valid PEM text")?;
-    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|_| "its key is no private key in PEM form")?;
-    let certified = CertifiedKey::new(chain, sign::any_supported_type(&key)?);
-    certified.keys_match()?;
-    Ok(certified)
-}
 
 struct ServedCertificates(Arc<Ingress>);
 

@@ -5,8 +5,6 @@ use std::path::PathBuf;
 use callboard_types::{ClusterId, NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::running_nodes::RunningNode;
-
 /// The format of the file. A file of another format is from another version, and is ignored.
 const FORMAT: u32 = 1;
 
@@ -110,6 +108,70 @@ impl LocalEntry {
             running: file.running,
         })
     }
+}
+
+/// A running node, as the commands need it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RunningNode {
+    /// `--app-id`, by which commands select a node.
+    pub app_id: String,
+    /// `--node-name`.
+    pub node_name: String,
+    /// The namespace of its app.
+    pub namespace: String,
+    /// `--cluster`: the cluster's name.
+    pub cluster: String,
+    /// It is a cluster of its own, whatever its name.
+    #[serde(default)]
+    pub standalone: bool,
+    /// The id of the node's process, not that of its app.
+    pub pid: u32,
+    /// Ticks since boot at which the process started. With the pid they name one process for good.
+    pub started_ticks: u64,
+    /// Seconds since 1970 at which it started.
+    pub created: u64,
+    /// The bound port of the HTTP API. 0 with `--unix-domain-socket`.
+    pub http_port: u16,
+    /// The bound port of the gRPC API. 0 with `--unix-domain-socket`.
+    pub grpc_port: u16,
+    /// The bound port for other nodes.
+    pub peer_port: u16,
+    /// `None` if the node serves no metrics.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub metrics_port: Option<u16>,
+    /// `None` without `--app-port`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub app_port: Option<u16>,
+    /// An address of the HTTP API that answers on this machine: `host:port` or `unix:/path`.
+    pub http_address: String,
+    /// The app's command line; empty when the node started none.
+    pub command: String,
+    /// The data directory that the node has locked.
+    pub data_dir: PathBuf,
+    /// The file that keeps the output of the app.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub app_log: Option<PathBuf>,
+    /// The file that keeps the log of the node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node_log: Option<PathBuf>,
+    /// The run file that has started the node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub template: Option<RunTemplate>,
+    /// `--max-body-size`, in bytes.
+    pub max_body: u64,
+    /// `--read-buffer-size`, in bytes. 0 if the file does not have it.
+    #[serde(default)]
+    pub read_buffer: usize,
+}
+
+/// A multi-app run file.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunTemplate {
+    /// Where the file is. `stop -f` finds its nodes by this.
+    pub path: PathBuf,
+    /// Its field `name`. May be empty.
+    pub name: String,
 }
 
 #[cfg(test)]

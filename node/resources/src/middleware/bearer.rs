@@ -16,7 +16,7 @@ use jwt_compact::{Algorithm, AlgorithmExt, AlgorithmSignature, Claims, Untrusted
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-use super::MiddlewareSettings;
+use super::component::MiddlewareSettings;
 use super::issuer_keys::IssuerKeys;
 
 /// By how many seconds the issuer's clock may differ.

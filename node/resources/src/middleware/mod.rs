@@ -14,6 +14,7 @@
 //! Source: Dapr's page "Configure middleware components".
 
 mod bearer;
+mod component;
 mod issuer_keys;
 mod rate_limit;
 mod route_alias;
@@ -25,6 +26,7 @@ use bearer::BearerCheck;
 use bytes::Bytes;
 use callboard_base::clock;
 use callboard_http::error::text;
+pub(crate) use component::MiddlewareSettings;
 use http::{HeaderMap, Request, Response, StatusCode, Uri};
 use rate_limit::ClientRates;
 use route_alias::RouteAliases;
@@ -34,16 +36,6 @@ const RATE_LIMIT: &str = "middleware.http.ratelimit";
 const ROUTE_ALIAS: &str = "middleware.http.routeralias";
 /// The types of middleware that a node runs.
 pub const TYPES: [&str; 3] = [BEARER, RATE_LIMIT, ROUTE_ALIAS];
-
-/// The settings of a Component, with its secrets and variables resolved.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct MiddlewareSettings(pub Vec<(String, String)>);
-
-impl MiddlewareSettings {
-    fn get(&self, name: &str) -> Option<&str> {
-        self.0.iter().find(|(given, _)| given.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str())
-    }
-}
 
 /// A Component of one of the [`TYPES`], with its counts or keys.
 #[derive(Debug)]

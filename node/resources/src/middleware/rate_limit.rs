@@ -16,7 +16,7 @@ use http::header::{HeaderName, HeaderValue};
 use lru::LruCache;
 use parking_lot::Mutex;
 
-use super::MiddlewareSettings;
+use super::component::MiddlewareSettings;
 
 const RATE: &str = "maxRequestsPerSecond";
 const DEFAULT_RATE: f64 = 100.0;

@@ -9,7 +9,7 @@ use callboard_actors::host::service::HostService;
 use callboard_actors::host::sessions::HostSessions;
 use callboard_actors::host::{ActorHost, HostLimits, LeftActors};
 use callboard_actors::owner::host_client::HostClient;
-use callboard_actors::owner::{OwnerContext, OwnerServices, StoreHandover};
+use callboard_actors::owner::{OwnerContext, StoreHandover};
 use callboard_actors::{ActorGossip, Actors, PartitionOwners};
 use callboard_api::BuildingBlocks;
 use callboard_app::{AppChannel, ChannelLimits, known_routes};
@@ -103,7 +103,6 @@ pub fn owner_context(
         deactivations: Arc::new(PermitShares::new(limits.deactivations)),
         reminder_turns: Arc::new(PermitShares::new(limits.reminder_turns)),
         reminder_shares: Arc::default(),
-        services: OwnerServices::default(),
         late_reminder_turns: Arc::new(Semaphore::new(limits.late_reminder_turns)),
         limits,
         reads: config.reads,

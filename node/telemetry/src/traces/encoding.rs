@@ -16,7 +16,7 @@ use callboard_proto::otlp::{
 use callboard_types::Timestamp;
 use serde_json::{Map, Value, json};
 
-use super::span::{AttributeValue, SpanKind, SpanRecord};
+use super::record::{AttributeValue, SpanKind, SpanRecord};
 
 /// The resource that all spans of a node belong to, as OpenTelemetry defines it.
 #[derive(Debug, Clone, PartialEq, Eq)]

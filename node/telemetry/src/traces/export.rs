@@ -28,8 +28,8 @@ use prometheus::IntCounter;
 use tokio::sync::{mpsc, oneshot};
 
 use super::encoding::{self, TelemetryResource};
+use super::record::SpanRecord;
 use super::settings::{CollectorFormat, ExportSettings};
-use super::span::SpanRecord;
 use crate::metrics::Metrics;
 
 /// How many spans may wait in the queue.

@@ -2,6 +2,7 @@
 
 mod encoding;
 pub mod export;
+mod record;
 pub mod repeated;
 pub mod settings;
 pub mod span;

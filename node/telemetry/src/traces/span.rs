@@ -11,10 +11,11 @@ use std::time::Duration;
 use callboard_base::clock;
 use callboard_engine::Instant;
 use callboard_http::trace_context::{SpanContext, TRACEPARENT, TRACESTATE, TraceContext};
-use callboard_types::Timestamp;
 use http::{HeaderMap, StatusCode};
 
 use super::export;
+pub use super::record::SpanKind;
+use super::record::{AttributeValue, SpanRecord};
 
 /// A running span. Empty if the trace is not recorded.
 #[derive(Debug)]
@@ -25,36 +26,6 @@ pub struct Span(Option<Box<OpenSpan>>);
 struct OpenSpan {
     record: SpanRecord,
     began: Instant,
-}
-
-/// A span that has ended.
-#[derive(Debug, Clone, PartialEq)]
-pub(crate) struct SpanRecord {
-    pub context: SpanContext,
-    pub parent: Option<u64>,
-    pub name: String,
-    pub kind: SpanKind,
-    pub begun: Timestamp,
-    pub took: Duration,
-    pub attributes: Vec<(Cow<'static, str>, AttributeValue)>,
-    pub error: Option<String>,
-}
-
-/// Which side of a request the span describes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SpanKind {
-    /// Work inside the node.
-    Internal,
-    /// The node answers a request.
-    Server,
-    /// The node sends a request.
-    Client,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum AttributeValue {
-    Text(String),
-    Number(i64),
 }
 
 impl Span {

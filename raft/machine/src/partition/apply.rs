@@ -28,7 +28,8 @@ use super::command::{
     PartitionResponse,
 };
 use super::draft::{CommandDraft, CommandWrites};
-use super::table::{LastWrite, PartitionOwnership, PartitionRows};
+use super::row::PartitionOwnership;
+use super::table::{LastWrite, PartitionRows};
 use crate::revision::revision_floor;
 
 /// Applies the entry at log `index`: writes go to `tables`, the response and the effects are returned.

@@ -8,7 +8,7 @@ use callboard_types::{Activation, ActorKey, Epoch, NodeId, ReplicaId, ShardKey, 
 
 use super::hold::RestoreHold;
 use super::idempotency::{KeyOp, KeyRefusal};
-use super::table::{IntentId, ReminderSpec, StoredReminder};
+use super::row::{IntentId, ReminderSpec, StoredReminder};
 use super::topic::{ShardHead, TopicOp, TopicRejection};
 
 /// One entry of a partition's log.

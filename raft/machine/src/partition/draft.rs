@@ -23,9 +23,10 @@ use bytes::Bytes;
 use callboard_types::{ActorKey, Timestamp};
 
 use super::command::{ActorCommand, ActorOp, CommandRejection, PartitionEffect};
-use super::idempotency::KeyDraft;
-use super::table::{DroppedFiring, IntentId, PartitionRows, ReminderSpec, StateValue, StoredReminder, visible};
-use super::topic::{TopicDraft, restored_shard};
+use super::key_draft::KeyDraft;
+use super::row::{DroppedFiring, IntentId, ReminderSpec, StateValue, StoredReminder, visible};
+use super::table::PartitionRows;
+use super::topic_draft::{TopicDraft, restored_shard};
 use crate::limits;
 
 /// The changes of the command's operations so far, and the tables that they will change.

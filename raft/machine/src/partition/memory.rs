@@ -11,9 +11,8 @@ use bytes::Bytes;
 use callboard_types::{ActorKey, Timestamp};
 
 use super::hold::RestoreHold;
-use super::table::{
-    DroppedFiring, IntentId, LastWrite, PartitionOwnership, PartitionRows, ReminderSpec, StateValue, StoredReminder,
-};
+use super::row::{DroppedFiring, IntentId, PartitionOwnership, ReminderSpec, StateValue, StoredReminder};
+use super::table::{LastWrite, PartitionRows};
 
 /// The rows of one partition.
 #[derive(Debug, Clone, PartialEq, Default)]

@@ -9,9 +9,12 @@ mod command;
 mod draft;
 mod hold;
 pub mod idempotency;
+mod key_draft;
 mod memory;
+mod row;
 mod table;
 pub mod topic;
+mod topic_draft;
 
 #[cfg(test)]
 mod apply_test;
@@ -34,7 +37,5 @@ pub use command::{
 };
 pub use hold::{HoldScope, RestoreHold};
 pub use memory::MemoryTables;
-pub use table::{
-    DroppedFiring, IntentId, LastWrite, PartitionOwnership, PartitionRows, ReminderSpec, StateValue, StoredReminder,
-    visible,
-};
+pub use row::{DroppedFiring, IntentId, PartitionOwnership, ReminderSpec, StateValue, StoredReminder, visible};
+pub use table::{LastWrite, PartitionRows};

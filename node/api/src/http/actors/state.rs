@@ -7,9 +7,10 @@ use callboard_types::ActorKey;
 use http::header::HeaderValue;
 use http::{Request, Response};
 
-use super::{api, read, source, transaction};
+use super::{api, read, source};
 use crate::context::NodeContext;
-use crate::http::TTL_EXPIRES;
+use crate::headers::TTL_EXPIRES;
+use crate::operations::actors::transaction;
 
 pub async fn save(node: &NodeContext, actor: &ActorKey, request: Request<Body>) -> Result<Response<Body>, ApiError> {
     let source = source(&request);

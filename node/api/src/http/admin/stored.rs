@@ -29,8 +29,8 @@ use serde_json::value::RawValue;
 
 use super::{QueryParameters, cursor, no_state, rfc3339, schedules, unavailable};
 use crate::context::NodeContext;
-use crate::http::actors::transaction::revision;
 use crate::operations::actors::errors::{DELETE_ACTOR, EndpointErrors, SAVE_STATE};
+use crate::operations::actors::transaction::revision;
 use crate::operations::actors::{ActorCall, invoke};
 use crate::operations::idempotency::{KEY_HEADERS, invalid_key};
 

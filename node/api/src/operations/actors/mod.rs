@@ -6,6 +6,7 @@ pub mod errors;
 pub mod reminders;
 pub mod state;
 pub mod timers;
+pub mod transaction;
 
 use std::sync::Arc;
 

@@ -8,7 +8,7 @@ use callboard_proto::dapr::common::state_options::StateConcurrency;
 use callboard_resources::StateComponent;
 use callboard_types::Timestamp;
 
-use crate::http::actors::transaction::{Error as Unfit, TTL, expiry_of, revision};
+use crate::operations::actors::transaction::{Error as Unfit, TTL, expiry_of, revision};
 
 /// A change of one key.
 pub enum StateChange {

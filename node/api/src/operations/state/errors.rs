@@ -16,8 +16,8 @@ use callboard_resources::StateComponent;
 use http::StatusCode;
 
 use crate::context::NodeContext;
-use crate::http::actors::transaction::Error as Unfit;
 use crate::operations::actors::errors::common;
+use crate::operations::actors::transaction::Error as Unfit;
 
 /// Separates the parts of a key as Dapr shows it. Keys must not contain it.
 const SEPARATOR: &str = "||";

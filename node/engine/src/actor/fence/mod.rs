@@ -36,6 +36,7 @@
 //! later: the owner closes after its turns have ended, and the host refuses the frames of older sessions (`session`).
 
 mod instance;
+pub mod lease_wait;
 mod session;
 mod verdict;
 
@@ -52,6 +53,7 @@ use callboard_types::{ActorKey, Epoch, FencingToken, PartitionId, WriteNumber};
 use smallvec::SmallVec;
 
 use self::instance::{HostedInstance, InstanceState, TurnInFlight};
+use self::lease_wait::OwnershipChange;
 pub use self::session::{
     ADOPTED_WITHIN, DispatchPermit, ExpiredHosts, HostLeases, OwnerLeases, SessionConfig, SessionId,
 };
@@ -59,7 +61,6 @@ pub use self::verdict::{
     CloseVerdict, DeleteAnswer, DispatchHeader, DispatchVerdict, FenceLimits, InstanceRemoval, RemovalId,
     RemovalProgress, SealReport, SealedActivation, SealedTurn, TurnPass, WriteToken,
 };
-use crate::actor::lease_wait::OwnershipChange;
 use crate::actor::table::ActorTable;
 
 /// The lowest recovery generation and epoch whose tokens are valid in a partition.

@@ -9,10 +9,10 @@ use callboard_base::clock;
 use callboard_base::compute::ComputePermit;
 use callboard_base::compute::child::CHECK_EVERY;
 use callboard_base::held::HeldMemory;
-use callboard_base::tasks::TaskKind;
+use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_ingress_core::message::HttpMessage;
 use callboard_ingress_core::outside::scripts::{ScriptRunner, ScriptWork};
-use callboard_ingress_core::outside::{CallError, OutboundCall, Outside};
+use callboard_ingress_core::outside::{CallError, OutboundCall};
 use callboard_ingress_script::{ScriptEngine, ScriptFailure};
 use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
@@ -21,7 +21,6 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::process::ScriptProcess;
-use crate::outside::RequestOutside;
 
 /// Calls that the scripts in one realm may make.
 const MAX_CALLS: u32 = 100;
@@ -30,6 +29,15 @@ const TIME_SLICE: Duration = Duration::from_millis(250);
 
 /// A call's number, and how it has ended.
 type EndedScriptCall = (u32, Result<HttpMessage, CallError>);
+
+/// What scripts need from the request in which they run.
+pub trait ScriptRequest: Send + Sync {
+    /// Runs their calls, and has the compute pool.
+    fn tasks(&self) -> &Tasks;
+
+    /// Admits a call, which the future then sends. `None`: too many calls to its server are in progress.
+    fn begin_call(self: Arc<Self>, call: OutboundCall) -> Option<BoxFuture<'static, Result<HttpMessage, CallError>>>;
+}
 
 /// A step that has its permit.
 pub struct AdmittedScript {
@@ -50,7 +58,7 @@ pub struct RequestRealm {
     /// `None`: the realm waits for a call or for its next step.
     processor: RefCell<Option<ComputePermit>>,
     /// Sends the calls, and accounts for the memory of their answers.
-    outside: Arc<RequestOutside>,
+    outside: Arc<dyn ScriptRequest>,
     runtime: Handle,
     calls: Cell<u32>,
     /// It has a place for the answer to every call.
@@ -59,7 +67,7 @@ pub struct RequestRealm {
 }
 
 impl RequestRealm {
-    pub fn new(process: Rc<ScriptProcess>, outside: Arc<RequestOutside>, runtime: Handle) -> Rc<Self> {
+    pub fn new(process: Rc<ScriptProcess>, outside: Arc<dyn ScriptRequest>, runtime: Handle) -> Rc<Self> {
         let (sender, answers) = mpsc::channel(MAX_CALLS as usize);
         Rc::new(Self {
             process,
@@ -160,7 +168,7 @@ impl RunningScript {
     /// Waits for `event` without a permit, and then for the next permit.
     fn wait_for<T>(&self, event: impl Future<Output = T>) -> Result<T, ScriptFailure> {
         self.leave_processor()?;
-        let pool = self.realm.outside.ingress.context.tasks.compute();
+        let pool = self.realm.outside.tasks().compute();
         let waiting = async { (event.await, pool.admit(&self.user).await) };
         let limited = async { tokio::time::timeout_at(self.deadline, waiting).await };
         let waited = self.realm.runtime.block_on(self.client_left.run_until_cancelled(limited));
@@ -181,19 +189,18 @@ impl ScriptRunner for RunningScript {
         let RequestRealm { outside, runtime, calls, sender, .. } = &*self.realm;
         let number = Some(calls.get()).filter(|number| *number < MAX_CALLS)?;
         calls.set(number + 1);
-        let Some(slot) = outside.ingress.detached.begin(&format!("{:?}", call.destination)) else {
+        let Some(answer) = outside.clone().begin_call(call) else {
             let refused = CallError::Refused("too many calls to this server are in progress".to_owned());
             return sender.try_send((number, Err(refused))).ok().map(|()| number);
         };
-        let (sending, sender) = (outside.clone(), sender.clone());
-        let task: BoxFuture<'static, ()> = Box::pin(async move {
-            let answer = Outside::send(&*sending, call).await;
-            drop(slot);
+        let sender = sender.clone();
+        let task = async move {
+            let answer = answer.await;
             // The request may have ended.
             let _ = sender.try_send((number, answer));
-        });
+        };
         let _entered = runtime.enter();
-        outside.ingress.context.tasks.spawn(TaskKind::Work, "script-call", task);
+        outside.tasks().spawn(TaskKind::Work, "script-call", task);
         Some(number)
     }
 

@@ -15,7 +15,6 @@
 //! Deliberately absent: timers, retry policies, and the expiry of events.
 
 mod codec;
-mod draft;
 mod op;
 mod row;
 
@@ -23,11 +22,9 @@ mod row;
 mod model_test;
 
 pub use codec::TopicRow;
-pub use draft::MARK_LIFE;
-pub(super) use draft::{TopicDraft, restored_shard};
 pub use op::{BacklogLimit, BacklogOverflow, EventRecord, TopicOp, TopicRejection};
 pub use row::{
-    EventBatch, EventStamp, FailedAttempts, GROUPS_KEY, GroupProgress, GroupRecord, HEAD_KEY, JOINED_KEY, ParkedRecord,
-    ShardHead, ShardProgress, StoredEvent, batch_end, event_key, keys_of_event, mark_key, parked_key, parked_keys,
-    progress_key,
+    EventBatch, EventStamp, FailedAttempts, GROUPS_KEY, GroupProgress, GroupRecord, HEAD_KEY, JOINED_KEY, MARK_LIFE,
+    ParkedRecord, ShardHead, ShardProgress, StoredEvent, batch_end, event_key, keys_of_event, mark_key, parked_key,
+    parked_keys, progress_key,
 };

@@ -11,11 +11,15 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_types::{ShardKey, Timestamp, covers};
 
 use super::op::EventRecord;
+
+/// A mark is kept this long after its last change. An event comes again only until its acknowledgement is committed.
+pub const MARK_LIFE: Duration = Duration::from_secs(30 * 24 * 3_600);
 
 /// The key of the [`ShardHead`].
 pub const HEAD_KEY: &str = "~";

@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use http::{HeaderName, StatusCode};
 use ipnet::IpNet;
 
-use super::refuse_others;
+use super::elements::refuse_others;
 use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
 use crate::fault::FlowFault;

@@ -4,8 +4,8 @@ use callboard_engine::work::{OverBudget, parse_json};
 use http::StatusCode;
 use serde_json::Value;
 
+use super::elements::{ByteSpelling, reference, refuse_others, secret_variable};
 use super::jws::{JwtError, TokenFields, WITH_PAIR, WITH_SECRET};
-use super::{ByteSpelling, reference, refuse_others, secret_variable};
 use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
 use crate::fault::FlowFault;
@@ -284,5 +284,5 @@ pub fn given_duration(element: &XmlElement, name: &str, compiler: &mut BundleCom
     if let Some(text) = element.text_of(name).filter(|text| milliseconds(text).is_none()) {
         compiler.problems.named("InvalidTimeFormat", format!("line {}: <{name}> cannot be {text:?}", element.line));
     }
-    super::given(element, name, compiler)
+    super::elements::given(element, name, compiler)
 }

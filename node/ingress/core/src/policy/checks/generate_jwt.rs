@@ -4,8 +4,8 @@ use chrono::{DateTime, NaiveDateTime};
 use serde_json::Value;
 
 use super::claims::{GivenClaims, JwtSecret, JwtStep, algorithms, given_duration, key_element, list, milliseconds};
+use super::elements::{given, refuse_others};
 use super::jws::{self, JwtError, TokenFields};
-use super::{given, refuse_others};
 use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
 use crate::fault::FlowFault;

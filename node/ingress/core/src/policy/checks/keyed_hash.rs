@@ -4,7 +4,7 @@ use base64::Engine;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD};
 use http::StatusCode;
 
-use super::{ByteSpelling, reference, refuse_others, secret_variable};
+use super::elements::{ByteSpelling, reference, refuse_others, secret_variable};
 use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
 use crate::fault::FlowFault;

@@ -12,8 +12,9 @@ use percent_encoding::percent_decode_str;
 use regex::Regex;
 use serde_json::Value;
 
+use super::elements::{refuse_others, source_message};
 use super::schema::{ApiDocument, SchemaCheck, entries, has_type, items};
-use super::{refuse_others, source_message, strict_json};
+use super::strict_json;
 use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
 use crate::fault::FlowFault;

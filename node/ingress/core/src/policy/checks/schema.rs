@@ -13,7 +13,7 @@ use chrono::{DateTime, NaiveDate};
 use percent_encoding::percent_decode_str;
 use serde_json::{Map, Value};
 
-use super::ByteSpelling;
+use super::elements::ByteSpelling;
 use crate::extract::java_regex::JavaRegex;
 use crate::message::MessageKind;
 

@@ -4,7 +4,8 @@ use callboard_engine::work::WorkBudget;
 use http::HeaderName;
 use percent_encoding::percent_decode_str;
 
-use super::{refuse_others, source_message, strict_json};
+use super::elements::{refuse_others, source_message};
+use super::strict_json;
 use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
 use crate::extract::java_regex::JavaRegex;

@@ -7,9 +7,10 @@ use chrono::DateTime;
 use serde_json::Value;
 
 use super::claims::{GivenClaims, JwtSecret, JwtStep, algorithms, given_duration, key_element, list};
+use super::elements::{given, refuse_others};
 use super::jws::{JwtError, SignedToken, TokenFields};
+use super::pem;
 use super::published_keys::{PublishedKeys, keys_in};
-use super::{given, pem, refuse_others};
 use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
 use crate::fault::FlowFault;

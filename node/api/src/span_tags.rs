@@ -1,0 +1,35 @@
+//! The attributes of spans that HTTP and gRPC have in common.
+
+use std::fmt::Display;
+
+use callboard_telemetry::traces::span::Span;
+use http::HeaderMap;
+
+/// Traces show the headers with this prefix, except those with these endings, which are binary or secret.
+const OF_USERS: &str = "dapr-";
+const HIDDEN: [&str; 2] = ["-bin", "-token"];
+
+/// Adds the headers that users want to see.
+pub fn tag_headers(span: &mut Span, headers: &HeaderMap) {
+    for (name, value) in headers {
+        let name = name.as_str();
+        if name.starts_with(OF_USERS) && !HIDDEN.iter().any(|end| name.ends_with(end)) {
+            span.set_attribute(name.to_owned(), String::from_utf8_lossy(value.as_bytes()));
+        }
+    }
+}
+
+/// Adds the store of a request. `system`: what the store has. `statement`: what the request does.
+pub fn tag_store(span: &mut Span, system: &str, store: &str, statement: impl Display) {
+    span.set_attribute("db.system", system);
+    span.set_attribute("db.connection_string", system);
+    span.set_attribute("db.name", store);
+    span.set_attribute("db.statement", statement);
+}
+
+/// Adds the topic of a publish.
+pub fn tag_topic(span: &mut Span, topic: &str) {
+    span.set_attribute("messaging.system", "pubsub");
+    span.set_attribute("messaging.destination", topic);
+    span.set_attribute("messaging.destination_kind", "topic");
+}

@@ -1,0 +1,130 @@
+//! Input bindings at the app: whether it wants one, and the delivery of an event.
+//!
+//! The ticks of a cron binding are jobs with reserved names. The channel does not send them to the app as jobs: it
+//! gives them to the node's [`TickReceiver`].
+//!
+//! Source: Dapr's "Bindings API reference", the part "Invoking service code through input bindings".
+
+use std::sync::Weak;
+
+use bytes::Bytes;
+use callboard_engine::policy::resiliency::retry::FailureKind;
+use callboard_http::client::http1::OPEN;
+use callboard_http::grpc::Code;
+use callboard_proto::dapr::runtime::{BindingEventRequest, BindingEventResponse, ListInputBindingsResponse};
+use futures_util::future::BoxFuture;
+use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
+use http::{HeaderMap, Method, Request, Response, StatusCode, Uri};
+use prost::Message;
+
+use super::AppChannel;
+use crate::Error;
+
+const LIST: &str = "/dapr.proto.runtime.v1.AppCallback/ListInputBindings";
+const ON_EVENT: &str = "/dapr.proto.runtime.v1.AppCallback/OnBindingEvent";
+/// Whose share of the app's concurrency these gRPC calls use.
+const USER: &str = "binding";
+/// How many characters of a failed answer are kept.
+const SHOWN: usize = 256;
+
+/// Takes the runs of the jobs of cron bindings.
+pub trait TickReceiver: Send + Sync {
+    /// Answers as an app answers a job. `headers` say which run of the job it is.
+    fn receive<'a>(&'a self, job: &'a str, headers: HeaderMap) -> BoxFuture<'a, Result<Response<Bytes>, Error>>;
+}
+
+/// An event of an input binding. It has no data.
+#[derive(Debug, Clone)]
+pub struct InputEvent<'a> {
+    /// The name of the binding.
+    pub binding: &'a str,
+    /// Its path at an app that speaks HTTP.
+    pub route: &'a Uri,
+    /// What the binding says about the event. An app that speaks HTTP gets it as headers.
+    pub metadata: Vec<(&'static str, String)>,
+    /// Further headers, or gRPC metadata.
+    pub headers: HeaderMap,
+}
+
+/// What the app has answered to an event.
+#[derive(Debug)]
+pub enum InputAnswer {
+    /// The app has handled it. Only an app that speaks gRPC can name output bindings here.
+    Handled(BindingEventResponse),
+    /// The status of the failure, and a text for the operator.
+    Failed(FailureKind, String),
+}
+
+impl AppChannel {
+    /// Names the receiver of ticks. Only the first call counts.
+    pub fn send_ticks_to(&self, receiver: Weak<dyn TickReceiver>) {
+        self.inner.ticks.get_or_init(|| receiver);
+    }
+
+    pub(super) async fn run_tick(&self, job: &str, headers: HeaderMap) -> Result<Response<Bytes>, Error> {
+        self.inner.transport_if_healthy()?;
+        let receiver = self.inner.ticks.get().and_then(Weak::upgrade).ok_or(Error::NotInitialized)?;
+        receiver.receive(job, headers).await
+    }
+
+    /// Asks the app whether it wants the events of a binding: by `OPTIONS` at its route, or by `ListInputBindings`.
+    ///
+    /// # Errors
+    ///
+    /// As [`AppChannel::call_if`]. [`Error::Lost`] also if the app reports an error of its own, which is no answer.
+    pub async fn wants_binding(&self, binding: &str, route: &Uri) -> Result<bool, Error> {
+        if self.speaks_grpc() {
+            return match self.callback(USER, LIST, &(), HeaderMap::new()).await? {
+                Ok(list) => {
+                    let list = ListInputBindingsResponse::decode(list).map_err(|why| Error::Lost(why.to_string()))?;
+                    Ok(list.bindings.iter().any(|name| name == binding))
+                }
+                Err(status) if status.code == Code::Unimplemented => Ok(false),
+                Err(status) => Err(Error::Lost(format!("{:?}: {}", status.code, status.message))),
+            };
+        }
+        let status = self.call_route(Method::OPTIONS, route, HeaderMap::new()).await?.status();
+        if status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED {
+            return Err(Error::Lost(format!("OPTIONS {route}: {status}")));
+        }
+        Ok(status.is_success() || status == StatusCode::METHOD_NOT_ALLOWED)
+    }
+
+    /// Sends an event to the app, once.
+    ///
+    /// # Errors
+    ///
+    /// As [`AppChannel::call_if`]. A failure that the app reports is an answer.
+    pub async fn send_binding_event(&self, event: InputEvent<'_>) -> Result<InputAnswer, Error> {
+        let InputEvent { binding, route, metadata, mut headers } = event;
+        if self.speaks_grpc() {
+            let metadata = metadata.into_iter().map(|(name, text)| (name.to_owned(), text)).collect();
+            let message = BindingEventRequest { name: binding.to_owned(), data: Bytes::new(), metadata };
+            return Ok(match self.callback(USER, ON_EVENT, &message, headers).await? {
+                Ok(answer) => InputAnswer::Handled(BindingEventResponse::decode(answer).unwrap_or_default()),
+                Err(status) => {
+                    let text: String = status.message.chars().take(SHOWN).collect();
+                    InputAnswer::Failed(FailureKind::Grpc(status.code as i32), format!("{:?}: {text}", status.code))
+                }
+            });
+        }
+        for (name, text) in metadata {
+            if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(text)) {
+                headers.insert(name, value);
+            }
+        }
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        let answer = self.call_route(Method::POST, route, headers).await?;
+        if answer.status().is_success() {
+            return Ok(InputAnswer::Handled(BindingEventResponse::default()));
+        }
+        let text: String = String::from_utf8_lossy(answer.body()).chars().take(SHOWN).collect();
+        Ok(InputAnswer::Failed(FailureKind::Http(answer.status().as_u16()), format!("{}: {text}", answer.status())))
+    }
+
+    async fn call_route(&self, method: Method, route: &Uri, headers: HeaderMap) -> Result<Response<Bytes>, Error> {
+        let mut request = Request::new(Bytes::new());
+        (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (method, route.clone(), headers);
+        self.call_on(self.inner.transport_if_healthy()?, request, OPEN).await
+    }
+}

@@ -1,0 +1,118 @@
+//! Asks the app for its subscriptions to topics, and posts events to an app that speaks HTTP.
+//!
+//! Source: Dapr's "Pub/sub API reference", the part "Provide a route for Dapr to discover topic subscriptions".
+
+use bytes::Bytes;
+use callboard_http::body::Body;
+use callboard_http::client::http1::OPEN;
+use callboard_http::grpc::{Code, frame};
+use callboard_proto::Struct;
+use callboard_proto::dapr::runtime::ListTopicSubscriptionsResponse;
+use http::header::{CONTENT_TYPE, HeaderValue};
+use http::{HeaderMap, Method, Request, Response, StatusCode, Uri};
+
+use super::transport::AppTransport;
+use super::{AppChannel, grpc, jobs};
+use crate::{Error, path};
+
+/// Whose share of the app's concurrency the deliveries of events use.
+pub const TOPICS_USER: &str = "topics";
+
+const LIST: &str = "/dapr.proto.runtime.v1.AppCallback/ListTopicSubscriptions";
+/// The largest list of subscriptions, in bytes.
+const LIST_BYTES: u64 = 4 << 20;
+
+/// What an app answers when the node asks for its subscriptions.
+#[derive(Debug)]
+pub enum ListedSubscriptions {
+    /// The app does not have the endpoint.
+    Absent,
+    /// The body of the answer to `GET /dapr/subscribe`.
+    Json(Bytes),
+    /// The answer of `ListTopicSubscriptions`.
+    Grpc(ListTopicSubscriptionsResponse),
+    /// The app has answered with a redirect, or with a gRPC error that will not pass.
+    Refused(String),
+    /// The app has answered with an error that may pass: a status from 400, or `Unavailable`.
+    Failed(String),
+}
+
+impl AppChannel {
+    /// Asks the app for its subscriptions. The request waits for no slot of `--app-max-concurrency`.
+    ///
+    /// # Errors
+    ///
+    /// The app has no port, is not healthy, or gave no complete answer.
+    pub async fn list_subscriptions(&self) -> Result<ListedSubscriptions, Error> {
+        let inner = &self.inner;
+        let transport = inner.transport_if_healthy()?;
+        if let AppTransport::Grpc(_) = transport {
+            return Ok(match grpc::call(inner, transport, LIST, &(), HeaderMap::new()).await?.1 {
+                Ok(list) => match frame::decode(list) {
+                    Ok((list, _memory)) => ListedSubscriptions::Grpc(list),
+                    Err(error) if error.code() == Code::Unavailable => ListedSubscriptions::Failed(error.to_string()),
+                    Err(error) => ListedSubscriptions::Refused(error.to_string()),
+                },
+                Err(status) if status.code == Code::Unimplemented => ListedSubscriptions::Absent,
+                Err(status) if status.code == Code::Unavailable => {
+                    ListedSubscriptions::Failed(format!("Unavailable: {}", status.message))
+                }
+                Err(status) => ListedSubscriptions::Refused(format!("{:?}: {}", status.code, status.message)),
+            });
+        }
+        let mut request = Request::new(Body::empty());
+        *request.uri_mut() = Uri::from_static("/dapr/subscribe");
+        request.headers_mut().insert("dapr-app-id", inner.own_id.clone());
+        request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        let (head, body) = inner.send(transport, request, OPEN).await?.into_parts();
+        Ok(match head.status {
+            StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED | StatusCode::NOT_IMPLEMENTED => {
+                ListedSubscriptions::Absent
+            }
+            status if status.is_success() => ListedSubscriptions::Json(inner.read_whole(body, LIST_BYTES).await?),
+            status if status.is_redirection() => ListedSubscriptions::Refused(format!("status {status}")),
+            status => ListedSubscriptions::Failed(format!("status {status}")),
+        })
+    }
+
+    /// Posts an event to a route of the app. The route may lack its first `/`, and may have a query. Like all requests
+    /// of the node itself, it does not pass `spec.appHttpPipeline`.
+    ///
+    /// # Errors
+    ///
+    /// As [`AppChannel::call_if`]. [`Error::Invalid`] if the route is no URI.
+    pub async fn post_event(&self, route: &str, headers: HeaderMap, body: Bytes) -> Result<Response<Bytes>, Error> {
+        let transport = self.inner.transport_if_healthy()?;
+        let mut request = Request::new(body);
+        (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (Method::POST, uri_of(route)?, headers);
+        self.call_on(transport, request, OPEN).await
+    }
+}
+
+/// A JSON object as an app that speaks gRPC gets it.
+pub fn struct_of(fields: serde_json::Map<String, serde_json::Value>) -> Struct {
+    Struct { fields: fields.into_iter().map(|(name, value)| (name, jobs::value_of(value))).collect() }
+}
+
+fn uri_of(route: &str) -> Result<Uri, Error> {
+    let (method, query) = route.split_at(route.find('?').unwrap_or(route.len()));
+    let mut uri = "/".to_owned();
+    path::push_verbatim(&mut uri, method.trim_start_matches('/').as_bytes());
+    uri.push_str(query);
+    Uri::try_from(uri).map_err(|error| Error::Invalid(format!("the route of the subscription is no URI: {error}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_route_is_always_a_path_of_the_app() {
+        for (route, uri) in
+            [("orders", "/orders"), ("/a/b?c=1", "/a/b?c=1"), ("//host/a", "/host/a"), ("a b", "/a%20b"), ("", "/")]
+        {
+            assert_eq!(uri_of(route).expect("a URI"), uri);
+        }
+        assert!(uri_of("a?b c").is_err());
+    }
+}

@@ -1,0 +1,120 @@
+//! Connections to the app, over HTTP/1, HTTP/2 or gRPC.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use callboard_base::descriptors;
+use callboard_base::tasks::Tasks;
+use callboard_config::{AppConfig, AppProtocol};
+use callboard_http::body::Body;
+use callboard_http::client::http1::{SendError, WriteGate};
+use callboard_http::client::net::{ServerAddress, TlsTarget};
+use callboard_http::client::{http1, http2, tls};
+use futures_util::{FutureExt, TryFutureExt};
+use http::{Request, Response};
+use tokio_rustls::rustls::pki_types::ServerName;
+
+use super::answer::AppAnswer;
+use crate::ChannelLimits;
+
+/// How long to wait for a new connection to the app.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a connection to the app may be idle. All may be idle, because keeping them for a few seconds costs less
+/// than opening them again for the next burst. The servers of the SDKs close idle connections after 5 s, so the node
+/// does it earlier.
+const IDLE_FOR: Duration = Duration::from_secs(4);
+
+/// The connection pool to the app, by protocol.
+pub enum AppTransport {
+    Http1(Arc<http1::Http1Pool>),
+    Http2(Arc<http2::Http2Pool>),
+    Grpc(Arc<http2::Http2Pool>),
+}
+
+impl AppTransport {
+    /// The transport for an app with this configuration. `None` if the app cannot be called; the log then says why.
+    pub fn to(app: &AppConfig, tasks: &Tasks, limits: ChannelLimits) -> Option<Self> {
+        let address = |tls| ServerAddress {
+            host: app.address.clone(),
+            port: app.port,
+            tls,
+            timeout: DIAL_TIMEOUT,
+            is_external: false,
+        };
+        let connections = descriptors::budget().to_app;
+        let pool = http1::PoolLimits { connections, idle: connections, idle_for: IDLE_FOR, head: limits.head };
+        match app.protocol {
+            AppProtocol::Http => Some(AppTransport::Http1(http1::Http1Pool::new(address(None), pool))),
+            AppProtocol::Https => {
+                let tls = TlsTarget { config: tls::unverified(), name: server_name(app)? };
+                Some(AppTransport::Http1(http1::Http1Pool::new(address(Some(tls)), pool)))
+            }
+            AppProtocol::H2c => multiplexed(app, address(None), IDLE_FOR, tasks, limits).map(AppTransport::Http2),
+            // gRPC servers announce it before they close an idle connection, so the node need not close it earlier.
+            AppProtocol::Grpc => multiplexed(app, address(None), Duration::MAX, tasks, limits).map(AppTransport::Grpc),
+            AppProtocol::Grpcs => {
+                let tls = TlsTarget { config: tls::unverified_http2(), name: server_name(app)? };
+                multiplexed(app, address(Some(tls)), Duration::MAX, tasks, limits).map(AppTransport::Grpc)
+            }
+        }
+    }
+
+    pub fn address(&self) -> &ServerAddress {
+        match self {
+            AppTransport::Http1(pool) => pool.address(),
+            AppTransport::Http2(pool) | AppTransport::Grpc(pool) => pool.address(),
+        }
+    }
+
+    /// Opens a connection unless there is one. Sends no request.
+    pub async fn reach(&self) -> Result<(), SendError> {
+        match self {
+            AppTransport::Http1(pool) => pool.reach().await,
+            AppTransport::Http2(pool) | AppTransport::Grpc(pool) => pool.reach().await,
+        }
+    }
+
+    pub fn send<'a>(
+        &'a self,
+        request: Request<Body>,
+        gate: WriteGate<'a>,
+    ) -> impl Future<Output = Result<Response<AppAnswer>, SendError>> {
+        match self {
+            AppTransport::Http1(pool) => pool.send(request, gate).map_ok(|it| it.map(AppAnswer::Http1)).left_future(),
+            // Boxed, so that the future of a call over HTTP/1 stays small.
+            AppTransport::Http2(pool) | AppTransport::Grpc(pool) => {
+                Box::pin(pool.send(request, gate)).map_ok(|it| it.map(AppAnswer::Http2)).right_future()
+            }
+        }
+    }
+
+    /// Closes connections that have been idle for too long.
+    pub fn sweep(&self) {
+        match self {
+            AppTransport::Http1(pool) => pool.sweep(),
+            AppTransport::Http2(pool) | AppTransport::Grpc(pool) => pool.sweep(),
+        }
+    }
+}
+
+fn server_name(app: &AppConfig) -> Option<ServerName<'static>> {
+    let name = ServerName::try_from(app.address.clone());
+    name.inspect_err(|_| {
+        tracing::error!(address = app.address, "the app's address is not a host name; the app is not called")
+    })
+    .ok()
+}
+
+fn multiplexed(
+    app: &AppConfig,
+    address: ServerAddress,
+    idle_for: Duration,
+    tasks: &Tasks,
+    limits: ChannelLimits,
+) -> Option<Arc<http2::Http2Pool>> {
+    let pool = http2::Http2Pool::new(address, limits.metadata, idle_for, tasks.clone());
+    pool.inspect_err(|error| {
+        tracing::error!(address = app.address, %error, "the app's address is malformed; the app is not called");
+    })
+    .ok()
+}

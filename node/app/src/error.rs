@@ -1,0 +1,61 @@
+//! Why a request to the app has failed, and whether it may have had an effect.
+
+use callboard_types::ErrorClass;
+
+use super::callback_routes::CallbackRefusal;
+
+/// Why a call to the app has no answer.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The node has no app to call: it runs without `--app-port`.
+    #[error("app channel is not initialized")]
+    NotInitialized,
+    /// The app's health checks fail, or none has passed yet. Nothing was sent.
+    #[error("app is not in a healthy state")]
+    Unhealthy,
+    /// No byte of the request was written.
+    #[error("error invoking app channel: {0}")]
+    NotSent(String),
+    /// No byte of the request was written, because its gate or its route was closed; see [`AppChannel::call_if`] and
+    /// [`AppChannel::forward_with`].
+    #[error("the request is not allowed any more")]
+    Forbidden,
+    /// The request was sent at least in part, and no complete answer came. The app may have run it.
+    #[error("error invoking app channel: {0}")]
+    Lost(String),
+    /// Like `Lost`, but the app still runs. Only used for reminders, whose failure policy counts it as an attempt.
+    #[error("error invoking app channel: {0}")]
+    Silent(String),
+    /// The request was sent, and no answer came within the limit. The app may have run it, or may still be running it.
+    #[error("error invoking app channel: {0}")]
+    TimedOut(String),
+    /// The request is malformed, or its body failed while it was sent.
+    #[error("{0}")]
+    Invalid(String),
+    /// The app has run the request, but its answer is too large to hold.
+    #[error("response body is larger than {limit} bytes")]
+    TooLarge {
+        /// The largest answer in bytes.
+        limit: u64,
+    },
+}
+
+impl Error {
+    /// What may have happened: nothing (`Busy`, `Rejected`), or the app may have run the request (`Unknown`).
+    pub fn class(&self) -> ErrorClass {
+        match self {
+            Error::NotInitialized | Error::Unhealthy | Error::NotSent(_) | Error::Forbidden => ErrorClass::Busy,
+            Error::Lost(_) | Error::Silent(_) | Error::TimedOut(_) | Error::TooLarge { .. } => ErrorClass::Unknown,
+            Error::Invalid(_) => ErrorClass::Rejected,
+        }
+    }
+}
+
+impl From<CallbackRefusal> for Error {
+    fn from(refusal: CallbackRefusal) -> Self {
+        match refusal {
+            CallbackRefusal::Closed => Self::Forbidden,
+            CallbackRefusal::Unlisted => Self::NotSent(refusal.to_string()),
+        }
+    }
+}

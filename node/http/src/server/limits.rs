@@ -1,0 +1,37 @@
+//! Which protocols a server speaks, and its limits.
+
+use std::time::Duration;
+
+/// The protocols that a server accepts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ServerProtocols {
+    /// Only HTTP/1.1.
+    Http1,
+    /// HTTP/1.1, and HTTP/2 without TLS: at once or after `Upgrade: h2c`.
+    Http1AndH2c,
+    /// Only HTTP/2 without TLS, as gRPC clients speak it.
+    H2c,
+}
+
+/// The limits of a server.
+#[derive(Debug, Clone, Copy)]
+pub struct ServerLimits {
+    /// The most open connections of all its listeners together, with those that have become websockets.
+    pub connections: usize,
+    /// The largest head of a request in bytes.
+    pub head: usize,
+    /// How long a head may take. Counts from its first byte or, for the first request, from the start of the
+    /// connection.
+    pub head_time: Duration,
+    /// How long a connection may be idle between two requests.
+    pub idle: Duration,
+    /// How long a client may read nothing while an answer waits for it.
+    pub unread: Duration,
+}
+
+impl Default for ServerLimits {
+    fn default() -> Self {
+        let (head_time, idle) = (Duration::from_secs(10), Duration::from_secs(180));
+        Self { connections: 10_000, head: 4 << 10, head_time, idle, unread: Duration::MAX }
+    }
+}

@@ -1,0 +1,115 @@
+//! The elements that several checks have: their values, secrets, source messages and encodings.
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD_NO_PAD;
+
+use super::json_limits;
+use crate::bundle::XmlElement;
+use crate::compile::BundleCompiler;
+use crate::fault::FlowFault;
+use crate::message::HttpMessage;
+use crate::policy::GivenText;
+use crate::template::from_hex;
+use crate::variable::state::HeldKind;
+use crate::variable::{FlowState, VariableId};
+
+/// Elements that editors write, and that have no effect at the vendor either.
+const WITHOUT_EFFECT: [&str; 5] = ["DisplayName", "Description", "Properties", "FaultRules", "CustomClaims"];
+
+/// Refuses the children that have content and are not read. The names in a list have spaces between them. Only the
+/// first child with a name of `once` is read.
+pub(super) fn refuse_others(element: &XmlElement, once: &str, many: &str, compiler: &mut BundleCompiler<'_>) {
+    for child in &element.children {
+        let XmlElement { line, name, .. } = child;
+        let is_in = |list: &str| list.split_whitespace().any(|known| known == name);
+        let is_first = element.child(name).is_some_and(|first| std::ptr::eq(first, child));
+        let is_read = is_in(many) || (is_in(once) && is_first);
+        let is_empty = child.is_blank() && child.attributes.is_empty();
+        if !is_read && !is_empty && !WITHOUT_EFFECT.contains(&name.as_str()) {
+            let which = if is_in(once) { "a second " } else { "" };
+            compiler.problems.error(format!("line {line}: {which}<{name}> has no effect in <{}>", element.name));
+        }
+    }
+}
+
+/// A child with a text or a `ref`. `None`: there is no such child, or it has neither.
+pub(super) fn given(element: &XmlElement, name: &str, compiler: &mut BundleCompiler<'_>) -> Option<GivenText> {
+    let child = element.child(name).filter(|child| !child.trimmed().is_empty() || reference(child).is_some())?;
+    Some(GivenText::parse(child, compiler))
+}
+
+pub(super) fn reference(element: &XmlElement) -> Option<&str> {
+    element.attribute("ref").filter(|name| !name.is_empty())
+}
+
+/// The variable that has a secret. A bundle may not have the secret itself. `None`: this is reported.
+pub(super) fn secret_variable(element: &XmlElement, compiler: &mut BundleCompiler<'_>) -> Option<VariableId> {
+    let XmlElement { line, name, .. } = element;
+    if !element.trimmed().is_empty() {
+        let text = format!("line {line}: <{name}> may not have the secret itself; name a variable with `ref`");
+        compiler.problems.named("InvalidSecretInConfig", text);
+        return None;
+    }
+    let Some(variable) = reference(element) else {
+        compiler.problems.named("EmptyElementForKeyConfiguration", format!("line {line}: <{name}> needs a `ref`"));
+        return None;
+    };
+    Some(compiler.variable(variable))
+}
+
+/// The message of a `<Source>`. `kind`: the part of the fault's code behind `steps.`.
+pub(super) fn source_message<'a>(
+    source: VariableId,
+    kind: &str,
+    step: &str,
+    state: &'a FlowState,
+) -> Result<&'a HttpMessage, FlowFault> {
+    state.message(source).ok_or_else(|| {
+        let name = state.names().name(source);
+        if state.held(source) == HeldKind::Scalar {
+            let text = format!("Variable {name} does not resolve to a Message");
+            return FlowFault::of_step(kind, "NonMessageVariable", text);
+        }
+        let unavailable = if kind == json_limits::KIND { "SourceUnavailable" } else { "SourceMessageNotAvailable" };
+        FlowFault::of_step(kind, unavailable, format!("{name} message is not available for {step}"))
+    })
+}
+
+/// How a text spells bytes: the attribute `encoding`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ByteSpelling {
+    Utf8,
+    Hex,
+    Base64,
+    Base64Url,
+}
+
+impl ByteSpelling {
+    /// `usual` counts without the attribute. An unknown value is reported.
+    pub(super) fn of(element: &XmlElement, usual: Self, compiler: &mut BundleCompiler<'_>) -> Self {
+        match &*element.attribute("encoding").unwrap_or_default().to_ascii_lowercase().replace('-', "") {
+            "" => usual,
+            "utf8" => Self::Utf8,
+            "hex" | "base16" => Self::Hex,
+            "base64" => Self::Base64,
+            "base64url" => Self::Base64Url,
+            other => {
+                let text = format!("line {}: there is no encoding {other:?}", element.line);
+                compiler.problems.named("InvalidValueForElement", text);
+                usual
+            }
+        }
+    }
+
+    /// Base64 may have either alphabet, and needs no padding.
+    pub(super) fn decode(self, text: &str) -> Option<Vec<u8>> {
+        match self {
+            Self::Utf8 => Some(text.as_bytes().to_vec()),
+            Self::Hex => from_hex(&text.split_whitespace().collect::<String>()),
+            Self::Base64 | Self::Base64Url => {
+                let standard = text.trim().trim_end_matches('=').replace('-', "+").replace('_', "/");
+                BASE64_STANDARD_NO_PAD.decode(standard).ok()
+            }
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! Passes the lines of `MessageLogging` to the log of the node, or to the queue of a syslog server.
+
+use std::time::Duration;
+
+use callboard_base::tasks::TaskKind;
+use callboard_ingress_core::outside::message_log::{LoggedSeverity, MessageLog, SyslogServer};
+use tokio::sync::mpsc;
+
+use super::RequestOutside;
+use crate::syslog::deliver;
+
+/// How many servers get lines at a time.
+const MAX_SERVERS: usize = 16;
+/// How many lines wait for one server. A line has up to 32 KiB.
+const MAX_WAITING: usize = 256;
+/// The pause after a failure, before the next connection.
+const PAUSE: Duration = Duration::from_secs(1);
+
+impl MessageLog for RequestOutside {
+    fn log_message(&self, proxy: &str, policy: &str, severity: LoggedSeverity, text: &str) {
+        match severity {
+            LoggedSeverity::Alert | LoggedSeverity::Error => tracing::error!(target: "proxy", proxy, policy, "{text}"),
+            LoggedSeverity::Warning => tracing::warn!(target: "proxy", proxy, policy, "{text}"),
+            LoggedSeverity::Info => tracing::info!(target: "proxy", proxy, policy, "{text}"),
+        }
+    }
+
+    fn send_syslog(&self, server: &SyslogServer, line: String) {
+        let syslog = &self.ingress.syslog;
+        let mut queues = syslog.queues.lock();
+        queues.retain(|_, queue| !queue.is_closed());
+        if !queues.contains_key(server) && queues.len() < MAX_SERVERS {
+            let (queue, lines) = mpsc::channel(MAX_WAITING);
+            queues.insert(server.clone(), queue);
+            self.start_delivery(server.clone(), lines);
+        }
+        if queues.get(server).is_none_or(|queue| queue.try_send(line).is_err()) {
+            syslog.left_out.inc();
+        }
+    }
+}
+
+impl RequestOutside {
+    fn start_delivery(&self, server: SyslogServer, mut lines: mpsc::Receiver<String>) {
+        let (ingress, environment) = (self.ingress.clone(), self.served.environment.clone());
+        self.ingress.context.tasks.spawn(TaskKind::Work, "syslog", async move {
+            let delivery = async {
+                if let Err(error) = deliver(&server, &environment, &mut lines).await {
+                    tracing::warn!(host = %server.host, port = server.port, %error, "a syslog server misses lines");
+                    tokio::time::sleep(PAUSE).await;
+                    lines.close();
+                    ingress.syslog.failed.inc_by(lines.len().max(1) as u64);
+                }
+            };
+            tokio::select! {
+                biased;
+                () = ingress.context.tasks.stopping() => {}
+                () = delivery => {}
+            }
+        });
+    }
+}

@@ -1,0 +1,44 @@
+//! Why the registry of local nodes cannot be used.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// Why this node cannot use the folder of its user's nodes.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// This cluster name is not allowed as the name of a folder.
+    #[error(
+        "cluster name {0:?} cannot be a folder name: use at most 64 letters, digits, '-', '_' and '.', and do not begin with '.'"
+    )]
+    Name(String),
+    /// Another user owns the folder, and could forge the entries in it.
+    #[error("{path} belongs to user {owner}; remove it or set XDG_RUNTIME_DIR", path = .path.display())]
+    Foreign {
+        /// The folder.
+        path: PathBuf,
+        /// The user id of its owner.
+        owner: u32,
+    },
+    /// A file or a symbolic link is in the place of the folder.
+    #[error("{path} is not a folder; remove it or set XDG_RUNTIME_DIR", path = .path.display())]
+    NoFolder {
+        /// Where the folder should be.
+        path: PathBuf,
+    },
+    /// The operating system has refused an operation.
+    #[error("{path}: {source}", path = .path.display())]
+    Io {
+        /// The folder or the file.
+        path: PathBuf,
+        /// The error of the system.
+        source: std::io::Error,
+    },
+    /// Another process holds the forming lock for too long.
+    #[error("process {by} has been forming the cluster for longer than {waited:?}; stop it or give --standalone")]
+    StillForming {
+        /// The process, as the lock file names it.
+        by: String,
+        /// How long this node has waited.
+        waited: Duration,
+    },
+}

@@ -1,0 +1,111 @@
+//! Why the resources cannot be read, and why one of them is ignored.
+
+use std::path::PathBuf;
+
+/// Why no resources can be used at all. An error in one resource is only reported.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// A resource folder cannot be listed.
+    #[error("the folder {} (--resources-path) cannot be read: {why}", path.display())]
+    Read {
+        /// The folder.
+        path: PathBuf,
+        /// The error of the system.
+        why: std::io::Error,
+    },
+    /// Two resources for this node have the same kind and name.
+    #[error("the {kind} resource {name:?} is defined twice, the second time in {}", path.display())]
+    Duplicate {
+        /// Their `kind`.
+        kind: String,
+        /// Their `metadata.name`.
+        name: String,
+        /// The file of the second one.
+        path: PathBuf,
+    },
+    /// A Configuration file cannot be read or parsed.
+    #[error("the configuration {} (--config) cannot be read: {why}", path.display())]
+    Configuration {
+        /// The file.
+        path: PathBuf,
+        /// The error of the system or of the parser.
+        why: String,
+    },
+    /// A setting that protects something would have no effect. The text names it.
+    #[error("{0}")]
+    WithoutEffect(String),
+}
+
+/// A resource that has no effect, and why.
+#[derive(Debug)]
+pub struct IgnoredResource {
+    pub(crate) path: PathBuf,
+    pub(crate) kind: String,
+    pub(crate) name: String,
+    pub(crate) why: IgnoreReason,
+}
+
+#[derive(Debug)]
+pub(crate) enum IgnoreReason {
+    /// The resource is not supported.
+    Unsupported(String),
+    /// The resource has an error.
+    Broken(String),
+    /// A part of the resource has an error. The other parts count.
+    BrokenPart(String),
+    /// The rules in a part cannot be read, so everything that they guard is denied.
+    Closed(String),
+    /// A Configuration file is of this kind.
+    OtherKind(String),
+    /// A part of the resource is not supported.
+    UnsupportedPart(String),
+}
+
+impl From<String> for IgnoreReason {
+    fn from(why: String) -> Self {
+        IgnoreReason::Broken(why)
+    }
+}
+
+impl IgnoredResource {
+    /// The error, if the resource has one.
+    pub(crate) fn fault(&self) -> Option<&String> {
+        match &self.why {
+            IgnoreReason::Broken(why) | IgnoreReason::BrokenPart(why) | IgnoreReason::Closed(why) => Some(why),
+            IgnoreReason::Unsupported(_) | IgnoreReason::OtherKind(_) | IgnoreReason::UnsupportedPart(_) => None,
+        }
+    }
+
+    /// The name of the resource, and why it has no effect.
+    pub(crate) fn summary(&self) -> String {
+        let (IgnoreReason::Unsupported(why)
+        | IgnoreReason::Broken(why)
+        | IgnoreReason::BrokenPart(why)
+        | IgnoreReason::Closed(why)
+        | IgnoreReason::OtherKind(why)
+        | IgnoreReason::UnsupportedPart(why)) = &self.why;
+        format!("{} ({why})", self.name)
+    }
+
+    pub(crate) fn tell(&self) {
+        let Self { path, kind, name, why } = self;
+        let path = path.display();
+        match why {
+            IgnoreReason::Unsupported(why) | IgnoreReason::Broken(why) => {
+                tracing::warn!(%path, kind, name, "the resource is ignored: {why}");
+            }
+            IgnoreReason::BrokenPart(why) => {
+                tracing::warn!(%path, kind, name, "a part of the resource is ignored: {why}");
+            }
+            IgnoreReason::Closed(why) => {
+                tracing::error!(%path, name, "rules that cannot be read deny everything that they guard: {why}");
+            }
+            IgnoreReason::OtherKind(other) => {
+                tracing::warn!(%path, name, "the file is of kind {other}; it is read as a Configuration");
+            }
+            IgnoreReason::UnsupportedPart(what) => {
+                tracing::info!(%path, kind, name, "{what} is not supported and is ignored")
+            }
+        }
+    }
+}

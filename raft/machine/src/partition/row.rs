@@ -1,0 +1,125 @@
+//! The rows of a partition: state, reminders and ownership.
+
+use bytes::Bytes;
+use callboard_types::{ActorKey, Epoch, FailurePolicy, NodeId, ReplicaId, Timestamp};
+
+/// One state key of an actor.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StateValue {
+    /// As the app gave it. The machine does not interpret it.
+    pub value: Bytes,
+    /// The value is invisible from this instant on.
+    pub expires_at: Option<Timestamp>,
+    /// Log index of the entry that wrote it, plus the partition's [offset](PartitionRows::revision_offset) at that
+    /// time.
+    pub revision: u64,
+}
+
+/// Whether a read may return `value`. `clock` is the reader's, but never below the partition's stored one, so that an
+/// expired value stays expired.
+pub fn visible(value: &StateValue, clock: Timestamp) -> bool {
+    value.expires_at.is_none_or(|end| clock < end)
+}
+
+/// The request that registered a reminder. Texts are kept as given, because answers repeat them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReminderSpec {
+    /// JSON text for the app; `None`: the request had no `data`, which is not the same as `null`.
+    pub data: Option<Bytes>,
+    /// An instant or a duration; empty: not given.
+    pub due_time: String,
+    /// The owner parses it again to calculate the next occurrence.
+    pub period: String,
+    /// An instant or a duration; empty: not given. `expires_at` has its meaning.
+    pub ttl: String,
+    /// Total number of firings, including the first one; `None`: no limit.
+    pub repeats: Option<u64>,
+    /// No occurrence is due after this instant (inclusive).
+    pub expires_at: Option<Timestamp>,
+    /// How many attempts one occurrence gets.
+    pub policy: FailurePolicy,
+}
+
+/// A stored reminder: the request and its next occurrence.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StoredReminder {
+    /// The request. It never changes within one version.
+    pub spec: ReminderSpec,
+    /// Log index of the entry that created it. Differs between a reminder and its re-registration.
+    pub reminder_version: u64,
+    /// The occurrence that is due next; the first one is 1.
+    pub occurrence: u64,
+    /// When that occurrence is due.
+    pub due: Timestamp,
+    /// Wall clock of the proposer at creation.
+    pub registered: Timestamp,
+    /// How many occurrences were given up by the failure policy.
+    pub dropped: u64,
+    /// How many missed firings were left out without an occurrence of their own. They are not part of `occurrence`.
+    pub skipped: u64,
+}
+
+impl StoredReminder {
+    /// The number of the next firing in the schedule, from 1.
+    pub fn number(&self) -> u64 {
+        self.occurrence.saturating_add(self.skipped)
+    }
+}
+
+/// An occurrence that was given up because of its failure policy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DroppedFiring {
+    /// The actor of the reminder. The record stays when the actor is deleted.
+    pub actor: ActorKey,
+    /// The name of the reminder within the actor.
+    pub name: String,
+    /// The version of the reminder at that time.
+    pub reminder_version: u64,
+    /// Which firing was given up: see [`StoredReminder::number`].
+    pub occurrence: u64,
+    /// When it was due.
+    pub due: Timestamp,
+    /// Wall clock of the proposer that gave it up.
+    pub dropped_at: Timestamp,
+    /// Why the last attempt failed, for operators; at most 1 KiB.
+    pub reason: String,
+    /// The reminder's data, so that an operator can fire it again. Empty: it had none. `None`: it was too large to be
+    /// kept.
+    pub data: Option<Bytes>,
+}
+
+/// The key of an [intent](super::ActorOp::Intent).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct IntentId {
+    /// The epoch whose owner holds the write.
+    pub epoch: Epoch,
+    /// That owner counts its intents.
+    pub number: u64,
+}
+
+/// The owner of the partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PartitionOwnership {
+    /// The number of its claim.
+    pub epoch: Epoch,
+    /// The node that made the claim. It may have failed since.
+    pub node: NodeId,
+    /// The replica on that node.
+    pub replica: ReplicaId,
+    /// See [`ClaimCommand::nonce`](super::ClaimCommand::nonce).
+    pub nonce: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_is_invisible_from_its_expiry_on() {
+        let value = |expires_at| StateValue { value: Bytes::new(), expires_at, revision: 1 };
+        assert!(visible(&value(None), Timestamp::MAX));
+        assert!(visible(&value(Some(Timestamp(10))), Timestamp(9)));
+        assert!(!visible(&value(Some(Timestamp(10))), Timestamp(10)));
+        assert!(!visible(&value(Some(Timestamp(10))), Timestamp(11)));
+    }
+}

@@ -1,0 +1,522 @@
+//! What the topic operations of one command do, calculated before anything is written.
+//!
+//! Each operation sees the changes of the earlier ones. A publish that fits reads and writes the head, and writes its
+//! events; it reads nothing else. A row that cannot be decoded counts as absent, because `apply` must not fail.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::ops::Range;
+
+use bytes::Bytes;
+use callboard_types::{ActorKey, ShardKey, Timestamp, marks_place};
+
+use super::command::{ActorCommand, PartitionEffect};
+use super::row::{StateValue, visible};
+use super::table::PartitionRows;
+use super::topic::{
+    BacklogLimit, BacklogOverflow, EventBatch, EventRecord, EventStamp, FailedAttempts, GROUPS_KEY, GroupProgress,
+    GroupRecord, HEAD_KEY, JOINED_KEY, MARK_LIFE, ParkedRecord, ShardHead, StoredEvent, TopicOp, TopicRejection,
+    TopicRow, batch_end, event_key, keys_of_event, mark_key, parked_key, parked_keys, progress_key,
+};
+use crate::limits::{self, MAX_GROUPS};
+
+/// Whether an operation is accepted, or the error of the disk.
+type OpVerdict<T> = Result<Result<(), TopicRejection>, <T as PartitionRows>::Error>;
+
+/// The changes of all shards and marks of one command.
+#[derive(Default)]
+pub(crate) struct TopicDraft {
+    /// That of the command's entry.
+    revision: u64,
+    shards: BTreeMap<ShardKey, ShardWrites>,
+    /// The marks of the command's actor, by key.
+    marks: BTreeMap<String, StateValue>,
+}
+
+/// The changes of one shard.
+struct ShardWrites {
+    place: ActorKey,
+    /// As the table has it. `None`: the shard does not exist.
+    stored_head: Option<ShardHead>,
+    head: ShardHead,
+    /// Deleted before `rows` are written.
+    cleared: Vec<Range<String>>,
+    /// By key; `None`: deleted.
+    rows: BTreeMap<String, Option<Bytes>>,
+    /// The groups that an operation has changed. They stay decoded, because a command may have many operations.
+    groups: BTreeMap<String, GroupProgress>,
+    /// A group was added or removed.
+    has_other_groups: bool,
+}
+
+/// One shard while an operation changes it.
+struct ShardEdit<'a, T> {
+    tables: &'a T,
+    writes: &'a mut ShardWrites,
+    now: Timestamp,
+    revision: u64,
+}
+
+impl TopicDraft {
+    pub(crate) fn new(revision: u64) -> Self {
+        Self { revision, ..Self::default() }
+    }
+
+    /// Takes one operation of the command. After a rejection the draft must be dropped.
+    pub(crate) fn take<T: PartitionRows>(
+        &mut self,
+        tables: &T,
+        command: &ActorCommand,
+        shard: &ShardKey,
+        op: &TopicOp,
+    ) -> Result<Result<(), TopicRejection>, T::Error> {
+        if let TopicOp::Seen { group, position, revision } = op {
+            let stamp = EventStamp { revision: *revision, position: *position };
+            return self.see(tables, command, mark_key(shard, group), stamp);
+        }
+        let mut edit = ShardEdit::open(tables, &mut self.shards, shard, command.now, self.revision)?;
+        match op {
+            TopicOp::Publish { events, limit } => return edit.publish(&shard.topic.name, events, *limit),
+            TopicOp::Join { group } => return edit.join(group),
+            TopicOp::Leave { group } => edit.leave(group)?,
+            TopicOp::Acknowledge { group, positions } => edit.acknowledge(group, positions)?,
+            TopicOp::Attempt { group, position, attempts, next_at } => {
+                edit.attempt(group, *position, FailedAttempts { attempts: *attempts, next_at: *next_at })?;
+            }
+            TopicOp::Park { group, position, attempts, reason } => edit.park(group, *position, *attempts, reason)?,
+            TopicOp::Redeliver { group, position } => edit.redeliver(group, *position)?,
+            TopicOp::Discard { group, position: Some(position) } => drop(edit.unpark(group, *position)?),
+            TopicOp::Discard { group, position: None } => edit.discard_all(group)?,
+            TopicOp::Trim { before } => edit.trim(*before)?,
+            TopicOp::Purge { before } => edit.purge(*before)?,
+            TopicOp::Register { topic, group, since } => return edit.register(topic, group, *since),
+            TopicOp::Unregister { topic, group } => edit.unregister(topic, group)?,
+            // It changes no shard.
+            TopicOp::Seen { .. } => {}
+        }
+        Ok(Ok(()))
+    }
+
+    /// The rule "an actor commits at most one turn for an event".
+    fn see<T: PartitionRows>(
+        &mut self,
+        tables: &T,
+        command: &ActorCommand,
+        key: String,
+        at: EventStamp,
+    ) -> OpVerdict<T> {
+        let clock = command.now.max(tables.clock()?);
+        let row = match self.marks.get(&key) {
+            Some(changed) => Some(changed.clone()),
+            None => tables.state(&marks_place(&command.actor), &key)?,
+        };
+        let mark = row.filter(|row| visible(row, clock)).and_then(|row| EventStamp::from_row(&row.value));
+        if mark.is_some_and(|mark| at <= mark) {
+            return Ok(Err(TopicRejection::AlreadySeen));
+        }
+        let expires_at = Some(clock.saturating_add(MARK_LIFE));
+        self.marks.insert(key, StateValue { value: at.to_row(), expires_at, revision: 0 });
+        Ok(Ok(()))
+    }
+
+    /// Writes everything, and adds an effect for each shard that the owner must look at.
+    pub(crate) fn write<T: PartitionRows>(
+        self,
+        tables: &mut T,
+        actor: &ActorKey,
+        effects: &mut Vec<PartitionEffect>,
+    ) -> Result<(), T::Error> {
+        let revision = self.revision;
+        for (key, mark) in self.marks {
+            tables.put_state(&marks_place(actor), &key, StateValue { revision, ..mark })?;
+        }
+        for (shard, writes) in self.shards {
+            let ShardWrites { place, stored_head, head, cleared, mut rows, groups, has_other_groups } = writes;
+            let before = stored_head.unwrap_or_default();
+            debug_assert!(head.next >= before.next, "no position is given out twice");
+            debug_assert!(head.first >= before.first, "a deleted event does not come back");
+            debug_assert!(head.first == before.first || head.first <= head.next, "a deletion ends at the last event");
+            let has_other_head = head != before;
+            if has_other_head || (stored_head.is_none() && rows.contains_key(JOINED_KEY)) {
+                rows.insert(HEAD_KEY.to_owned(), Some(head.to_row()));
+            }
+            if stored_head.is_none() && rows.contains_key(HEAD_KEY) {
+                // An interrupted restore may have left cursors without their head. They must not count.
+                rows.entry(JOINED_KEY.to_owned()).or_insert(None);
+            }
+            rows.extend(groups.iter().map(|(group, progress)| (progress_key(group), Some(progress.to_row()))));
+            for keys in cleared {
+                tables.delete_state_range(&place, keys)?;
+            }
+            for (key, row) in rows {
+                match row {
+                    Some(value) => tables.put_state(&place, &key, StateValue { value, expires_at: None, revision })?,
+                    None => tables.delete_state(&place, &key)?,
+                }
+            }
+            if has_other_head || has_other_groups {
+                effects.push(PartitionEffect::ShardChanged { shard, head });
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The effect of a plain write of this state row, if it is the last row of a shard that a restore brings.
+pub(crate) fn restored_shard(place: &ActorKey, key: &str, value: &Bytes) -> Option<PartitionEffect> {
+    let shard = ShardKey::at(place)?;
+    let head = match key {
+        HEAD_KEY => ShardHead::from_row(value)?,
+        GROUPS_KEY => ShardHead::default(),
+        _ => return None,
+    };
+    Some(PartitionEffect::ShardChanged { shard, head })
+}
+
+impl<'a, T: PartitionRows> ShardEdit<'a, T> {
+    fn open(
+        tables: &'a T,
+        shards: &'a mut BTreeMap<ShardKey, ShardWrites>,
+        shard: &ShardKey,
+        now: Timestamp,
+        revision: u64,
+    ) -> Result<Self, T::Error> {
+        let writes = match shards.entry(shard.clone()) {
+            Entry::Occupied(writes) => writes.into_mut(),
+            Entry::Vacant(slot) => {
+                let place = shard.place();
+                let stored_head = tables.state(&place, HEAD_KEY)?.and_then(|row| ShardHead::from_row(&row.value));
+                slot.insert(ShardWrites {
+                    place,
+                    stored_head,
+                    head: stored_head.unwrap_or_default(),
+                    cleared: Vec::new(),
+                    rows: BTreeMap::new(),
+                    groups: BTreeMap::new(),
+                    has_other_groups: false,
+                })
+            }
+        };
+        Ok(Self { tables, writes, now, revision })
+    }
+
+    /// The rule "a shard keeps no more than its limit".
+    fn publish(&mut self, topic: &str, events: &[EventRecord], limit: BacklogLimit) -> OpVerdict<T> {
+        let full = || Ok(Err(TopicRejection::BacklogFull { topic: topic.to_owned() }));
+        let head = self.writes.head;
+        let size: u64 = events.iter().map(size_of_event).sum();
+        // What remains for the events that the shard has.
+        let room = limit.events.checked_sub(head.parked.saturating_add(events.len() as u64));
+        let room_bytes = limit.bytes.checked_sub(head.parked_bytes.saturating_add(size));
+        let Some((room, room_bytes)) = room.zip(room_bytes) else { return full() };
+        if head.events() > room || head.bytes() > room_bytes {
+            if limit.overflow == BacklogOverflow::Refuse {
+                return full();
+            }
+            let by_count = head.first.max(head.next.saturating_sub(room));
+            let before = self.first_at_offset(by_count, head.next_offset.saturating_sub(room_bytes))?;
+            self.purge(before)?;
+        }
+        self.append(events, None);
+        debug_assert!(
+            self.writes.head.events().saturating_add(head.parked) <= limit.events,
+            "a publish leaves the shard within its limit"
+        );
+        Ok(Ok(()))
+    }
+
+    /// Gives the events their positions, and stores them in as few rows as [`EventBatch`] allows.
+    fn append(&mut self, events: &[EventRecord], only_group: Option<&str>) {
+        let (first, mut batch) = (self.writes.head.next, Vec::new());
+        let end = first.saturating_add(events.len() as u64);
+        if events.len() > 1 && batch_end(first) < end {
+            // An interrupted restore may have left rows at these positions, which a batch would not replace.
+            self.clear(event_key(first)..event_key(end));
+        }
+        for event in events {
+            let head = &mut self.writes.head;
+            let (position, offset) = (head.next, head.next_offset);
+            head.next = position.saturating_add(1);
+            head.next_offset = offset.saturating_add(size_of_event(event));
+            let (event, only_group) = (event.clone(), only_group.map(str::to_owned));
+            batch.push(StoredEvent {
+                position,
+                revision: self.revision,
+                offset,
+                published_at: self.now,
+                only_group,
+                event,
+            });
+            if position == batch_end(position) {
+                self.put_events(std::mem::take(&mut batch));
+            }
+        }
+        self.put_events(batch);
+    }
+
+    fn put_events(&mut self, events: Vec<StoredEvent>) {
+        let Some(last) = events.last().map(|last| last.position) else { return };
+        let bytes: usize = events.iter().map(|stored| stored.event.size()).sum();
+        if last == batch_end(last) && bytes <= EventBatch::MAX_BYTES {
+            return self.put(event_key(last), &EventBatch(events));
+        }
+        for stored in events {
+            self.put(event_key(stored.position), &EventBatch(vec![stored]));
+        }
+    }
+
+    /// The row that has this event. `None`: the event is not kept.
+    fn batch_of(&self, position: u64) -> Result<Option<EventBatch>, T::Error> {
+        if !(self.writes.head.first..self.writes.head.next).contains(&position) {
+            return Ok(None);
+        }
+        keys_of_event(position).find_map(|key| self.get::<EventBatch>(&key).transpose()).transpose()
+    }
+
+    fn event(&self, position: u64) -> Result<Option<StoredEvent>, T::Error> {
+        Ok(self.batch_of(position)?.and_then(|mut batch| batch.take(position)))
+    }
+
+    /// The first position from `low` on that has at least this offset. It is mostly near, so the steps double first
+    /// (Bentley and Yao, "An Almost Optimal Algorithm for Unbounded Searching", 1976).
+    fn first_at_offset(&self, mut low: u64, offset: u64) -> Result<u64, T::Error> {
+        let next = self.writes.head.next;
+        let (mut high, mut step) = (low, 1_u64);
+        while high < next && self.offset_of(high)? < offset {
+            low = high + 1;
+            high = high.saturating_add(step).min(next);
+            step = step.saturating_mul(2);
+        }
+        while low < high {
+            let middle = low.midpoint(high);
+            if self.offset_of(middle)? < offset {
+                low = middle + 1;
+            } else {
+                high = middle;
+            }
+        }
+        Ok(low)
+    }
+
+    fn offset_of(&self, position: u64) -> Result<u64, T::Error> {
+        Ok(self.event(position)?.map_or(self.writes.head.next_offset, |stored| stored.offset))
+    }
+
+    /// The rule "a trim stays behind the slowest group".
+    fn trim(&mut self, before: u64) -> Result<(), T::Error> {
+        let slowest = self.slowest_cursor()?;
+        self.delete_events(before.min(slowest))?;
+        debug_assert!(self.writes.head.first <= slowest, "a trim stays behind every group");
+        Ok(())
+    }
+
+    fn purge(&mut self, before: u64) -> Result<(), T::Error> {
+        let needed = before.min(self.writes.head.next).saturating_sub(self.slowest_cursor()?);
+        self.writes.head.dropped = self.writes.head.dropped.saturating_add(needed);
+        self.delete_events(before)
+    }
+
+    fn delete_events(&mut self, before: u64) -> Result<(), T::Error> {
+        let (first, before) = (self.writes.head.first, before.min(self.writes.head.next));
+        if before <= first {
+            return Ok(());
+        }
+        let batch = self.batch_of(before)?.unwrap_or_default().0;
+        let (removed, kept): (Vec<_>, Vec<_>) = batch.into_iter().partition(|stored| stored.position < before);
+        let head = &mut self.writes.head;
+        (head.first, head.first_offset) = (before, kept.first().map_or(head.next_offset, |stored| stored.offset));
+        self.clear(event_key(first)..event_key(before));
+        if !removed.is_empty() {
+            self.put_events(kept);
+        }
+        Ok(())
+    }
+
+    /// Without a group, all events are still needed.
+    fn slowest_cursor(&self) -> Result<u64, T::Error> {
+        let mut cursors = Vec::new();
+        for group in self.joined()? {
+            cursors.push(self.read_progress(&group)?.cursor);
+        }
+        Ok(cursors.into_iter().min().unwrap_or(self.writes.head.first))
+    }
+
+    fn join(&mut self, group: &str) -> OpVerdict<T> {
+        let mut joined = self.joined()?;
+        let Err(at) = joined.binary_search_by(|one| one.as_str().cmp(group)) else { return Ok(Ok(())) };
+        if joined.len() >= MAX_GROUPS {
+            return Ok(Err(TopicRejection::TooManyGroups));
+        }
+        joined.insert(at, group.to_owned());
+        self.put(JOINED_KEY.to_owned(), &joined);
+        let progress = GroupProgress { cursor: self.writes.head.first, ..GroupProgress::default() };
+        self.writes.groups.insert(group.to_owned(), progress);
+        self.writes.has_other_groups = true;
+        Ok(Ok(()))
+    }
+
+    fn leave(&mut self, group: &str) -> Result<(), T::Error> {
+        self.discard_all(group)?;
+        if self.writes.groups.remove(group).is_some() {
+            let mut joined = self.joined()?;
+            joined.retain(|one| one != group);
+            self.put(JOINED_KEY.to_owned(), &joined);
+            self.writes.rows.insert(progress_key(group), None);
+            self.writes.has_other_groups = true;
+        }
+        Ok(())
+    }
+
+    fn acknowledge(&mut self, group: &str, positions: &[u64]) -> Result<(), T::Error> {
+        let next = self.writes.head.next;
+        if let Some(progress) = self.progress(group)? {
+            positions.iter().filter(|position| **position < next).for_each(|position| progress.acknowledge(*position));
+        }
+        Ok(())
+    }
+
+    fn attempt(&mut self, group: &str, position: u64, failed: FailedAttempts) -> Result<(), T::Error> {
+        let next = self.writes.head.next;
+        if let Some(progress) = self.progress(group)?
+            && position < next
+            && !progress.is_acknowledged(position)
+            && progress.attempts.get(&position).is_none_or(|known| known.attempts <= failed.attempts)
+        {
+            progress.attempts.insert(position, failed);
+        }
+        Ok(())
+    }
+
+    fn park(&mut self, group: &str, position: u64, attempts: u32, reason: &str) -> Result<(), T::Error> {
+        let Some(stored) = self.event(position)? else { return Ok(()) };
+        let progress = self.progress(group)?.filter(|progress| !progress.is_acknowledged(position));
+        let Some(progress) = progress else { return Ok(()) };
+        let size = size_of_event(&stored.event);
+        progress.acknowledge(position);
+        progress.parked = progress.parked.saturating_add(1);
+        progress.parked_bytes = progress.parked_bytes.saturating_add(size);
+        let head = &mut self.writes.head;
+        head.parked = head.parked.saturating_add(1);
+        head.parked_bytes = head.parked_bytes.saturating_add(size);
+        let reason = limits::cut(reason, limits::MAX_DROP_REASON_BYTES).to_owned();
+        self.put(parked_key(group, position), &ParkedRecord { stored, attempts, parked_at: self.now, reason });
+        Ok(())
+    }
+
+    fn redeliver(&mut self, group: &str, position: u64) -> Result<(), T::Error> {
+        if let Some(event) = self.unpark(group, position)? {
+            self.append(&[EventRecord { expires_at: None, ..event }], Some(group));
+        }
+        Ok(())
+    }
+
+    /// Deletes a parked event, and returns it.
+    fn unpark(&mut self, group: &str, position: u64) -> Result<Option<EventRecord>, T::Error> {
+        let key = parked_key(group, position);
+        let Some(parked) = self.get::<ParkedRecord>(&key)? else { return Ok(None) };
+        self.count_unparked(group, 1, size_of_event(&parked.stored.event))?;
+        self.writes.rows.insert(key, None);
+        Ok(Some(parked.stored.event))
+    }
+
+    fn discard_all(&mut self, group: &str) -> Result<(), T::Error> {
+        let parked = self.progress(group)?.map(|progress| (progress.parked, progress.parked_bytes));
+        if let Some((events, bytes)) = parked.filter(|(events, _)| *events > 0) {
+            self.count_unparked(group, events, bytes)?;
+            self.clear(parked_keys(group));
+        }
+        Ok(())
+    }
+
+    fn count_unparked(&mut self, group: &str, events: u64, bytes: u64) -> Result<(), T::Error> {
+        if let Some(progress) = self.progress(group)? {
+            progress.parked = progress.parked.saturating_sub(events);
+            progress.parked_bytes = progress.parked_bytes.saturating_sub(bytes);
+        }
+        let head = &mut self.writes.head;
+        head.parked = head.parked.saturating_sub(events);
+        head.parked_bytes = head.parked_bytes.saturating_sub(bytes);
+        Ok(())
+    }
+
+    fn register(&mut self, topic: &str, group: &str, since: Option<Timestamp>) -> OpVerdict<T> {
+        let mut records = self.get::<Vec<GroupRecord>>(GROUPS_KEY)?.unwrap_or_default();
+        match records.binary_search_by(|one| (one.topic.as_str(), one.group.as_str()).cmp(&(topic, group))) {
+            Ok(at) => records[at].seen_at = records[at].seen_at.max(self.now),
+            Err(_) if records.len() >= MAX_GROUPS => return Ok(Err(TopicRejection::TooManyGroups)),
+            Err(at) => {
+                let (topic, group) = (topic.to_owned(), group.to_owned());
+                records.insert(at, GroupRecord { topic, group, since, seen_at: self.now });
+                self.writes.has_other_groups = true;
+            }
+        }
+        self.put(GROUPS_KEY.to_owned(), &records);
+        Ok(Ok(()))
+    }
+
+    fn unregister(&mut self, topic: &str, group: &str) -> Result<(), T::Error> {
+        let mut records = self.get::<Vec<GroupRecord>>(GROUPS_KEY)?.unwrap_or_default();
+        if let Some(at) = records.iter().position(|one| one.topic == topic && one.group == group) {
+            records.remove(at);
+            self.writes.rows.insert(GROUPS_KEY.to_owned(), (!records.is_empty()).then(|| records.to_row()));
+            self.writes.has_other_groups = true;
+        }
+        Ok(())
+    }
+
+    /// The groups that have a cursor, sorted. A shard without a head has none.
+    fn joined(&self) -> Result<Vec<String>, T::Error> {
+        if self.writes.stored_head.is_none() && !self.writes.rows.contains_key(JOINED_KEY) {
+            return Ok(Vec::new());
+        }
+        Ok(self.get(JOINED_KEY)?.unwrap_or_default())
+    }
+
+    /// The progress of a group that has joined.
+    fn read_progress(&self, group: &str) -> Result<GroupProgress, T::Error> {
+        let mut progress = match self.writes.groups.get(group) {
+            Some(changed) => changed.clone(),
+            None => self.get::<GroupProgress>(&progress_key(group))?.unwrap_or_default(),
+        };
+        progress.skip_to(self.writes.head.first);
+        Ok(progress)
+    }
+
+    /// The progress of a group, for an operation to change. `None`: it has not joined.
+    fn progress(&mut self, group: &str) -> Result<Option<&mut GroupProgress>, T::Error> {
+        if !self.writes.groups.contains_key(group) && self.joined()?.iter().any(|one| one == group) {
+            let progress = self.read_progress(group)?;
+            self.writes.groups.insert(group.to_owned(), progress);
+        }
+        let first = self.writes.head.first;
+        let Some(progress) = self.writes.groups.get_mut(group) else { return Ok(None) };
+        progress.skip_to(first);
+        Ok(Some(progress))
+    }
+
+    fn get<R: TopicRow>(&self, key: &str) -> Result<Option<R>, T::Error> {
+        let is_in = |keys: &Range<String>| (keys.start.as_str()..keys.end.as_str()).contains(&key);
+        let row = match self.writes.rows.get(key) {
+            Some(changed) => changed.clone(),
+            None if self.writes.cleared.iter().any(is_in) => None,
+            None => self.tables.state(&self.writes.place, key)?.map(|row| row.value),
+        };
+        Ok(row.and_then(|row| R::from_row(&row)))
+    }
+
+    fn put(&mut self, key: String, row: &impl TopicRow) {
+        self.writes.rows.insert(key, Some(row.to_row()));
+    }
+
+    fn clear(&mut self, keys: Range<String>) {
+        self.writes.rows.retain(|key, _| !keys.contains(key));
+        match self.writes.cleared.last_mut().filter(|last| last.end == keys.start) {
+            Some(last) => last.end = keys.end,
+            None => self.writes.cleared.push(keys),
+        }
+    }
+}
+
+fn size_of_event(event: &EventRecord) -> u64 {
+    event.size() as u64
+}

@@ -1,0 +1,158 @@
+//! What the Raft groups of a node share: the stores, and the list of open replicas.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use callboard_machine::meta::MetaState;
+use callboard_types::{GroupId, NodeId, PartitionId};
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::{Semaphore, watch};
+use tokio::task::JoinSet;
+
+use super::config::GroupsConfig;
+use super::flusher::StateFlusher;
+use super::full_disk::RefusedData;
+use super::holding::ReplicaHoldings;
+use super::partition::PartitionReplica;
+use super::replica::{GroupReplica, NodeStores, ReplicaOptions};
+use crate::convert::ReplicaRecord;
+use crate::error::StartError;
+use crate::network::RaftTransport;
+use crate::state::group_state::{AppliedState, GroupState};
+use crate::state::meta_copy::MetaCopy;
+use crate::state::meta_publisher::MetaPublisher;
+use crate::state::registry_feed::RegistryFeed;
+use crate::state::state_machine::{ApplyObserver, LiveHeader, MetaRules, PartitionRules, RegistryRules, StateMachine};
+use crate::type_config::{ElectionTiming, ReplicaMember};
+
+/// The partitions of a node.
+pub type HeldPartitions = Arc<BTreeMap<PartitionId, PartitionReplica>>;
+
+pub(crate) struct GroupsInner {
+    pub(super) config: GroupsConfig,
+    pub(crate) stores: NodeStores,
+    pub(super) observer: Arc<dyn ApplyObserver>,
+    pub(super) transport: Arc<dyn RaftTransport>,
+    pub(crate) flusher: Arc<StateFlusher>,
+    pub(crate) publisher: Arc<MetaPublisher>,
+    pub(crate) registry_feed: Arc<RegistryFeed>,
+    pub(crate) meta_copy: Mutex<MetaCopy>,
+    /// The replicas of all groups, in no order.
+    pub(crate) replicas: watch::Sender<Vec<Arc<GroupReplica>>>,
+    pub(crate) partitions: watch::Sender<HeldPartitions>,
+    pub(crate) holdings: tokio::sync::Mutex<ReplicaHoldings>,
+    /// Permits for snapshots that this node receives.
+    pub(super) snapshots: Arc<Semaphore>,
+    pub(crate) changes: watch::Sender<u64>,
+    /// What the replicas here do not take, because the disk is full.
+    pub(crate) full: RwLock<RefusedData>,
+    /// See [`DataAlarms::kept_stores`].
+    pub(super) kept_stores: Mutex<Vec<String>>,
+    /// The flusher, the task that frees the changes of backups, that of coalesced heartbeats, and one follower per group.
+    pub(super) tasks: Mutex<JoinSet<()>>,
+    pub(super) failure: watch::Sender<Option<String>>,
+    /// One bootstrap at a time.
+    pub(crate) forming: tokio::sync::Mutex<()>,
+}
+
+impl GroupsInner {
+    pub(crate) fn node(&self) -> NodeId {
+        self.config.node
+    }
+
+    pub(crate) fn meta_state(&self) -> Arc<MetaState> {
+        self.publisher.state()
+    }
+
+    /// The replica of `group` on this node.
+    pub(crate) fn replica(&self, group: GroupId) -> Option<Arc<GroupReplica>> {
+        self.replicas.borrow().iter().find(|replica| replica.group == group).cloned()
+    }
+
+    /// Opens the replicas that the node holds, and elects those that are the only voter of their group.
+    pub(super) async fn open_replicas(&self, records: BTreeMap<GroupId, ReplicaRecord>) -> Result<(), StartError> {
+        for (group, record) in records {
+            self.open_replica(group, record).await?;
+        }
+        let replicas = self.replicas.borrow().clone();
+        futures_util::future::try_join_all(replicas.iter().map(|replica| replica.lead_alone())).await?;
+        Ok(())
+    }
+
+    pub(crate) async fn open_replica(
+        &self,
+        group: GroupId,
+        record: ReplicaRecord,
+    ) -> Result<Arc<GroupReplica>, StartError> {
+        let applied = AppliedState::read(&*self.stores.state, record.row_prefix)?;
+        let state = GroupState::new(group, record.replica, record.row_prefix, applied);
+        let member = ReplicaMember { node: self.config.node, address: String::new() };
+        let live = LiveHeader::new();
+        let (rules, timing) = match group {
+            GroupId::Meta => {
+                (StateMachine::Meta(Box::new(MetaRules::new(self.publisher.clone()))), ElectionTiming::META)
+            }
+            GroupId::Partition(PartitionId::REGISTRY) => {
+                (StateMachine::Registry(RegistryRules::new(self.registry_feed.clone())), self.timing())
+            }
+            GroupId::Partition(partition) => {
+                let rules = PartitionRules::new(partition, live.clone(), self.observer.clone());
+                (StateMachine::Partition(rules), self.timing())
+            }
+        };
+        let opening = ReplicaOptions {
+            stores: &self.stores,
+            transport: self.transport.clone(),
+            snapshots: self.snapshots.clone(),
+            member,
+            timing,
+            max_proposals: self.config.max_proposals,
+        };
+        let replica = Arc::new(GroupReplica::open(opening, state, rules).await?);
+        self.replicas.send_modify(|replicas| replicas.push(replica.clone()));
+        if let GroupId::Partition(partition) = group
+            && partition.holds_actors()
+        {
+            let db = self.stores.state.clone();
+            let handle = PartitionReplica::new(partition, self.config.node, replica.clone(), live, db);
+            self.partitions.send_modify(|held| drop(Arc::make_mut(held).insert(partition, handle)));
+        }
+        let (followed, failure, changes) = (replica.clone(), self.failure.clone(), self.changes.clone());
+        let mut tasks = self.tasks.lock();
+        // Removes the finished tasks of dropped replicas.
+        while tasks.try_join_next().is_some() {}
+        tasks.spawn(async move {
+            let why = followed.clone().follow(changes).await;
+            if !followed.is_leaving() {
+                fail(&failure, format!("group {} has ended: {why}", followed.group));
+            }
+        });
+        Ok(replica)
+    }
+
+    /// Removes the replica from the lists, so that no caller finds it any more.
+    pub(crate) fn forget_replica(&self, replica: &Arc<GroupReplica>) {
+        if let GroupId::Partition(partition) = replica.group {
+            self.partitions.send_modify(|held| drop(Arc::make_mut(held).remove(&partition)));
+        }
+        self.replicas.send_modify(|replicas| replicas.retain(|other| !Arc::ptr_eq(other, replica)));
+        self.changes.send_modify(|changes| *changes += 1);
+    }
+
+    fn timing(&self) -> ElectionTiming {
+        let GroupsConfig { heartbeat, election_min, election_max, .. } = self.config;
+        ElectionTiming { heartbeat, election_min, election_max }
+    }
+}
+
+/// Reports a failure. Only the first one counts.
+pub(super) fn fail(failure: &watch::Sender<Option<String>>, why: String) {
+    failure.send_if_modified(|first| {
+        let is_first = first.is_none();
+        if is_first {
+            tracing::error!(%why, "the Raft groups of this node have failed");
+            *first = Some(why);
+        }
+        is_first
+    });
+}
