@@ -28,7 +28,7 @@ use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::{self, ServerConfig};
 use tokio_rustls::server::TlsStream;
 
-use super::{AcceptConnections, ConnectionTransport, ServerStream};
+use super::stream::{AcceptConnections, ConnectionTransport, ServerStream};
 
 /// How often the files are read again.
 const READ_EVERY: Duration = Duration::from_secs(30);
