@@ -10,6 +10,7 @@ pub mod admin;
 mod bindings;
 mod configuration;
 pub mod console;
+mod console_gateway;
 mod cors;
 mod health;
 mod jobs;
@@ -31,14 +32,14 @@ use std::sync::Arc;
 use body::Body;
 use callboard_admin::AdminRoute;
 use callboard_console::ConsoleBackend;
-use callboard_http::server::{RequestHandler, ServedAnswer};
+use callboard_http::server::{ConnectionTransport, RequestHandler, ServedAnswer};
 use callboard_http::sites::SiteRules;
 use callboard_http::{body, error};
 use callboard_invoke::ServiceInvoker;
 use callboard_telemetry::metrics::Metrics;
 use error::{ApiError, no_content, text};
 use futures_util::future::{BoxFuture, Either};
-use http::header::{HeaderName, HeaderValue};
+use http::header::HeaderValue;
 use http::{HeaderMap, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use middleware::ApiMiddleware;
@@ -48,12 +49,9 @@ use route::{ActorRoute, ApiRoute, RouteError};
 use super::admission::RequestAdmission;
 use super::context::{NodeContext, NodePhase};
 use super::grpc::GrpcApi;
+use super::headers::FORCE_SHUTDOWN;
 use super::large_requests::{self, ParsedPart};
 use super::operations;
-
-/// The header that says when a value expires.
-const TTL_EXPIRES: HeaderName = HeaderName::from_static("metadata.ttlexpiretime");
-pub const FORCE_SHUTDOWN: HeaderName = HeaderName::from_static("dapr-force-shutdown");
 
 /// The HTTP API of a node; clones share it.
 #[derive(Clone)]
@@ -61,6 +59,7 @@ pub struct HttpApi {
     inner: Arc<HttpApiInner>,
     /// The client of this connection.
     client: IpAddr,
+    transport: ConnectionTransport,
 }
 
 struct HttpApiInner {
@@ -76,7 +75,11 @@ impl HttpApi {
         let admission = RequestAdmission::new(&node.config, metrics, node.resources.clone(), operators);
         let mut middleware = ApiMiddleware::new(&node.config, sites, admission);
         middleware.console_port = node.ports.console;
-        Self { inner: Arc::new(HttpApiInner { node, invoker, middleware }), client: Ipv4Addr::LOCALHOST.into() }
+        Self {
+            inner: Arc::new(HttpApiInner { node, invoker, middleware }),
+            client: Ipv4Addr::LOCALHOST.into(),
+            transport: ConnectionTransport::Clear,
+        }
     }
 
     /// The gRPC API of the same node.
@@ -98,7 +101,7 @@ impl HttpApi {
 
     /// The cluster API for the console of the same node.
     pub fn console(&self) -> Arc<dyn ConsoleBackend> {
-        Arc::new(console::ConsoleGateway(self.inner.clone()))
+        Arc::new(console_gateway::ConsoleGateway(self.inner.clone()))
     }
 
     /// The API of the public port.
@@ -108,7 +111,11 @@ impl HttpApi {
 }
 
 impl RequestHandler for HttpApi {
-    fn handle(&self, request: Request<Incoming>) -> impl Future<Output = Response<ServedAnswer>> + Send {
+    fn handle(&self, mut request: Request<Incoming>) -> impl Future<Output = Response<ServedAnswer>> + Send {
+        // An extension costs allocations, so the calls of the node's own app get none.
+        if self.transport != ConnectionTransport::Clear {
+            request.extensions_mut().insert(self.transport);
+        }
         let (inner, client) = (&self.inner, self.client);
         inner.middleware.serve(request, client, move |routed, request| {
             match routed.as_ref().ok().filter(|_| large_requests::may_be_large(request.body())).and_then(parsed_part) {
@@ -120,6 +127,10 @@ impl RequestHandler for HttpApi {
 
     fn connected(&self, client: SocketAddr) -> Self {
         Self { client: client.ip(), ..self.clone() }
+    }
+
+    fn with_transport(self, transport: ConnectionTransport) -> Self {
+        Self { transport, ..self }
     }
 }
 

@@ -1,6 +1,7 @@
 //! Serves one connection: recognises its protocol, passes its requests to the handler, and closes it.
 
 use std::convert::Infallible;
+use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -21,18 +22,17 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
 use super::activity::{ConnectionActivity, ConnectionVerdict, HeadProgress, RequestInFlight};
+use super::header_guard::PREFACE;
+use super::shared::ServerShared;
+use super::stream::ServerStream;
 use super::table::ConnectionPlace;
 use super::unread::{RequestTasks, WaitingAnswer};
-use super::{
-    HeaderGuard, OpenCount, OpenCounter, RequestHandler, ServedAnswer, ServerProtocols, ServerShared, ServerStream,
-    upgrade,
-};
+use super::{HeaderGuard, OpenCount, OpenCounter, RequestHandler, ServedAnswer, ServerProtocols, upgrade};
 use crate::client::egress;
 use crate::error::text;
-use crate::{CONNECTION_WINDOW, MAX_HEADERS, body};
+use crate::limits::MAX_HEADERS;
+use crate::{CONNECTION_WINDOW, body};
 
-/// The first bytes of an HTTP/2 connection.
-pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// The most concurrent requests of an HTTP/2 connection. An SDK sends all calls of its app over one connection, and one
 /// call may wait until another is answered. So this is more than the requests that the node handles at a time.
 /// All connections of a server share this number: a request costs its client only a few bytes.
@@ -62,16 +62,21 @@ pub(super) async fn run<S: ServerStream, H: RequestHandler>(
     _counted: OpenCount,
 ) {
     let activity = place.activity.clone();
-    let stream = WatchedStream::new(stream, activity.clone(), Some(place));
+    let mut stream = WatchedStream::new(stream, activity.clone(), Some(place));
     let served = async {
-        let (http2, stream) = tokio::select! {
+        let opened = async {
+            let transport = poll_fn(|cx| stream.inner.poll_transport(cx)).await;
+            opening(&shared, stream).await.map(|(http2, stream)| (transport, http2, stream))
+        };
+        let (transport, http2, stream) = tokio::select! {
             biased;
             () = shared.closing.cancelled() => return Ok(()),
-            opened = tokio::time::timeout(shared.limits.head_time, opening(&shared, stream)) => match opened {
+            opened = tokio::time::timeout(shared.limits.head_time, opened) => match opened {
                 Ok(opened) => opened?,
                 Err(_) => return Ok(()),
             },
         };
+        let handler = handler.with_transport(transport);
         if http2 { serve_http2(&shared, stream, handler).await } else { serve_http1(&shared, stream, handler).await }
     };
     let ended: Result<(), BoxError> = tokio::select! {

@@ -30,8 +30,8 @@ use super::pages::{cursor, cursor_parts};
 use super::schedules;
 use super::texts::{rfc3339, shown};
 use crate::context::NodeContext;
-use crate::http::actors::transaction::revision;
 use crate::operations::actors::errors::{DELETE_ACTOR, EndpointErrors, SAVE_STATE};
+use crate::operations::actors::transaction::revision;
 use crate::operations::actors::{ActorCall, invoke};
 use crate::operations::idempotency::{KEY_HEADERS, invalid_key};
 
