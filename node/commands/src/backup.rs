@@ -14,12 +14,12 @@ use clap::Args;
 use futures_util::future::join_all;
 use serde_json::Value;
 
-use super::backup_source::ApiSource;
-use super::backups::{BackupPlaceArgs, size};
-use super::progress_line::ProgressLine;
-use super::table::printable;
-use super::{ClientContext, NodeSelector};
+use crate::backup_source::ApiSource;
+use crate::backups::{BackupPlaceArgs, size};
 use crate::client::{ApiEndpoint, ApiRequest};
+use crate::context::{ClientContext, NodeSelector};
+use crate::progress_line::ProgressLine;
+use crate::table::printable;
 
 const STATUS: &str = "/cluster/v1/status";
 /// How many nodes may take the place of the chosen one, and how long each has to name its cluster.

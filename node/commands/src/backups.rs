@@ -10,8 +10,8 @@ use callboard_os::env::ProcessEnv;
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::progress_line::ProgressLine;
-use super::table;
+use crate::progress_line::ProgressLine;
+use crate::table;
 
 const TITLES: [&str; 8] = ["BACKUP", "CLUSTER", "FROM", "TO", "ROWS", "CHANGES", "SIZE", "STATE"];
 
@@ -41,7 +41,7 @@ pub struct BackupsArgs {
 
 impl BackupPlaceArgs {
     /// Reads the key. Sends no request.
-    pub(super) fn open(&self, env: &ProcessEnv) -> anyhow::Result<BackupStore> {
+    pub(crate) fn open(&self, env: &ProcessEnv) -> anyhow::Result<BackupStore> {
         let file = self.key_file.clone().or_else(|| env.get("CALLBOARD_BACKUP_KEY_FILE").map(PathBuf::from));
         // An empty variable is a mistake of a script, and must not turn the encryption off.
         let blank = || env.is_blank(KEY_VARIABLE).then(String::new);
@@ -125,7 +125,7 @@ fn to_json(backup: &ListedBackup) -> Value {
 }
 
 /// A number of bytes for people, such as `3.0 MiB`.
-pub(super) fn size(bytes: u64) -> String {
+pub(crate) fn size(bytes: u64) -> String {
     let units = [("GiB", 1_u64 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
     match units.into_iter().find(|(_, unit)| bytes >= *unit) {
         Some((name, unit)) => format!("{:.1} {name}", bytes as f64 / unit as f64),

@@ -7,8 +7,9 @@ use callboard_admin::cluster::NodesAnswer;
 use clap::Args;
 use serde_json::Value;
 
-use super::cluster::{RowQuery, RowRange, pages};
-use super::{ClientContext, OutputForm, ReportArgs, operate, table};
+use crate::cluster::{RowQuery, RowRange, pages};
+use crate::context::{ClientContext, OutputForm, ReportArgs};
+use crate::{operate, table};
 
 pub const TURN_TITLES: [&str; 6] = ["ACTOR", "METHOD", "HOST", "AGE", "WAITING", "NEXT"];
 

@@ -13,8 +13,9 @@ use http_body_util::BodyExt;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Map, Value};
 
-use super::{ClientContext, NodeSelector, OutputForm, ReportArgs, operate, table};
 use crate::client::{ApiRequest, ApiResponse};
+use crate::context::{ClientContext, NodeSelector, OutputForm, ReportArgs};
+use crate::{operate, table};
 
 /// Rows per request.
 pub const PAGE: u64 = 1_000;
@@ -78,26 +79,26 @@ pub struct StateExportArgs {
 pub struct RowRange {
     /// At most this many
     #[arg(long, value_name = "N")]
-    pub(super) limit: Option<u64>,
+    pub(crate) limit: Option<u64>,
     /// Continue after the end of an earlier answer
     #[arg(long, value_name = "CURSOR")]
-    pub(super) after: Option<String>,
+    pub(crate) after: Option<String>,
 }
 
 /// Which rows to list.
 #[derive(Debug, Default)]
 pub struct RowQuery {
-    pub(super) namespace: Option<String>,
-    pub(super) actor_type: Option<String>,
-    pub(super) id: Option<String>,
-    pub(super) prefix: Option<String>,
-    pub(super) domain: Option<String>,
-    pub(super) project: Option<String>,
-    pub(super) service: Option<String>,
-    pub(super) app: Option<String>,
-    pub(super) store: Option<String>,
-    pub(super) key: Option<String>,
-    pub(super) range: RowRange,
+    pub(crate) namespace: Option<String>,
+    pub(crate) actor_type: Option<String>,
+    pub(crate) id: Option<String>,
+    pub(crate) prefix: Option<String>,
+    pub(crate) domain: Option<String>,
+    pub(crate) project: Option<String>,
+    pub(crate) service: Option<String>,
+    pub(crate) app: Option<String>,
+    pub(crate) store: Option<String>,
+    pub(crate) key: Option<String>,
+    pub(crate) range: RowRange,
 }
 
 impl RowQuery {

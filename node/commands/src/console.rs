@@ -10,7 +10,7 @@ use callboard_admin::cluster::ConsoleEntry;
 use callboard_network::discovery::UNIX_SOCKET;
 use clap::Args;
 
-use super::{ClientContext, NodeSelector};
+use crate::context::{ClientContext, NodeSelector};
 
 const LOOPBACK: &str = "127.0.0.1";
 

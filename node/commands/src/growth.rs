@@ -10,11 +10,11 @@ use clap::Args;
 use http::StatusCode;
 use serde_json::{Map, Value};
 
-use super::cluster::with_query;
-use super::operate::{self, MAX_ATTEMPTS, RETRY_DELAY, WAIT_SECONDS};
-use super::table::{self, cell};
-use super::{ClientContext, OutputForm, ReportArgs};
 use crate::client::{ApiAnswer, ApiRequest};
+use crate::cluster::with_query;
+use crate::context::{ClientContext, OutputForm, ReportArgs};
+use crate::operate::{self, MAX_ATTEMPTS, RETRY_DELAY, WAIT_SECONDS};
+use crate::table::{self, cell};
 
 const REPLICAS: &str = "/cluster/v1/replicas";
 

@@ -36,11 +36,11 @@ use rows::{ImportBatch, batches};
 use serde_json::Value;
 use source::{ImportSource, StoreCopy};
 
-use super::loader::{ImportClient, LoadTotals, RoundSize};
-use super::operate::object;
-use super::progress_line::ProgressLine;
-use super::{ClientContext, NodeSelector};
 use crate::client::ApiRequest;
+use crate::context::{ClientContext, NodeSelector};
+use crate::loader::{ImportClient, LoadTotals, RoundSize};
+use crate::operate::object;
+use crate::progress_line::ProgressLine;
 
 mod foreign;
 mod progress;
@@ -86,7 +86,7 @@ struct ImportRound {
 pub async fn run(context: ClientContext<'_>, args: ImportArgs, out: &mut impl Write) -> anyhow::Result<u8> {
     let password = context.env.get("REDISCLI_AUTH");
     if let Some(source) = foreign::ForeignSource::named(&args.directories, &args.foreign, password)? {
-        let mode = if args.overwrite { super::loader::LoadMode::Overwrite } else { super::loader::LoadMode::Keep };
+        let mode = if args.overwrite { crate::loader::LoadMode::Overwrite } else { crate::loader::LoadMode::Keep };
         return foreign::run(&context.at(args.node), source, args.foreign, mode, out).await;
     }
     let context = context.at(args.node);

@@ -7,8 +7,8 @@ use callboard_os::program_name::ProgramName;
 use clap::Args;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
-use super::{ClientContext, NodeSelector};
 use crate::client::ApiRequest;
+use crate::context::{ClientContext, NodeSelector};
 
 /// Characters that must be escaped in a request line. All others are sent as given.
 const PATH: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`').add(b'{').add(b'}').add(b'#');

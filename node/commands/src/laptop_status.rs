@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use callboard_admin::cluster::{ListedNode, ListedNodeState, ListedProblem};
 use serde::Deserialize;
 
-use super::table::{counted, printable};
+use crate::table::{counted, printable};
 
 /// The most names in one list.
 const MAX_NAMES: usize = 8;

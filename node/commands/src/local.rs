@@ -15,7 +15,8 @@ use clap::{Args, ValueEnum};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use super::{ClientContext, known, table};
+use crate::context::{ClientContext, known};
+use crate::table;
 
 /// How long `stop` waits for a node to drain. The node continues to drain after that.
 const STOP_WAIT: Duration = Duration::from_secs(30);

@@ -8,8 +8,8 @@ use callboard_registry_core::names::OwnedKind;
 use clap::{Args, Subcommand};
 use serde_json::{Map, Value};
 
-use super::cluster::{RowQuery, RowRange, pages, show, with_query};
-use super::{ClientContext, OutputForm, ReportArgs};
+use crate::cluster::{RowQuery, RowRange, pages, show, with_query};
+use crate::context::{ClientContext, OutputForm, ReportArgs};
 
 const PATH: &str = "/cluster/v1/names";
 const COLUMNS: [(&str, &str); 5] =

@@ -12,10 +12,11 @@ use clap::Args;
 use http::StatusCode;
 use serde_json::{Map, Value};
 
-use super::laptop_status::{LaptopStatus, verdict};
-use super::table::{self, cell};
-use super::{ClientContext, CommandScope, OutputForm, ReportArgs, backup};
+use crate::backup;
 use crate::client::{ApiEndpoint, ApiRequest};
+use crate::context::{ClientContext, CommandScope, OutputForm, ReportArgs};
+use crate::laptop_status::{LaptopStatus, verdict};
+use crate::table::{self, cell};
 
 /// How long one request waits for the end of a drain. Then the command prints the progress.
 pub const WAIT_SECONDS: u64 = 2;
@@ -176,7 +177,8 @@ pub async fn run(
     args: ReportArgs,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
-    let context = ClientContext { about: CommandScope::Node, ..context.at(args.node) };
+    let mut context = context.at(args.node);
+    context.about = CommandScope::Node;
     let endpoint = context.endpoint()?;
     let mut printed = None;
     loop {

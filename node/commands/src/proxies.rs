@@ -15,8 +15,9 @@ use clap::{Args, Subcommand};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
-use super::{ClientContext, NodeSelector, OutputForm, ReportArgs, table};
 use crate::client::{ApiAnswer, ApiRequest};
+use crate::context::{ClientContext, NodeSelector, OutputForm, ReportArgs};
+use crate::table;
 
 #[derive(Debug, Subcommand)]
 pub enum ProxyCommand {

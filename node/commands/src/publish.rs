@@ -8,8 +8,8 @@ use clap::Args;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Map, Value};
 
-use super::{ClientContext, NodeSelector};
 use crate::client::ApiRequest;
+use crate::context::{ClientContext, NodeSelector};
 
 #[derive(Debug, Args)]
 pub struct PublishArgs {

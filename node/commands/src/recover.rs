@@ -10,10 +10,10 @@ use anyhow::bail;
 use clap::Args;
 use serde_json::{Map, Value};
 
-use super::operate::{get, json, object};
-use super::table::{cell, rows_of};
-use super::{ClientContext, OutputForm, ReportArgs};
 use crate::client::ApiRequest;
+use crate::context::{ClientContext, OutputForm, ReportArgs};
+use crate::operate::{get, json, object};
+use crate::table::{cell, rows_of};
 
 type RecoveryReport = Map<String, Value>;
 

@@ -27,10 +27,11 @@ use chrono::DateTime;
 use clap::Args;
 use parking_lot::Mutex;
 
-use super::backups::{BackupPlaceArgs, size};
-use super::loader::{ImportClient, LoadTotals, RowLoader, parsed};
-use super::progress_line::ProgressLine;
-use super::{ClientContext, NodeSelector, printable};
+use crate::backups::{BackupPlaceArgs, size};
+use crate::context::{ClientContext, NodeSelector};
+use crate::loader::{ImportClient, LoadTotals, RowLoader, parsed};
+use crate::progress_line::ProgressLine;
+use crate::table::printable;
 
 /// The progress is shown again after this many rows.
 const SHOWN_EVERY: usize = 256;

@@ -11,8 +11,9 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
-use super::cluster::{self, RemindersArgs, RowQuery, RowRange, pages, show, with_query};
-use super::{ClientContext, NodeSelector, OutputForm, ReportArgs, operate, table};
+use crate::cluster::{self, RemindersArgs, RowQuery, RowRange, pages, show, with_query};
+use crate::context::{ClientContext, NodeSelector, OutputForm, ReportArgs};
+use crate::{operate, table};
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]

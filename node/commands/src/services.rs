@@ -5,9 +5,9 @@ use std::io::{IsTerminal, Write};
 use anyhow::bail;
 use clap::Args;
 
-use super::cluster::{RowQuery, RowRange, pages, show};
-use super::{ClientContext, OutputForm, ReportArgs};
 use crate::client::ApiRequest;
+use crate::cluster::{RowQuery, RowRange, pages, show};
+use crate::context::{ClientContext, OutputForm, ReportArgs};
 
 #[derive(Debug, Args)]
 pub struct RegistryListArgs {

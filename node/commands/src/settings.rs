@@ -10,9 +10,10 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use serde_json::{Map, Value};
 
-use super::cluster::{RowQuery, pages, show, with_query};
-use super::table::{self, cell};
-use super::{ClientContext, NodeSelector, operate};
+use crate::cluster::{RowQuery, pages, show, with_query};
+use crate::context::{ClientContext, NodeSelector};
+use crate::operate;
+use crate::table::{self, cell};
 
 const DAPR_COLUMNS: &[(&str, &str)] =
     &[("NAMESPACE", "namespace"), ("STORE", "store"), ("KEY", "key"), ("VALUE", "value")];

@@ -12,11 +12,12 @@ use callboard_admin::cluster::{ListedNodeState, NodesAnswer};
 use callboard_admin::stats::{CallFigures, ClusterStats};
 use clap::Args;
 
-use super::calls::{self, duration, in_namespace};
-use super::cluster::with_query;
-use super::{ClientContext, OutputForm, ReportArgs, operate, table};
+use crate::calls::{self, duration, in_namespace};
+use crate::cluster::with_query;
+use crate::context::{ClientContext, OutputForm, ReportArgs};
 use crate::error_text::describe_error;
 use crate::terminal::TerminalScreen;
+use crate::{operate, table};
 
 const FRAME_PAUSE: Duration = Duration::from_secs(1);
 /// The longest wait for the answers of one frame.

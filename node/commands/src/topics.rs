@@ -12,8 +12,9 @@ use callboard_admin::topics::{
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 
-use super::cluster::with_query;
-use super::{ClientContext, NodeSelector, OutputForm, ReportArgs, table};
+use crate::cluster::with_query;
+use crate::context::{ClientContext, NodeSelector, OutputForm, ReportArgs};
+use crate::table;
 
 const TOPIC_COLUMNS: [&str; 11] = [
     "NAMESPACE",

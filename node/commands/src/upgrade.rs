@@ -6,8 +6,9 @@ use anyhow::Context;
 use callboard_admin::upgrade::{NodeVersion, UpgradeProgress};
 use clap::Args;
 
-use super::{ClientContext, OutputForm, ReportArgs, table};
 use crate::client::ApiRequest;
+use crate::context::{ClientContext, OutputForm, ReportArgs};
+use crate::table;
 
 #[derive(Debug, Args)]
 pub struct UpgradeArgs {

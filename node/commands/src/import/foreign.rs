@@ -33,10 +33,11 @@ use ring::digest::{self, SHA256};
 use serde_json::Value;
 use survey::ImportSurvey;
 
-use super::super::cluster::with_query;
-use super::super::loader::{LoadMode, LoadTotals, RowLoader};
-use super::super::progress_line::ProgressLine;
-use super::super::{ClientContext, token};
+use crate::cluster::with_query;
+use crate::context::ClientContext;
+use crate::loader::{LoadMode, LoadTotals, RowLoader};
+use crate::local_tokens;
+use crate::progress_line::ProgressLine;
 
 mod dapr_keys;
 mod line;
@@ -267,7 +268,7 @@ async fn set_mark(context: &ClientContext<'_>, namespace: &str, key: String) -> 
 /// Tells `run --check` about the import, in the cluster's nodes on this machine. Other nodes note it when they start.
 fn note_in_local_nodes(context: &ClientContext<'_>, namespace: &str, store: &str) -> anyhow::Result<()> {
     let running = context.registry.running();
-    let Some(asked) = token::node_at(&context.endpoint()?, &running) else { return Ok(()) };
+    let Some(asked) = local_tokens::node_at(&context.endpoint()?, &running) else { return Ok(()) };
     for node in &running {
         let is_of_cluster = node.pid == asked.pid || (node.cluster == asked.cluster && !node.standalone);
         if is_of_cluster && node.namespace == namespace {

@@ -7,8 +7,8 @@ use callboard_backup::BackupRecord;
 use callboard_engine::placement::bucket::StateBucket;
 use callboard_engine::reminder::job;
 
-use super::super::super::table;
 use super::dapr_keys::{ImportRow, SkippedRow};
+use crate::table;
 
 /// The most places that have a line of their own.
 const PLACES: usize = 200;

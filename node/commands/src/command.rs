@@ -1,0 +1,180 @@
+//! The list of the commands, and the function that runs each of them.
+//!
+//! Clap prints the doc comments of commands and flags as the help text.
+
+use std::io::Write;
+use std::path::Path;
+
+use callboard_os::env::ProcessEnv;
+use callboard_os::program_name::ProgramName;
+use clap::Subcommand;
+
+use crate::context::{ClientContext, NodeSelector, ReportArgs};
+use crate::operate::NodeOperation;
+use crate::services::{RegistryListArgs, RegistryListKind};
+use crate::{
+    backup, backups, calls, cluster, console, growth, import, invoke, local, names, operate, proxies, publish, recover,
+    restore, schedules, services, settings, token, top, topics, upgrade,
+};
+
+/// A command that talks to a running node, or reads the list of this machine's nodes.
+#[derive(Debug, Subcommand)]
+pub enum ClientCommand {
+    /// Stop nodes of this machine, with their apps
+    Stop(local::StopArgs),
+    /// List the nodes of this machine
+    List(local::ListArgs),
+    /// Print the log of an app of a run file
+    Logs {
+        /// Id of the app
+        #[arg(long, short, value_name = "ID")]
+        app_id: String,
+    },
+    /// Invoke a method of an app
+    Invoke(invoke::InvokeArgs),
+    /// Publish an event to a topic
+    Publish(publish::PublishArgs),
+    /// Print a link that opens the console in a browser, and logs in
+    #[command(visible_alias = "dashboard")]
+    Console(console::ConsoleArgs),
+    /// Show calls a second, errors and latency, live
+    Top(top::TopArgs),
+    /// List the turns that run, the calls that wait for them, and deadlocks
+    Calls(calls::CallsArgs),
+    /// List actors that have state or reminders, without activating them
+    Actors(cluster::ActorsArgs),
+    /// List reminders, and dropped firings; fire or delete them
+    Reminders(Box<schedules::RemindersCommand>),
+    /// List the jobs of apps; fire or delete them
+    Jobs(Box<schedules::JobsCommand>),
+    /// List topics, with the lag of their groups; look at events, deliver them again, or delete them
+    Topics(Box<topics::TopicsCommand>),
+    /// List which apps own actor types, consumer groups and services; share, move or free them
+    Names(Box<names::NamesCommand>),
+    /// Read and change the items of configuration stores
+    #[command(subcommand)]
+    Config(Box<settings::SettingCommand>),
+    /// List the services of the registry, with their instances and AppIds
+    Services(RegistryListArgs),
+    /// List the instances of services
+    Instances {
+        #[command(flatten)]
+        args: RegistryListArgs,
+        /// Name or id of a service
+        service: Option<String>,
+    },
+    /// List the contracts of a service
+    Schemas {
+        #[command(flatten)]
+        args: RegistryListArgs,
+        /// Name or id of a service
+        service: String,
+    },
+    /// Show the state of the cluster, and how many nodes may fail
+    Status(operate::StatusArgs),
+    /// List the nodes of the cluster
+    Nodes(ReportArgs),
+    /// List the partitions of the cluster: owners, replicas, moves
+    Partitions(ReportArgs),
+    /// Move everything a node holds to other nodes; it still accepts requests
+    Drain(ReportArgs),
+    /// Drain a node, remove it from the cluster for good, and stop it
+    Leave(ReportArgs),
+    /// Remove a dead node, so that the others replace its copies at once
+    Remove(growth::RemoveArgs),
+    /// Show or change the number of copies of each partition
+    Replicas(growth::ReplicasArgs),
+    /// Show the version of each node; finish an upgrade
+    Upgrade(upgrade::UpgradeArgs),
+    /// Continue after nodes were lost for good; shows first what would be lost
+    Recover(recover::RecoverArgs),
+    /// Back up the running cluster to a folder or a bucket; see `callboard help backup-restore`
+    Backup(backup::BackupArgs),
+    /// List the backups in a folder or a bucket, or read one through
+    Backups(backups::BackupsArgs),
+    /// Copy actors and state into the running cluster: from Redis, JSON lines or data directories
+    Import(import::ImportArgs),
+    /// Bring a backup into the running cluster, or only some actors of it
+    Restore(Box<restore::RestoreArgs>),
+    /// Deploy, list, check and trace API proxies of the HTTP ingress
+    #[command(subcommand)]
+    Proxies(proxies::ProxyCommand),
+    /// Print the join token, or the token of operators or of readers
+    Token(token::TokenArgs),
+    /// Give the registry's account root a new password, from CALLBOARD_REGISTRY_ROOT_PASSWORD or standard input
+    ResetRootPassword(NodeSelector),
+    /// Read actor state from outside
+    #[command(subcommand)]
+    State(StateCommand),
+}
+
+#[derive(Debug, Subcommand)]
+pub enum StateCommand {
+    /// Print one value
+    Get(cluster::StateGetArgs),
+    /// Print state and reminders as JSON lines, which `import` reads
+    Export(cluster::StateExportArgs),
+}
+
+impl ClientCommand {
+    /// Checks what clap's grammar cannot express, and takes the app ids of the run file of `stop` from `app_ids_of`.
+    ///
+    /// # Errors
+    ///
+    /// `stop` names no app or cannot read its run file, or `state get` names no whole key.
+    pub fn complete(mut self, app_ids_of: impl Fn(&Path) -> anyhow::Result<Vec<String>>) -> Result<Self, clap::Error> {
+        if let Self::Stop(args) = &mut self {
+            args.collect_app_ids(app_ids_of)?;
+        } else if let Self::State(StateCommand::Get(args)) = &self {
+            args.check()?;
+        }
+        Ok(self)
+    }
+
+    /// Runs the command and returns its exit code.
+    ///
+    /// # Errors
+    ///
+    /// If the command fails. The text is for the user.
+    pub async fn run(self, env: &ProcessEnv, program: ProgramName, out: &mut impl Write) -> anyhow::Result<u8> {
+        use RegistryListKind::{Instances, Schemas, Services};
+        let context = ClientContext::new(env, program);
+        match self {
+            Self::Stop(args) => local::stop(&context, &args, out).await,
+            Self::List(args) => local::list(&context, &args, out),
+            Self::Logs { app_id } => local::logs(&context, &app_id, out),
+            Self::Invoke(args) => invoke::run(context, args, out).await,
+            Self::Publish(args) => publish::run(context, args, out).await,
+            Self::Actors(args) => cluster::actors(context, args, out).await,
+            Self::Console(args) => console::run(context, args, out).await,
+            Self::Top(args) => top::run(context, args, out).await,
+            Self::Calls(args) => calls::run(context, args, out).await,
+            Self::Reminders(args) => schedules::reminders(context, *args, out).await,
+            Self::Jobs(args) => schedules::jobs(context, *args, out).await,
+            Self::Topics(args) => topics::run(context, *args, out).await,
+            Self::Names(command) => names::run(context, *command, out).await,
+            Self::Config(command) => settings::run(context, *command, out).await,
+            Self::Services(args) => services::list(context, Services, None, args, out).await,
+            Self::Instances { args, service } => services::list(context, Instances, service, args, out).await,
+            Self::Schemas { args, service } => services::list(context, Schemas, Some(service), args, out).await,
+            Self::Status(args) => operate::status(context, args, out).await,
+            Self::Nodes(args) => operate::nodes(&context.at(args.node), args.form, out).await,
+            Self::Partitions(args) => operate::partitions(&context.at(args.node), args.form, out).await,
+            Self::Drain(args) => operate::run(context, NodeOperation::Drain, args, out).await,
+            Self::Leave(args) => operate::run(context, NodeOperation::Leave, args, out).await,
+            Self::Remove(args) => growth::remove(context, args, out).await,
+            Self::Replicas(args) => growth::replicas(context, args, out).await,
+            Self::Upgrade(args) => upgrade::run(context, args, out).await,
+            Self::Recover(args) => recover::run(context, args, out).await,
+            Self::Backup(args) => backup::run(context, args, out).await,
+            Self::Backups(args) => backups::run(env, args, out).await,
+            Self::Import(args) => import::run(context, args, out).await,
+            Self::Restore(args) => restore::run(context, *args, out).await,
+            Self::Proxies(command) => proxies::run(context, command, out).await,
+            Self::ResetRootPassword(node) => services::reset_root_password(&context.at(node), out).await,
+            Self::Token(args) => token::run(context, args, out).await,
+            Self::State(StateCommand::Get(args)) => cluster::state_get(context, args, out).await,
+            Self::State(StateCommand::Export(args)) => cluster::state_export(context, args, out).await,
+        }
+    }
+}

@@ -1,0 +1,251 @@
+//! What all commands share: the flags that name a node, the choice of that node, and the operator's token.
+//!
+//! Nodes have different data, so if the user did not name a node, a message on stderr names the one that was chosen.
+//! For a command about the cluster any of its nodes on this machine is chosen. For a command about a node itself, the
+//! user must choose if there are several.
+
+use std::io::Write;
+use std::sync::{Once, OnceLock};
+
+use anyhow::{Context, anyhow, bail};
+use bytes::Bytes;
+use callboard_cluster::operators::OperatorRole;
+use callboard_network::discovery::{NodeRegistry, RunningNode};
+use callboard_os::data_dir;
+use callboard_os::env::ProcessEnv;
+use callboard_os::program_name::ProgramName;
+use clap::builder::{BoolValueParser, TypedValueParser};
+use clap::{ArgAction, Args};
+use serde::de::DeserializeOwned;
+
+use crate::client::{ApiEndpoint, ApiRequest};
+use crate::local_tokens;
+
+/// The flags of a command that asks a node and prints the answer.
+#[derive(Debug, Args)]
+pub struct ReportArgs {
+    /// Print JSON
+    #[arg(long = "json", action = ArgAction::SetTrue, value_parser = BoolValueParser::new().map(OutputForm::of))]
+    pub form: OutputForm,
+    #[command(flatten)]
+    pub node: NodeSelector,
+}
+
+/// The node that the user has named, if any.
+#[derive(Debug, Default, Args)]
+pub struct NodeSelector {
+    /// Ask the node of this app, where several run
+    #[arg(long, short, value_name = "ID", conflicts_with = "address")]
+    pub app_id: Option<String>,
+    /// HTTP API of the node to ask
+    #[arg(long, value_name = "HOST:PORT")]
+    pub address: Option<String>,
+}
+
+/// How rows are printed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OutputForm {
+    Table,
+    Json,
+}
+
+impl OutputForm {
+    fn of(is_json: bool) -> Self {
+        if is_json { Self::Json } else { Self::Table }
+    }
+}
+
+/// What a command is about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CommandScope {
+    /// The cluster: any of its nodes can answer.
+    Cluster,
+    Node,
+}
+
+/// The environment of all commands.
+pub struct ClientContext<'a> {
+    pub env: &'a ProcessEnv,
+    pub registry: NodeRegistry,
+    pub program: ProgramName,
+    pub selector: NodeSelector,
+    pub about: CommandScope,
+    /// The user has been told which node the command asks.
+    pub told: Once,
+    found_token: OnceLock<String>,
+}
+
+impl<'a> ClientContext<'a> {
+    pub fn new(env: &'a ProcessEnv, program: ProgramName) -> Self {
+        let (selector, about) = (NodeSelector::default(), CommandScope::Cluster);
+        Self {
+            env,
+            registry: NodeRegistry::of_user(),
+            program,
+            selector,
+            about,
+            told: Once::new(),
+            found_token: OnceLock::new(),
+        }
+    }
+
+    /// Sends the requests to the node that the user has named.
+    pub fn at(self, selector: NodeSelector) -> Self {
+        Self { selector, ..self }
+    }
+
+    /// The token for the Dapr API.
+    pub fn api_token(&self) -> Option<&str> {
+        self.env.get("DAPR_API_TOKEN")
+    }
+
+    /// The token for the cluster API: from the environment, or from a storage node of this machine.
+    pub fn token(&self) -> Option<&str> {
+        let of_node = || {
+            let running = self.registry.running();
+            let node = local_tokens::node_at(&self.endpoint().ok()?, &running)?;
+            local_tokens::read(&self.registry, node, OperatorRole::Operator).ok()
+        };
+        // Only a token that was found is kept: a node that is starting has none yet.
+        let found = || self.found_token.get().or_else(|| of_node().map(|token| self.found_token.get_or_init(|| token)));
+        self.env.get("CALLBOARD_OPERATOR_TOKEN").or_else(|| found().map(String::as_str))
+    }
+
+    /// Sends a request to the cluster API, and returns the body of its successful answer.
+    pub async fn send(&self, method: &str, path: &str, body: Bytes) -> anyhow::Result<Bytes> {
+        let request = ApiRequest { method: method.to_owned(), body, ..ApiRequest::get(path) };
+        self.endpoint()?.ask(request.token(self.token())).await?.ok()
+    }
+
+    /// The answer of the cluster API to a `GET`.
+    pub async fn read<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
+        let body = self.send("GET", path, Bytes::new()).await?;
+        serde_json::from_slice(&body).context("the node's answer cannot be read")
+    }
+
+    /// A node that can reach `app_id`: the app's own node, or another.
+    pub fn endpoint_of(&self, app_id: &str) -> anyhow::Result<ApiEndpoint> {
+        let running = self.registry.running();
+        match running.iter().find(|entry| entry.app_id == app_id) {
+            Some(entry) if self.selector.address.is_none() => ApiEndpoint::parse(&entry.http_address),
+            None if self.selector.address.is_none()
+                && running.len() > 1
+                && self.env.get("DAPR_HTTP_PORT").is_none() =>
+            {
+                // Any node finds the apps of its cluster, and the services of its registry.
+                match any_of(&running, CommandScope::Cluster) {
+                    Some(chosen) => Ok(chosen?.endpoint),
+                    None => {
+                        let known = known(&running);
+                        bail!("no node with app id {app_id} runs here; name one with --address{known}")
+                    }
+                }
+            }
+            Some(_) | None => self.endpoint(),
+        }
+    }
+
+    /// The node for the command. Prints a message if the user did not name it.
+    pub fn endpoint(&self) -> anyhow::Result<ApiEndpoint> {
+        let running = self.registry.running();
+        let chosen = choose(&self.selector, self.about, self.env.get("DAPR_HTTP_PORT"), &running).map_err(|error| {
+            let data = data_dir::with_data(&data_dir::of_user(self.env));
+            if data.is_empty() || !running.is_empty() {
+                return error;
+            }
+            let data = data.iter().map(|path| path.display().to_string()).collect::<Vec<_>>().join(", ");
+            anyhow!("{error}. The data of nodes that ran here is in {data}")
+        })?;
+        if let Some(because) = &chosen.because {
+            self.told.call_once(|| {
+                // The message may be lost if stderr is closed.
+                let _ = writeln!(std::io::stderr(), "asking {}: {because}", chosen.endpoint.url());
+            });
+        }
+        Ok(chosen.endpoint)
+    }
+}
+
+/// The node that gets the request.
+#[derive(Debug)]
+struct ChosenNode {
+    endpoint: ApiEndpoint,
+    /// Why this node was chosen, if the user did not name it.
+    because: Option<String>,
+}
+
+/// Chooses by flag, then by environment, then the only running node.
+fn choose(
+    selector: &NodeSelector,
+    about: CommandScope,
+    port: Option<&str>,
+    running: &[RunningNode],
+) -> anyhow::Result<ChosenNode> {
+    let named = |endpoint| ChosenNode { endpoint, because: None };
+    if let Some(address) = &selector.address {
+        return ApiEndpoint::parse(address).context("--address").map(named);
+    }
+    if let Some(app_id) = &selector.app_id {
+        let of_app: Vec<_> = running.iter().filter(|entry| entry.app_id == *app_id).cloned().collect();
+        let of_name = running.iter().find(|entry| entry.node_name == *app_id);
+        return match (of_app.as_slice(), of_name) {
+            ([], None) => bail!("--app-id {app_id}: no such node runs here{}", known(running)),
+            ([entry], _) | ([], Some(entry)) => ApiEndpoint::parse(&entry.http_address).map(named),
+            (several, _) => match any_of(several, about) {
+                Some(chosen) => chosen,
+                None => bail!("--app-id {app_id}: {}", ask_which(several)),
+            },
+        };
+    }
+    match (running, port) {
+        (_, Some(port)) => {
+            let endpoint = ApiEndpoint::parse(port).context("DAPR_HTTP_PORT")?;
+            Ok(ChosenNode { endpoint, because: Some("set by DAPR_HTTP_PORT".to_owned()) })
+        }
+        ([], None) => bail!("no node runs here; start one with `callboard run`, or name one with --address"),
+        ([only], None) => {
+            let because = format!("the only node here, of app id {}", only.app_id);
+            Ok(ChosenNode { endpoint: ApiEndpoint::parse(&only.http_address)?, because: Some(because) })
+        }
+        (several, None) => match any_of(several, about) {
+            Some(chosen) => chosen,
+            None => bail!(ask_which(several)),
+        },
+    }
+}
+
+/// One of several nodes, if the command is about their common cluster.
+fn any_of(several: &[RunningNode], about: CommandScope) -> Option<anyhow::Result<ChosenNode>> {
+    let (first, others) = several.split_first().filter(|_| about == CommandScope::Cluster)?;
+    let is_same = |entry: &RunningNode| entry.cluster == first.cluster && !entry.standalone;
+    (is_same(first) && others.iter().all(is_same)).then(|| {
+        let because = format!("one of the {} nodes of cluster {} here", several.len(), first.cluster);
+        Ok(ChosenNode { endpoint: ApiEndpoint::parse(&first.http_address)?, because: Some(because) })
+    })
+}
+
+/// An error with one line for each node, and the flag that selects only that node.
+fn ask_which(several: &[RunningNode]) -> String {
+    let line = |entry: &RunningNode| {
+        let is_only_one = several.iter().filter(|other| other.app_id == entry.app_id).count() == 1;
+        let (id, address, node) = (&entry.app_id, &entry.http_address, &entry.node_name);
+        match is_only_one {
+            true => format!("\n  --app-id {id}  (node {node} at {address})"),
+            false => format!("\n  --address {address}  (node {node} of app id {id})"),
+        }
+    };
+    format!("{} nodes run here; say which one is meant:{}", several.len(), several.iter().map(line).collect::<String>())
+}
+
+/// A list of the running nodes for error messages.
+pub fn known(running: &[RunningNode]) -> String {
+    if running.is_empty() {
+        return String::new();
+    }
+    let nodes: Vec<_> = running.iter().map(|entry| format!("{} ({})", entry.app_id, entry.http_address)).collect();
+    format!("; running: {}", nodes.join(", "))
+}
+
+#[cfg(test)]
+#[path = "choose_test.rs"]
+mod choose_test;
