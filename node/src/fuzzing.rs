@@ -2,6 +2,6 @@
 
 pub use callboard_backup::fuzzing::read_manifest;
 pub use callboard_backup::{BackupRecord, CommandChanges};
-pub use callboard_commands::{PageProgress, RowQuery as CliQuery, importable_rows, rows_of, show};
+pub use callboard_commands::fuzzing::{self as commands, importable_rows};
 
 pub use crate::cli::run_file::{MAX_APPS, members};

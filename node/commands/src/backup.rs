@@ -7,21 +7,22 @@ use std::io::Write;
 use std::time::Duration;
 
 use anyhow::anyhow;
+use callboard_admin::client::AdminClient;
 use callboard_admin::cluster::BackupAge;
+use callboard_admin::requests::GetStatus;
 use callboard_backup::driver::{self, DriverProgress};
 use callboard_backup::time_text;
 use clap::Args;
 use futures_util::future::join_all;
-use serde_json::Value;
 
 use crate::backup_source::ApiSource;
 use crate::backups::{BackupPlaceArgs, size};
-use crate::client::{ApiEndpoint, ApiRequest};
+use crate::client::ApiEndpoint;
 use crate::context::{ClientContext, NodeSelector};
+use crate::operator_client::OperatorClient;
 use crate::progress_line::ProgressLine;
 use crate::table::printable;
 
-const STATUS: &str = "/cluster/v1/status";
 /// How many nodes may take the place of the chosen one, and how long each has to name its cluster.
 const SPARE_NODES: usize = 4;
 const SPARE_ANSWERS_WITHIN: Duration = Duration::from_secs(3);
@@ -37,7 +38,7 @@ pub struct BackupArgs {
 pub async fn run(context: ClientContext<'_>, args: BackupArgs, out: &mut impl Write) -> anyhow::Result<u8> {
     let store = args.place.open(context.env)?;
     let context = context.at(args.node);
-    let source = ApiSource::new(endpoints(&context).await?, context.token());
+    let source = ApiSource::new(clients(&context).await?);
     store.try_write().await.map_err(|error| anyhow!("no backup was made: {}", printable(&error.to_string())))?;
     let mut line = ProgressLine::new();
     let show = |progress: &DriverProgress| {
@@ -70,17 +71,18 @@ pub async fn run(context: ClientContext<'_>, args: BackupArgs, out: &mut impl Wr
 
 /// The chosen node, and then a few other nodes of its cluster on this machine, in case it fails. A wrong address or
 /// token fails here at once; the driver would try again for a minute.
-async fn endpoints(context: &ClientContext<'_>) -> anyhow::Result<Vec<ApiEndpoint>> {
-    let (first, status) = (context.endpoint()?, context.read::<Value>(STATUS).await?);
+async fn clients(context: &ClientContext<'_>) -> anyhow::Result<Vec<OperatorClient>> {
+    let first = context.client()?;
+    let status = first.ask(GetStatus {}).await?;
     let running = context.registry.running();
-    let others = running.iter().filter(|node| status["name"] == node.cluster);
-    let others = others.filter_map(|node| ApiEndpoint::parse(&node.http_address).ok()).filter(|other| *other != first);
+    let others = running.iter().filter(|node| status.name.as_ref() == Some(&node.cluster));
+    let others =
+        others.filter_map(|node| ApiEndpoint::parse(&node.http_address).ok()).filter(|other| *other != first.endpoint);
     // Several clusters may have one name, so each node must tell the id.
     let confirmed = others.take(SPARE_NODES).map(async |other: ApiEndpoint| {
-        let asked = other.ask(ApiRequest::get(STATUS).token(context.token()));
-        let answer = tokio::time::timeout(SPARE_ANSWERS_WITHIN, asked).await.ok()?.ok()?;
-        let said: Value = serde_json::from_slice(&answer.body).ok()?;
-        (said["cluster"] == status["cluster"]).then_some(other)
+        let other = OperatorClient::new(other, context.token());
+        let said = tokio::time::timeout(SPARE_ANSWERS_WITHIN, other.ask(GetStatus {})).await.ok()?.ok()?;
+        (said.cluster == status.cluster).then_some(other)
     });
     let others = join_all(confirmed).await;
     Ok([first].into_iter().chain(others.into_iter().flatten()).collect())

@@ -5,46 +5,49 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use callboard_admin::AdminRequest;
+use callboard_admin::body::RawJson;
+use callboard_admin::client::AdminClient;
+use callboard_admin::requests::{CutBackup, ReadBackupChanges, ReadBackupRows};
 use callboard_backup::source::{BackupSource, BasePage, BaseScan, ChangePage, ChangeRange, ClusterCut, SourceError};
 use http::StatusCode;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::client::{ApiAnswer, ApiEndpoint, ApiRequest};
+use crate::operator_client::{ClusterApiError, OperatorClient};
 
 /// How long a node has for one answer. It may ask several other nodes for it.
 const ANSWER_LIMIT: Duration = Duration::from_secs(30);
 
 /// Asks one node, and the next one when that does not answer.
 pub struct ApiSource {
-    endpoints: Vec<ApiEndpoint>,
-    /// How often it has changed to the next endpoint.
+    nodes: Vec<OperatorClient>,
+    /// How often it has changed to the next node.
     failures: AtomicUsize,
-    token: Option<String>,
     /// The cluster of the first cut. A node of another cluster may get the port of a node that has stopped.
     cluster: OnceLock<String>,
 }
 
 impl ApiSource {
-    /// `endpoints` are nodes of one cluster. `token` is the operator's.
-    pub fn new(endpoints: Vec<ApiEndpoint>, token: Option<&str>) -> Self {
-        Self { endpoints, failures: AtomicUsize::new(0), token: token.map(str::to_owned), cluster: OnceLock::new() }
+    /// `nodes` belong to one cluster.
+    pub fn new(nodes: Vec<OperatorClient>) -> Self {
+        Self { nodes, failures: AtomicUsize::new(0), cluster: OnceLock::new() }
     }
 
-    async fn ask<A: DeserializeOwned>(&self, name: &str, body: &(impl Serialize + Sync)) -> Result<A, SourceError> {
+    async fn ask<R, A>(&self, request: R, body: R::Body) -> Result<A, SourceError>
+    where
+        R: AdminRequest<Response = RawJson>,
+        A: DeserializeOwned,
+    {
         let failures = self.failures.load(Ordering::Relaxed);
-        let endpoint = self.endpoints.get(failures % self.endpoints.len().max(1));
-        let endpoint = endpoint.ok_or_else(|| SourceError::Refused("no node is named".to_owned()))?;
-        let body = serde_json::to_vec(body).map_err(|error| SourceError::Refused(error.to_string()))?;
-        let (method, path) = ("POST".to_owned(), format!("/cluster/v1/backup/{name}"));
-        let request = ApiRequest { method, path, headers: Vec::new(), body: body.into() }.token(self.token.as_deref());
-        let answer = match tokio::time::timeout(ANSWER_LIMIT, endpoint.ask(request)).await {
-            Ok(Ok(answer)) => read(answer),
-            Ok(Err(error)) => Err(SourceError::Unavailable(format!("{error:#}"))),
-            Err(_) => Err(SourceError::Unavailable(format!("{} does not answer", endpoint.url()))),
+        let node = self.nodes.get(failures % self.nodes.len().max(1));
+        let node = node.ok_or_else(|| SourceError::Refused("no node is named".to_owned()))?;
+        let answer = match tokio::time::timeout(ANSWER_LIMIT, node.send(request, body)).await {
+            Ok(answer) => read(answer),
+            Err(_) => Err(SourceError::Unavailable(format!("{} does not answer", node.endpoint.url()))),
         };
         if matches!(answer, Err(SourceError::Unavailable(_))) {
-            // Requests that fail together change the endpoint once.
+            // Requests that fail together change the node once.
             self.failures.fetch_max(failures + 1, Ordering::Relaxed);
         }
         answer
@@ -54,7 +57,7 @@ impl ApiSource {
 #[async_trait]
 impl BackupSource for ApiSource {
     async fn cut(&self) -> Result<ClusterCut, SourceError> {
-        let cut: ClusterCut = self.ask("cut", &()).await?;
+        let cut: ClusterCut = self.ask(CutBackup {}, ()).await?;
         if *self.cluster.get_or_init(|| cut.cluster.clone()) != cut.cluster {
             return Err(SourceError::Refused("a node of another cluster has answered".to_owned()));
         }
@@ -62,34 +65,45 @@ impl BackupSource for ApiSource {
     }
 
     async fn scan(&self, request: &BaseScan) -> Result<BasePage, SourceError> {
-        self.ask("rows", request).await
+        self.ask(ReadBackupRows {}, written(request)?).await
     }
 
     async fn changes(&self, request: &ChangeRange) -> Result<ChangePage, SourceError> {
-        self.ask("changes", request).await
+        self.ask(ReadBackupChanges {}, written(request)?).await
     }
 }
 
-fn read<A: DeserializeOwned>(answer: ApiAnswer) -> Result<A, SourceError> {
-    let status = answer.status;
-    let body = answer.ok().map_err(|error| match status {
-        StatusCode::CONFLICT => SourceError::ChangesLost,
-        StatusCode::NOT_FOUND => SourceError::Refused("a backup needs version 0.2 or later on all nodes".to_owned()),
-        StatusCode::TOO_MANY_REQUESTS => SourceError::Unavailable(error.to_string()),
-        _ if status.is_server_error() => SourceError::Unavailable(error.to_string()),
-        _ => SourceError::Refused(error.to_string()),
+fn written(request: &impl Serialize) -> Result<RawJson, SourceError> {
+    RawJson::of(request).map_err(|error| SourceError::Refused(error.to_string()))
+}
+
+fn read<A: DeserializeOwned>(answer: Result<RawJson, ClusterApiError>) -> Result<A, SourceError> {
+    let body = answer.map_err(|error| match &error {
+        ClusterApiError::Unanswered(cause) => SourceError::Unavailable(format!("{cause:#}")),
+        ClusterApiError::Refused(refusal) => match refusal.status {
+            StatusCode::CONFLICT => SourceError::ChangesLost,
+            StatusCode::TOO_MANY_REQUESTS => SourceError::Unavailable(error.to_string()),
+            status if status.is_server_error() => SourceError::Unavailable(error.to_string()),
+            _ => SourceError::Refused(error.to_string()),
+        },
+        ClusterApiError::Unwritable(_) | ClusterApiError::Unreadable(_) => SourceError::Refused(error.to_string()),
     })?;
-    serde_json::from_slice(&body).map_err(|error| SourceError::Refused(format!("read the node's answer: {error}")))
+    body.parse().map_err(|error| SourceError::Refused(format!("read the node's answer: {error}")))
 }
 
 #[cfg(test)]
 mod tests {
+    use callboard_admin::client::AdminRefusal;
+
     use super::*;
 
     #[test]
     fn the_status_of_an_answer_says_whether_a_backup_can_go_on() {
         let outcome = |status: u16| {
-            let answer = ApiAnswer { status: StatusCode::from_u16(status).unwrap(), body: "7".into() };
+            let answer = match StatusCode::from_u16(status).unwrap() {
+                StatusCode::OK => Ok(RawJson("7".into())),
+                status => Err(ClusterApiError::Refused(AdminRefusal::of(status, b"7"))),
+            };
             match read::<u8>(answer) {
                 Ok(_) => "done",
                 Err(SourceError::Unavailable(_)) => "again",

@@ -2,14 +2,16 @@
 
 use std::io::Write;
 
-use callboard_admin::calls::{ActiveActor, CallCycle, CallSummary, CycleCertainty, RunningCalls, RunningTurn};
+use callboard_admin::calls::{CallCycle, CallSummary, CycleCertainty, RunningCalls, RunningTurn};
+use callboard_admin::client::AdminClient;
 use callboard_admin::cluster::NodesAnswer;
+use callboard_admin::parameters::PageLimit;
+use callboard_admin::requests::{ListActivations, ListCalls, ListNodes};
 use clap::Args;
-use serde_json::Value;
 
-use crate::cluster::{RowQuery, RowRange, pages};
 use crate::context::{ClientContext, OutputForm, ReportArgs};
-use crate::{operate, table};
+use crate::paging::{RowRange, pages};
+use crate::table;
 
 pub const TURN_TITLES: [&str; 6] = ["ACTOR", "METHOD", "HOST", "AGE", "WAITING", "NEXT"];
 
@@ -33,17 +35,17 @@ pub struct CallsArgs {
 
 pub async fn run(context: ClientContext<'_>, args: CallsArgs, out: &mut impl Write) -> anyhow::Result<u8> {
     let CallsArgs { namespace, actor_type, active, limit, report: ReportArgs { form, node } } = args;
-    let (context, range) = (&context.at(node), RowRange { limit: Some(limit), after: None });
-    let query = RowQuery { namespace, actor_type, range, ..RowQuery::default() };
+    let context = &context.at(node);
+    let limit = PageLimit(limit.try_into()?);
     if active {
-        return activations(context, &query, form, out).await;
+        let request = ListActivations { namespace, actor_type, limit, ..Default::default() };
+        return activations(context, request, form, out).await;
     }
-    let path = query.page("/cluster/v1/calls", Some(limit), None);
+    let calls = context.ask(ListCalls { namespace, actor_type, limit }).await?;
     if form == OutputForm::Json {
-        return operate::json(&operate::get(context, &path).await?, out);
+        return table::json(&calls, out);
     }
-    let calls: RunningCalls = context.read(&path).await?;
-    let nodes: NodesAnswer = context.read("/cluster/v1/nodes").await?;
+    let nodes = context.ask(ListNodes::default()).await?;
     if !calls.turns.is_empty() {
         table::print(out, &TURN_TITLES, &turn_rows(&calls, &nodes))?;
         writeln!(out)?;
@@ -57,33 +59,27 @@ pub async fn run(context: ClientContext<'_>, args: CallsArgs, out: &mut impl Wri
 
 async fn activations(
     context: &ClientContext<'_>,
-    query: &RowQuery,
+    request: ListActivations,
     form: OutputForm,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
-    let pages = pages(context, "/cluster/v1/activations", "actors", query).await?;
+    let range = RowRange::first(request.limit.0);
+    let pages = pages(context, request, &range).await?;
     if form == OutputForm::Json {
-        writeln!(out, "{}", serde_json::to_string_pretty(&pages.rows)?)?;
-        return Ok(0);
+        return table::json(&pages.rows, out);
     }
-    let nodes: NodesAnswer = context.read("/cluster/v1/nodes").await?;
-    let mut rows = Vec::new();
-    for row in pages.rows {
-        let actor: ActiveActor = serde_json::from_value(Value::Object(row))?;
-        rows.push(vec![
+    let nodes = context.ask(ListNodes::default()).await?;
+    let rows = pages.rows.into_iter().map(|actor| {
+        [
             actor_name(&actor.namespace, &actor.actor_type, &actor.actor_id),
             actor.host.map(|host| node_name(&host, &nodes)).unwrap_or_default(),
             actor.method.unwrap_or_default(),
             format!("{} ago", duration(actor.last_turn_ms as f64)),
             actor.waiting.to_string(),
-        ]);
-    }
-    match rows.is_empty() {
-        true => writeln!(out, "None.")?,
-        false => table::print(out, &["ACTOR", "HOST", "RUNS", "LAST TURN", "WAITING"], &rows)?,
-    }
-    let silent: Vec<String> = serde_json::from_value(pages.first.get("silent").cloned().into()).unwrap_or_default();
-    if let Some(line) = silent_line(&silent, &nodes) {
+        ]
+    });
+    table::show(out, &["ACTOR", "HOST", "RUNS", "LAST TURN", "WAITING"], rows)?;
+    if let Some(line) = silent_line(&pages.first.unwrap_or_default().silent, &nodes) {
         writeln!(out, "{line}")?;
     }
     Ok(0)
@@ -177,8 +173,10 @@ mod tests {
             ..RunningTurn::default()
         };
         let calls = RunningCalls { turns: vec![turn], running: 1, waiting: 2, ..RunningCalls::default() };
-        let nodes =
-            NodesAnswer { nodes: vec![ListedNode { id: "7".into(), name: "n1".into(), ..ListedNode::default() }] };
+        let nodes = NodesAnswer {
+            nodes: vec![ListedNode { id: "7".into(), name: "n1".into(), ..ListedNode::default() }],
+            ..NodesAnswer::default()
+        };
         let expected = ["Account/a", "transfer", "n1", "3.2 s", "2", "balance from bank, for 40 ms"];
         assert_eq!(turn_rows(&calls, &nodes), [expected]);
         assert_eq!(tally(&calls), "1 turn runs, and 2 calls wait.");

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 
 /// Longest time to open a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Most bytes of an answer that is read whole. Larger answers are streamed.
+/// Most bytes of an answer.
 const MAX_ANSWER: usize = 256 << 20;
 
 /// The address of a node's HTTP API.
@@ -52,14 +52,11 @@ impl ApiEndpoint {
         connected.with_context(|| format!("cannot reach {}; does a node run there?", self.url()))
     }
 
-    /// Sends one request; the answer's body is not read yet.
-    pub async fn send(&self, request: ApiRequest) -> anyhow::Result<ApiResponse> {
-        let mut connection = self.connect().await?;
-        let response = connection.send(request).await?;
-        Ok(ApiResponse { _driver: connection.driver, response })
-    }
-
     /// Sends one request and reads the answer.
+    ///
+    /// # Errors
+    ///
+    /// The request is not valid HTTP, the connection fails, or the answer has over 256 MiB.
     pub async fn ask(&self, request: ApiRequest) -> anyhow::Result<ApiAnswer> {
         self.connect().await?.ask(request).await
     }
@@ -70,6 +67,7 @@ impl ApiEndpoint {
 pub struct ApiConnection {
     authority: String,
     sender: SendRequest<Full<Bytes>>,
+    #[expect(dead_code, reason = "it ends the connection when it is dropped")]
     driver: JoinSet<()>,
 }
 
@@ -100,6 +98,10 @@ impl ApiConnection {
     }
 
     /// Sends one request and reads the answer.
+    ///
+    /// # Errors
+    ///
+    /// The request is not valid HTTP, the connection fails, or the answer has over 256 MiB.
     pub async fn ask(&mut self, request: ApiRequest) -> anyhow::Result<ApiAnswer> {
         let mut response = self.send(request).await?;
         let status = response.status();
@@ -109,24 +111,21 @@ impl ApiConnection {
     }
 }
 
-/// An answer whose body is still to be read, and the connection it comes over.
-#[derive(Debug)]
-pub struct ApiResponse {
-    pub response: http::Response<Incoming>,
-    /// Ends the connection when dropped.
-    _driver: JoinSet<()>,
-}
-
+/// An HTTP request with its whole body.
 #[derive(Debug, Clone, Default)]
 pub struct ApiRequest {
+    /// Such as `GET`.
     pub method: String,
     /// Path and query.
     pub path: String,
+    /// Names and values. `host` and `user-agent` are added.
     pub headers: Vec<(String, String)>,
+    /// Empty if there is none.
     pub body: Bytes,
 }
 
 impl ApiRequest {
+    /// A `GET` of this path and query.
     pub fn get(path: impl Into<String>) -> Self {
         Self { method: "GET".into(), path: path.into(), ..Self::default() }
     }
@@ -148,49 +147,18 @@ impl ApiRequest {
     }
 }
 
+/// An HTTP response with its whole body.
 #[derive(Debug, Clone)]
 pub struct ApiAnswer {
+    /// It may be that of an error.
     pub status: http::StatusCode,
+    /// Empty if there is none.
     pub body: Bytes,
 }
 
 impl ApiAnswer {
+    /// The body as text. Bytes that are not UTF-8 are replaced.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()
-    }
-
-    /// The body of a 2xx answer.
-    pub fn ok(self) -> anyhow::Result<Bytes> {
-        if self.status.is_success() {
-            return Ok(self.body);
-        }
-        let hint = match self.status {
-            http::StatusCode::UNAUTHORIZED => {
-                " (set CALLBOARD_OPERATOR_TOKEN to what `callboard token --operator` prints at a storage node)"
-            }
-            _ => "",
-        };
-        bail!("the node answered {}: {}{hint}", self.status, self.reason());
-    }
-
-    /// The message of an error of the API. Any other body is given as it is.
-    fn reason(&self) -> String {
-        let error: serde_json::Value = serde_json::from_slice(&self.body).unwrap_or_default();
-        match (error["errorCode"].as_str(), error["message"].as_str()) {
-            (Some(code), Some(message)) => crate::table::printable(&format!("{message} ({code})")),
-            _ => self.text().trim().to_owned(),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_error_of_the_api_is_shown_as_text() {
-        let reason = |body: &'static str| ApiAnswer { status: http::StatusCode::NOT_FOUND, body: body.into() }.reason();
-        assert_eq!(reason(r#"{"errorCode":"ERR_X","message":"no\u001bsuch reminder"}"#), "no such reminder (ERR_X)");
-        assert_eq!([reason("[1]"), reason("plain\n")], ["[1]", "plain"]);
     }
 }

@@ -1,28 +1,24 @@
 //! `actors`, `reminders` and `state`: read the cluster's data through any node, without activating an actor.
-//!
-//! Other commands also read their rows with [`pages`].
 
 use std::collections::BTreeSet;
-use std::io::Write;
+use std::io::{self, Write};
 
 use anyhow::{Context, bail};
+use callboard_admin::body::JsonLines;
+use callboard_admin::client::AdminClient;
+use callboard_admin::data::{RemindersAnswer, StateAnswer, StoredActorLine};
+use callboard_admin::parameters::PageLimit;
+use callboard_admin::requests::{GetState, ListActors, ListNodes, ListReminders};
 use callboard_cluster::import_mark;
 use clap::Args;
 use clap::error::ErrorKind;
-use http_body_util::BodyExt;
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use serde_json::{Map, Value};
+use http::StatusCode;
+use serde_json::{Value, json};
 
-use crate::client::{ApiRequest, ApiResponse};
 use crate::context::{ClientContext, NodeSelector, OutputForm, ReportArgs};
-use crate::{operate, table};
-
-/// Rows per request.
-pub const PAGE: u64 = 1_000;
-/// Longest line of an export. A line is buffered until its end.
-const MAX_LINE: usize = 64 << 20;
-/// The columns that name an actor.
-const ACTOR_COLUMNS: [(&str, &str); 3] = [("NAMESPACE", "namespace"), ("TYPE", "type"), ("ID", "id")];
+use crate::operator_client::OperatorClient;
+use crate::paging::{RowRange, pages};
+use crate::table;
 
 #[derive(Debug, Args)]
 pub struct ActorsArgs {
@@ -74,55 +70,6 @@ pub struct StateExportArgs {
     node: NodeSelector,
 }
 
-/// Where a listing begins and ends.
-#[derive(Debug, Default, Args)]
-pub struct RowRange {
-    /// At most this many
-    #[arg(long, value_name = "N")]
-    pub(crate) limit: Option<u64>,
-    /// Continue after the end of an earlier answer
-    #[arg(long, value_name = "CURSOR")]
-    pub(crate) after: Option<String>,
-}
-
-/// Which rows to list.
-#[derive(Debug, Default)]
-pub struct RowQuery {
-    pub(crate) namespace: Option<String>,
-    pub(crate) actor_type: Option<String>,
-    pub(crate) id: Option<String>,
-    pub(crate) prefix: Option<String>,
-    pub(crate) domain: Option<String>,
-    pub(crate) project: Option<String>,
-    pub(crate) service: Option<String>,
-    pub(crate) app: Option<String>,
-    pub(crate) store: Option<String>,
-    pub(crate) key: Option<String>,
-    pub(crate) range: RowRange,
-}
-
-impl RowQuery {
-    /// Path and query for one page.
-    pub fn page(&self, path: &str, limit: Option<u64>, after: Option<&str>) -> String {
-        let limit = limit.map(|limit| limit.to_string());
-        let pairs = [
-            ("namespace", self.namespace.as_deref()),
-            ("type", self.actor_type.as_deref()),
-            ("id", self.id.as_deref()),
-            ("prefix", self.prefix.as_deref()),
-            ("domain", self.domain.as_deref()),
-            ("project", self.project.as_deref()),
-            ("service", self.service.as_deref()),
-            ("app", self.app.as_deref()),
-            ("store", self.store.as_deref()),
-            ("key", self.key.as_deref()),
-            ("limit", limit.as_deref()),
-            ("after", after),
-        ];
-        with_query(path, &pairs)
-    }
-}
-
 /// The key of one value, whole or in parts.
 #[derive(Debug, Args)]
 pub struct StateGetArgs {
@@ -167,11 +114,13 @@ impl StateGetArgs {
 pub async fn actors(context: ClientContext<'_>, args: ActorsArgs, out: &mut impl Write) -> anyhow::Result<u8> {
     let ActorsArgs { namespace, actor_type, prefix, range, report: ReportArgs { form, node } } = args;
     let context = &context.at(node);
-    let query = RowQuery { namespace, actor_type, prefix, range, ..RowQuery::default() };
-    let pages = pages(context, "/cluster/v1/actors", "actors", &query).await?;
-    if pages.rows.is_empty()
-        && form == OutputForm::Table
-        && let Some(wanted) = &query.actor_type
+    let request = ListActors { namespace, actor_type: actor_type.clone(), prefix, ..Default::default() };
+    let actors = pages(context, request, &range).await?.rows;
+    if form == OutputForm::Json {
+        return table::json(&actors, out);
+    }
+    if actors.is_empty()
+        && let Some(wanted) = &actor_type
     {
         let known = types(context).await?;
         if !known.contains(wanted) {
@@ -179,54 +128,66 @@ pub async fn actors(context: ClientContext<'_>, args: ActorsArgs, out: &mut impl
             bail!("there are no actors of type {wanted}; types in this cluster: {known}");
         }
     }
-    match form {
-        OutputForm::Json => writeln!(out, "{}", serde_json::to_string_pretty(&pages.rows)?)?,
-        OutputForm::Table => {
-            let stored = [("KEYS", "keys"), ("REMINDERS", "reminders")];
-            show(&pages.rows, &[&ACTOR_COLUMNS[..], &stored[..]].concat(), out)?;
-        }
-    }
+    show_actors(actors, out)?;
     Ok(0)
+}
+
+/// Prints the table of `actors`.
+///
+/// # Errors
+///
+/// `out` cannot be written.
+pub fn show_actors(actors: Vec<StoredActorLine>, out: &mut impl Write) -> io::Result<()> {
+    let rows = actors
+        .into_iter()
+        .map(|row| [row.namespace, row.actor_type, row.id, row.keys.join(", "), row.reminders.to_string()]);
+    table::show(out, &["NAMESPACE", "TYPE", "ID", "KEYS", "REMINDERS"], rows)
 }
 
 /// The actor types that apps host now, and those of the first actors with state or reminders.
 async fn types(context: &ClientContext<'_>) -> anyhow::Result<BTreeSet<String>> {
-    let first = RowQuery { range: RowRange { limit: Some(PAGE), after: None }, ..RowQuery::default() };
-    let stored = pages(context, "/cluster/v1/actors", "actors", &first).await?.rows;
-    let nodes = table::rows_of(&operate::get(context, "/cluster/v1/nodes").await?, "nodes");
-    let hosted = nodes.iter().filter_map(|node| node.get("types")?.as_array()).flatten();
-    let types = stored.iter().filter_map(|actor| actor.get("type")).chain(hosted);
-    Ok(types.filter_map(Value::as_str).map(str::to_owned).collect())
+    let stored = pages(context, ListActors::default(), &RowRange::first(PageLimit::MAX.0)).await?.rows;
+    let hosted = context.ask(ListNodes::default()).await?.nodes.into_iter().flat_map(|node| node.types);
+    Ok(stored.into_iter().map(|actor| actor.actor_type).chain(hosted).collect())
 }
 
 pub async fn reminders(context: ClientContext<'_>, args: RemindersArgs, out: &mut impl Write) -> anyhow::Result<u8> {
     let RemindersArgs { namespace, actor_type, id, range, report: ReportArgs { form, node } } = args;
-    let (context, query) = (&context.at(node), RowQuery { namespace, actor_type, id, range, ..RowQuery::default() });
-    let mut pages = pages(context, "/cluster/v1/reminders", "reminders", &query).await?;
-    let given_up = table::rows_of(&pages.first, "givenUp");
-    let more_given_up = pages.first.get("moreGivenUp") == Some(&Value::Bool(true));
+    let request = ListReminders { namespace, actor_type, id, ..Default::default() };
+    let pages = pages(&context.at(node), request, &range).await?;
+    let all = RemindersAnswer { reminders: pages.rows, ..pages.first.unwrap_or_default() };
     if form == OutputForm::Json {
-        let all = serde_json::json!({ "reminders": pages.rows, "givenUp": given_up, "moreGivenUp": more_given_up });
-        writeln!(out, "{}", serde_json::to_string_pretty(&all)?)?;
-        return Ok(0);
+        let all = json!({ "reminders": all.reminders, "givenUp": all.given_up, "moreGivenUp": all.more_given_up });
+        return table::json(&all, out);
     }
-    for row in &mut pages.rows {
-        if let Some(Value::String(period)) = row.get_mut("period") {
-            *period = without_zeros(period);
-        }
-    }
-    let actor = [&ACTOR_COLUMNS[..], &[("NAME", "name"), ("DUE", "due")][..]].concat();
-    let state = [("PERIOD", "period"), ("OCCURRENCE", "occurrence"), ("DROPPED", "dropped")];
-    show(&pages.rows, &[&actor[..], &state[..]].concat(), out)?;
-    if !given_up.is_empty() {
+    show_reminders(all, out)?;
+    Ok(0)
+}
+
+/// Prints the tables of `reminders`.
+///
+/// # Errors
+///
+/// `out` cannot be written.
+pub fn show_reminders(all: RemindersAnswer, out: &mut impl Write) -> io::Result<()> {
+    let rows = all.reminders.into_iter().map(|row| {
+        let period = without_zeros(&row.period);
+        let occurrence = row.occurrence.to_string();
+        [row.namespace, row.actor_type, row.id, row.name, row.due, period, occurrence, row.dropped.to_string()]
+    });
+    table::show(out, &["NAMESPACE", "TYPE", "ID", "NAME", "DUE", "PERIOD", "OCCURRENCE", "DROPPED"], rows)?;
+    if !all.given_up.is_empty() {
         writeln!(out, "\nDropped firings:")?;
-        let end = [("OCCURRENCE", "occurrence"), ("DROPPED AT", "droppedAt"), ("REASON", "reason")];
-        show(&given_up, &[&actor[..], &end[..]].concat(), out)?;
-        if more_given_up {
+        let rows = all.given_up.into_iter().map(|row| {
+            let occurrence = row.occurrence.to_string();
+            [row.namespace, row.actor_type, row.id, row.name, row.due, occurrence, row.dropped_at, row.reason]
+        });
+        table::show(out, &["NAMESPACE", "TYPE", "ID", "NAME", "DUE", "OCCURRENCE", "DROPPED AT", "REASON"], rows)?;
+        if all.more_given_up {
             writeln!(out, "There are older ones; --type and --id narrow them down.")?;
         }
     }
-    Ok(0)
+    Ok(())
 }
 
 /// Removes the units that are zero from a duration such as `0h0m5s0ms0μs`. Other texts do not change.
@@ -243,213 +204,129 @@ fn without_zeros(period: &str) -> String {
 }
 
 pub async fn state_get(context: ClientContext<'_>, args: StateGetArgs, out: &mut impl Write) -> anyhow::Result<u8> {
-    let (context, key) = (context.at(args.node), args.key.or(args.key_flag).unwrap_or_default());
-    let parts = [
-        ("key", Some(key.as_str())),
-        ("type", args.actor_type.as_deref()),
-        ("id", args.id.as_deref()),
-        ("namespace", args.namespace.as_deref()),
-    ];
-    let request = ApiRequest::get(with_query("/cluster/v1/state", &parts));
-    let answer = context.endpoint()?.ask(request.token(context.token())).await?;
-    if answer.status == http::StatusCode::NOT_FOUND || answer.status == http::StatusCode::NO_CONTENT {
-        let key = match args.actor_type.zip(args.id) {
-            Some((actor_type, id)) => format!("key {key} of actor {actor_type}/{id}"),
-            None => key,
-        };
-        bail!("{key}: nothing is stored there; `callboard actors` lists the keys of each actor");
+    let StateGetArgs { key, key_flag, actor_type, id, namespace, json, node } = args;
+    let key = key.or(key_flag).unwrap_or_default();
+    let name = match (&actor_type, &id) {
+        (Some(actor_type), Some(id)) => format!("key {key} of actor {actor_type}/{id}"),
+        _ => key.clone(),
+    };
+    let request = GetState { namespace, key: Some(key), actor_type, id, ..Default::default() };
+    let answer = context.at(node).ask(request).await;
+    if answer.as_ref().is_err_and(|error| error.has_status(StatusCode::NOT_FOUND)) {
+        bail!("{name}: nothing is stored there; `callboard actors` lists the keys of each actor");
     }
-    let body = answer.ok()?;
-    let value = serde_json::from_slice::<Map<String, Value>>(&body).ok().and_then(|mut object| object.remove("value"));
-    match value {
-        Some(value) if !args.json => writeln!(out, "{value}")?,
-        Some(_) | None => writeln!(out, "{}", String::from_utf8_lossy(&body).trim_end())?,
+    let StateAnswer::One(row) = answer? else { bail!("the node's answer is not one row") };
+    match serde_json::from_str::<Value>(row.value.get()) {
+        Ok(value) if !json => writeln!(out, "{value}")?,
+        Ok(_) | Err(_) => writeln!(out, "{}", serde_json::to_string(&row)?)?,
     }
     Ok(0)
 }
 
-/// Writes the lines as they arrive, page after page, because an export may be larger than memory.
+/// Writes each page as it arrives, because an export may be larger than memory.
 pub async fn state_export(
     context: ClientContext<'_>,
     args: StateExportArgs,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
-    let context = context.at(args.node);
-    let prefix = Some(args.prefix.unwrap_or_default());
-    let reminders = if args.without_reminders { "" } else { "&reminders=true" };
-    let query = RowQuery { namespace: args.namespace, prefix, range: args.range, ..RowQuery::default() };
-    let endpoint = context.endpoint()?;
-    let mut after = query.range.after.clone();
+    let client = context.at(args.node).client()?;
+    let mut request = GetState {
+        namespace: args.namespace,
+        prefix: Some(args.prefix.unwrap_or_default()),
+        reminders: !args.without_reminders,
+        after: args.range.after.clone(),
+        ..Default::default()
+    };
     let mut printed = 0;
-    loop {
-        let limit = query.range.limit.map_or(PAGE, |limit| limit.saturating_sub(printed).min(PAGE));
-        if limit == 0 {
-            return Ok(0);
-        }
-        let path = query.page("/cluster/v1/state", Some(limit), after.as_deref()) + reminders;
-        let sent = endpoint.send(ApiRequest::get(path).token(context.token())).await?;
-        let page = pass_on(sent, out).await?;
+    while let Some(limit) = args.range.next_limit(printed) {
+        let lines =
+            state_lines(&client, GetState { limit, ..request.clone() }).await.map_err(|error| match printed {
+                0 => error,
+                _ => error.context("the export broke off; what was printed is incomplete"),
+            })?;
+        let mut page = PageProgress::default();
+        page.take(&lines.0, out)?;
         printed += page.rows;
-        match page.next(limit, after.as_deref()) {
-            Some(next) => after = Some(next),
-            None => return Ok(0),
+        request.after = page.next(limit.0, request.after.as_deref());
+        if request.after.is_none() {
+            break;
         }
+    }
+    Ok(0)
+}
+
+/// One page of the rows that have the request's prefix.
+pub async fn state_lines(client: &OperatorClient, request: GetState) -> anyhow::Result<JsonLines> {
+    debug_assert!(request.prefix.is_some(), "without a prefix the node answers with one row");
+    match client.ask(request).await? {
+        StateAnswer::Lines(lines) => Ok(lines),
+        StateAnswer::One(_) => bail!("the node's answer is not a list of lines"),
     }
 }
 
 /// The progress of one page.
 #[derive(Default)]
 pub struct PageProgress {
-    rows: u64,
+    rows: usize,
     /// Rows of the page that were not written.
-    left_out: u64,
+    left_out: usize,
     /// The cursor of the last line.
     cursor: Option<String>,
     /// The node ended the page before it was full, and sent the cursor for the next one.
     more: bool,
-    /// The beginning of a line whose end has not arrived yet.
-    line: Vec<u8>,
 }
 
 impl PageProgress {
-    /// Writes the rows that are complete with `data`. The line that marks an early end of a page is not written.
+    /// Writes the rows of a page, byte for byte. The line that marks an early end of a page is not written.
     ///
     /// # Errors
     ///
-    /// A line is too long or is not a JSON object, or `out` cannot be written.
+    /// A line has no end or is not a JSON object, or `out` cannot be written.
     pub fn take(&mut self, data: &[u8], out: &mut impl Write) -> anyhow::Result<()> {
-        for piece in data.split_inclusive(|byte| *byte == b'\n') {
+        for line in data.split_inclusive(|byte| *byte == b'\n') {
             anyhow::ensure!(
-                self.line.len() + piece.len() <= MAX_LINE,
-                "a line of the export has over {MAX_LINE} bytes"
+                line.ends_with(b"\n"),
+                "the export broke off inside a line; what was printed is incomplete"
             );
-            self.line.extend_from_slice(piece);
-            if !piece.ends_with(b"\n") {
-                continue;
-            }
-            let tail =
-                serde_json::from_slice::<ListingTail>(&self.line).context("a line of the export is not a row")?;
+            let tail: ListingTail = serde_json::from_slice(line).context("a line of the export is not a row")?;
             self.more = tail.key.is_none() && tail.more;
             self.cursor = tail.cursor;
             // The marks of imports are about this cluster, and are no data of an app.
             if tail.store.as_deref() == Some(import_mark::STORE) {
                 self.left_out += 1;
             } else if !self.more {
-                out.write_all(&self.line)?;
+                out.write_all(line)?;
                 self.rows += 1;
             }
-            self.line.clear();
         }
         Ok(())
     }
 
     /// The cursor of the next page. `None` at the end.
-    pub fn next(self, limit: u64, after: Option<&str>) -> Option<String> {
+    pub fn next(self, limit: usize, after: Option<&str>) -> Option<String> {
         let continues = self.more || self.rows + self.left_out >= limit;
         self.cursor.filter(|next| continues && Some(next.as_str()) != after)
     }
 }
 
-/// The fields of a line that control the listing.
+/// The fields of a line that control the listing. A line is a value, a reminder, or the early end of a page.
 #[derive(serde::Deserialize)]
-struct ListingTail {
-    key: Option<String>,
+pub struct ListingTail {
+    pub key: Option<String>,
     store: Option<String>,
-    cursor: Option<String>,
+    pub cursor: Option<String>,
     #[serde(default)]
-    more: bool,
-}
-
-async fn pass_on(mut sent: ApiResponse, out: &mut impl Write) -> anyhow::Result<PageProgress> {
-    let status = sent.response.status();
-    if !status.is_success() {
-        let body = http_body_util::Limited::new(sent.response.body_mut(), 1 << 20).collect().await;
-        let text = body.map(|body| String::from_utf8_lossy(&body.to_bytes()).into_owned()).unwrap_or_default();
-        anyhow::bail!("the node answered {status}: {}", text.trim());
-    }
-    let mut passed = PageProgress::default();
-    while let Some(frame) = sent.response.body_mut().frame().await {
-        let frame = frame.context("the export broke off; what was printed is incomplete")?;
-        let Ok(data) = frame.into_data() else { continue };
-        passed.take(&data, out)?;
-    }
-    anyhow::ensure!(passed.line.is_empty(), "the export broke off inside a line; what was printed is incomplete");
-    Ok(passed)
-}
-
-/// The rows of several pages, and the first answer with its other fields.
-#[derive(Default)]
-pub struct RowPages {
-    pub rows: Vec<Map<String, Value>>,
-    pub first: Map<String, Value>,
-}
-
-/// Reads all rows of `field`, page after page, until the limit or the end.
-pub async fn pages(context: &ClientContext<'_>, path: &str, field: &str, query: &RowQuery) -> anyhow::Result<RowPages> {
-    let endpoint = context.endpoint()?;
-    let mut pages = RowPages::default();
-    let mut after = query.range.after.clone();
-    loop {
-        let left = query.range.limit.map_or(PAGE, |limit| limit.saturating_sub(pages.rows.len() as u64).min(PAGE));
-        if left == 0 {
-            return Ok(pages);
-        }
-        let page = query.page(path, Some(left), after.as_deref());
-        let body = endpoint.ask(ApiRequest::get(page).token(context.token())).await?.ok()?;
-        let answer: Map<String, Value> = serde_json::from_slice(&body).context("the node's answer is not JSON")?;
-        match pages.add(answer, field, after.as_deref()) {
-            Some(next) => after = Some(next),
-            None => return Ok(pages),
-        }
-    }
-}
-
-impl RowPages {
-    /// Adds the rows of an answer. Returns the cursor of the next page, or `None` at the end. A page without rows is
-    /// not the end.
-    fn add(&mut self, answer: Map<String, Value>, field: &str, after: Option<&str>) -> Option<String> {
-        self.rows.extend(table::rows_of(&answer, field));
-        let next = answer.get("next").and_then(Value::as_str).map(str::to_owned);
-        if self.first.is_empty() {
-            self.first = answer;
-        }
-        next.filter(|next| Some(next.as_str()) != after)
-    }
-}
-
-/// Prints a table, or `None.` if there are no rows. A column is a title and the field that fills it.
-///
-/// # Errors
-///
-/// `out` cannot be written.
-pub fn show(rows: &[Map<String, Value>], columns: &[(&str, &str)], out: &mut impl Write) -> anyhow::Result<()> {
-    if rows.is_empty() {
-        writeln!(out, "None.")?;
-        return Ok(());
-    }
-    let titles: Vec<_> = columns.iter().map(|(title, _)| *title).collect();
-    let cells = |row: &Map<String, Value>| columns.iter().map(|(_, field)| table::cell(row.get(*field))).collect();
-    table::print(out, &titles, &rows.iter().map(cells).collect::<Vec<_>>())?;
-    Ok(())
-}
-
-pub fn with_query(path: &str, pairs: &[(&str, Option<&str>)]) -> String {
-    let pairs: Vec<_> = pairs
-        .iter()
-        .filter_map(|(name, value)| Some(format!("{name}={}", utf8_percent_encode((*value)?, NON_ALPHANUMERIC))))
-        .collect();
-    if pairs.is_empty() { path.to_owned() } else { format!("{path}?{}", pairs.join("&")) }
+    pub more: bool,
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn cut(text: &str, size: usize) -> anyhow::Result<(String, u64, PageProgress)> {
-        let (mut passed, mut out) = (PageProgress::default(), Vec::new());
-        for data in text.as_bytes().chunks(size) {
-            passed.take(data, &mut out)?;
-        }
+    fn export(text: &str) -> anyhow::Result<(String, usize, PageProgress)> {
+        let mut passed = PageProgress::default();
+        let mut out = Vec::new();
+        passed.take(text.as_bytes(), &mut out)?;
         Ok((String::from_utf8(out)?, passed.rows, passed))
     }
 
@@ -457,19 +334,24 @@ mod tests {
     fn an_export_continues_after_an_early_end_of_a_page() {
         let rows = "{\"key\":\"a\",\"value\":{\"more\":true},\"cursor\":\"1\"}\n{\"key\":\"b\",\"value\":1,\"cursor\":\"2\"}\n";
         let mark = "{\"cursor\":\"7\",\"more\":true}\n";
-        for size in [1, 7, 1_000] {
-            let (out, count, passed) = cut(&format!("{rows}{mark}"), size).unwrap();
-            assert_eq!((out.as_str(), count), (rows, 2));
-            assert_eq!(passed.next(1_000, Some("0")).as_deref(), Some("7"));
-            let (out, count, passed) = cut(mark, size).unwrap();
-            assert_eq!((out.as_str(), count), ("", 0));
-            assert_eq!(passed.next(1_000, None).as_deref(), Some("7"));
-        }
-        let next = |limit, after| cut(rows, 9).unwrap().2.next(limit, after);
+        let (out, count, passed) = export(&format!("{rows}{mark}")).unwrap();
+        assert_eq!((out.as_str(), count), (rows, 2));
+        assert_eq!(passed.next(1_000, Some("0")).as_deref(), Some("7"));
+        let (out, count, passed) = export(mark).unwrap();
+        assert_eq!((out.as_str(), count), ("", 0));
+        assert_eq!(passed.next(1_000, None).as_deref(), Some("7"));
+        let next = |limit, after| export(rows).unwrap().2.next(limit, after);
         assert_eq!(next(2, None).as_deref(), Some("2"), "a full page has a next one");
         assert_eq!(next(3, None), None, "a page that is not full is the last");
         assert_eq!(next(2, Some("2")), None, "a repeated cursor ends the export");
-        assert!(cut("not a row\n", 3).is_err());
+        assert!(export("not a row\n").is_err());
+        assert!(export(rows.trim_end()).is_err());
+    }
+
+    #[test]
+    fn an_export_keeps_the_bytes_of_a_value() {
+        let row = concat!(r#"{"key":"a","value":[1.10, 1e999, 123456789012345678901234567890, "\u00e9"]}"#, "\n");
+        assert_eq!(export(row).unwrap().0, row);
     }
 
     #[test]
@@ -482,25 +364,5 @@ mod tests {
         ] {
             assert_eq!(without_zeros(period), shown);
         }
-    }
-
-    #[test]
-    fn a_page_without_rows_is_not_the_end_of_a_list() {
-        let answer = |text: &str| serde_json::from_str::<Map<String, Value>>(text).unwrap();
-        let mut pages = RowPages::default();
-        let next = pages.add(answer(r#"{"reminders":[],"next":"1","givenUp":[{"id":"x"}]}"#), "reminders", None);
-        assert_eq!(next.as_deref(), Some("1"));
-        let next = pages.add(answer(r#"{"reminders":[{"id":"y"}],"next":null,"givenUp":[]}"#), "reminders", Some("1"));
-        assert_eq!((next, pages.rows.len()), (None, 1));
-        assert_eq!(table::rows_of(&pages.first, "givenUp").len(), 1, "the other fields are those of the first page");
-        assert_eq!(pages.add(answer(r#"{"next":"3"}"#), "reminders", Some("3")), None);
-    }
-
-    #[test]
-    fn a_query_has_only_the_given_parts_and_escapes_them() {
-        let query = RowQuery { actor_type: Some("a&b".into()), prefix: Some("x||".into()), ..RowQuery::default() };
-        assert_eq!(query.page("/p", None, None), "/p?type=a%26b&prefix=x%7C%7C");
-        assert_eq!(RowQuery::default().page("/p", Some(3), Some("c")), "/p?limit=3&after=c");
-        assert_eq!(RowQuery::default().page("/p", None, None), "/p");
     }
 }

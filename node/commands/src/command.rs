@@ -11,7 +11,7 @@ use clap::Subcommand;
 
 use crate::context::{ClientContext, NodeSelector, ReportArgs};
 use crate::operate::NodeOperation;
-use crate::services::{RegistryListArgs, RegistryListKind};
+use crate::services::RegistryListArgs;
 use crate::{
     backup, backups, calls, cluster, console, growth, import, invoke, local, names, operate, proxies, publish, recover,
     restore, schedules, services, settings, token, top, topics, upgrade,
@@ -58,6 +58,7 @@ pub enum ClientCommand {
     Services(RegistryListArgs),
     /// List the instances of services
     Instances {
+        /// Which rows are listed, and how
         #[command(flatten)]
         args: RegistryListArgs,
         /// Name or id of a service
@@ -65,6 +66,7 @@ pub enum ClientCommand {
     },
     /// List the contracts of a service
     Schemas {
+        /// Which rows are listed, and how
         #[command(flatten)]
         args: RegistryListArgs,
         /// Name or id of a service
@@ -137,7 +139,6 @@ impl ClientCommand {
     ///
     /// If the command fails. The text is for the user.
     pub async fn run(self, env: &ProcessEnv, program: ProgramName, out: &mut impl Write) -> anyhow::Result<u8> {
-        use RegistryListKind::{Instances, Schemas, Services};
         let context = ClientContext::new(env, program);
         match self {
             Self::Stop(args) => local::stop(&context, &args, out).await,
@@ -154,9 +155,9 @@ impl ClientCommand {
             Self::Topics(args) => topics::run(context, *args, out).await,
             Self::Names(command) => names::run(context, *command, out).await,
             Self::Config(command) => settings::run(context, *command, out).await,
-            Self::Services(args) => services::list(context, Services, None, args, out).await,
-            Self::Instances { args, service } => services::list(context, Instances, service, args, out).await,
-            Self::Schemas { args, service } => services::list(context, Schemas, Some(service), args, out).await,
+            Self::Services(args) => services::services(context, args, out).await,
+            Self::Instances { args, service } => services::instances(context, args, service, out).await,
+            Self::Schemas { args, service } => services::schemas(context, args, service, out).await,
             Self::Status(args) => operate::status(context, args, out).await,
             Self::Nodes(args) => operate::nodes(&context.at(args.node), args.form, out).await,
             Self::Partitions(args) => operate::partitions(&context.at(args.node), args.form, out).await,

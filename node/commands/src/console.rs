@@ -6,7 +6,9 @@ use std::io::Write;
 use std::net::IpAddr;
 
 use anyhow::Context;
+use callboard_admin::client::AdminClient;
 use callboard_admin::cluster::ConsoleEntry;
+use callboard_admin::requests::GetConsole;
 use callboard_network::discovery::UNIX_SOCKET;
 use clap::Args;
 
@@ -25,7 +27,7 @@ pub struct ConsoleArgs {
 
 pub async fn run(context: ClientContext<'_>, args: ConsoleArgs, out: &mut impl Write) -> anyhow::Result<u8> {
     let context = context.at(args.node);
-    let entry: ConsoleEntry = context.read("/cluster/v1/console?login=true").await?;
+    let entry = context.ask(GetConsole { login: true }).await?;
     let (link, mut remarks) = link(&entry, &context.endpoint()?.authority)?;
     if args.port.is_some_and(|port| Some(port) != entry.port) {
         remarks.push("--port has no effect: the node serves the console, at its --console-port.".to_owned());

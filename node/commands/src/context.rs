@@ -9,6 +9,8 @@ use std::sync::{Once, OnceLock};
 
 use anyhow::{Context, anyhow, bail};
 use bytes::Bytes;
+use callboard_admin::EncodedRequest;
+use callboard_admin::client::AdminClient;
 use callboard_cluster::operators::OperatorRole;
 use callboard_network::discovery::{NodeRegistry, RunningNode};
 use callboard_os::data_dir;
@@ -16,10 +18,10 @@ use callboard_os::env::ProcessEnv;
 use callboard_os::program_name::ProgramName;
 use clap::builder::{BoolValueParser, TypedValueParser};
 use clap::{ArgAction, Args};
-use serde::de::DeserializeOwned;
 
-use crate::client::{ApiEndpoint, ApiRequest};
+use crate::client::ApiEndpoint;
 use crate::local_tokens;
+use crate::operator_client::{ClusterApiError, OperatorClient};
 
 /// The flags of a command that asks a node and prints the answer.
 #[derive(Debug, Args)]
@@ -37,7 +39,8 @@ pub struct NodeSelector {
     /// Ask the node of this app, where several run
     #[arg(long, short, value_name = "ID", conflicts_with = "address")]
     pub app_id: Option<String>,
-    /// HTTP API of the node to ask
+    /// HTTP API of the node to ask; also `https://host:port`, with the certificate authority in the file
+    /// that CALLBOARD_CA_FILE names
     #[arg(long, value_name = "HOST:PORT")]
     pub address: Option<String>,
 }
@@ -77,13 +80,12 @@ pub struct ClientContext<'a> {
 
 impl<'a> ClientContext<'a> {
     pub fn new(env: &'a ProcessEnv, program: ProgramName) -> Self {
-        let (selector, about) = (NodeSelector::default(), CommandScope::Cluster);
         Self {
             env,
             registry: NodeRegistry::of_user(),
             program,
-            selector,
-            about,
+            selector: NodeSelector::default(),
+            about: CommandScope::Cluster,
             told: Once::new(),
             found_token: OnceLock::new(),
         }
@@ -111,16 +113,9 @@ impl<'a> ClientContext<'a> {
         self.env.get("CALLBOARD_OPERATOR_TOKEN").or_else(|| found().map(String::as_str))
     }
 
-    /// Sends a request to the cluster API, and returns the body of its successful answer.
-    pub async fn send(&self, method: &str, path: &str, body: Bytes) -> anyhow::Result<Bytes> {
-        let request = ApiRequest { method: method.to_owned(), body, ..ApiRequest::get(path) };
-        self.endpoint()?.ask(request.token(self.token())).await?.ok()
-    }
-
-    /// The answer of the cluster API to a `GET`.
-    pub async fn read<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
-        let body = self.send("GET", path, Bytes::new()).await?;
-        serde_json::from_slice(&body).context("the node's answer cannot be read")
+    /// Chooses the node once, for requests that must all reach the same one.
+    pub fn client(&self) -> anyhow::Result<OperatorClient> {
+        Ok(OperatorClient::new(self.endpoint()?, self.token()))
     }
 
     /// A node that can reach `app_id`: the app's own node, or another.
@@ -163,6 +158,16 @@ impl<'a> ClientContext<'a> {
             });
         }
         Ok(chosen.endpoint)
+    }
+}
+
+/// Chooses the node again for each request, so a command that waits finds a node that has restarted.
+impl AdminClient for ClientContext<'_> {
+    type Error = ClusterApiError;
+
+    async fn exchange(&self, request: EncodedRequest) -> Result<http::Response<Bytes>, ClusterApiError> {
+        let client = self.client().map_err(ClusterApiError::Unanswered)?;
+        client.exchange(request).await
     }
 }
 

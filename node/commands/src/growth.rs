@@ -4,19 +4,18 @@
 
 use std::io::Write;
 
-use anyhow::{Context, bail, ensure};
-use callboard_admin::cluster::ReplicasAnswer;
+use anyhow::{bail, ensure};
+use callboard_admin::AdminRequest;
+use callboard_admin::client::AdminClient;
+use callboard_admin::cluster::{ListedNode, ListedNodeState, ReplicasAnswer};
+use callboard_admin::requests::{GetReplicas, ListNodes, RemoveNode, SetReplicas};
 use clap::Args;
 use http::StatusCode;
-use serde_json::{Map, Value};
 
-use crate::client::{ApiAnswer, ApiRequest};
-use crate::cluster::with_query;
 use crate::context::{ClientContext, OutputForm, ReportArgs};
 use crate::operate::{self, MAX_ATTEMPTS, RETRY_DELAY, WAIT_SECONDS};
-use crate::table::{self, cell};
-
-const REPLICAS: &str = "/cluster/v1/replicas";
+use crate::operator_client::ClusterApiError;
+use crate::table;
 
 #[derive(Debug, Args)]
 pub struct RemoveArgs {
@@ -40,50 +39,39 @@ pub struct ReplicasArgs {
 
 pub async fn remove(context: ClientContext<'_>, args: RemoveArgs, out: &mut impl Write) -> anyhow::Result<u8> {
     let context = &context.at(args.report.node);
-    let nodes = table::rows_of(&operate::get(context, "/cluster/v1/nodes").await?, "nodes");
-    let (id, wait) = (id_of(&nodes, &args.dead)?, WAIT_SECONDS.to_string());
-    let path = with_query("/cluster/v1/remove", &[("node", Some(id.as_str())), ("wait", Some(wait.as_str()))]);
+    let id = id_of(&context.ask(ListNodes::default()).await?.nodes, &args.dead)?;
+    let request = RemoveNode { node: id.clone().try_into()?, wait: WAIT_SECONDS };
     let mut printed = String::new();
     loop {
-        let answer = ask(context, "POST", &path).await?;
-        // The node was listed a moment ago. So if it is unknown, another request or the cluster itself has removed it.
-        if answer.status == StatusCode::OK || (answer.status == StatusCode::NOT_FOUND && !lists(context, &id).await?) {
-            break;
+        match ask(context, &request).await {
+            Ok(left) if left.done => break,
+            Ok(left) => tell(&mut printed, format!("copies left to replace: {}", left.placed)),
+            // The node was listed a moment ago. So another request or the cluster itself has removed it.
+            Err(error) if error.has_status(StatusCode::NOT_FOUND) => break,
+            Err(error) => return Err(error.into()),
         }
-        let left = operate::object(&answer.ok()?)?;
-        tell(&mut printed, format!("copies left to replace: {}", cell(left.get("placed"))));
     }
     if args.report.form == OutputForm::Json {
-        writeln!(out, "{:#}", serde_json::json!({ "removed": id }))?;
-        return Ok(0);
+        return table::json(&serde_json::json!({ "removed": id }), out);
     }
     finish(context, &format!("The node {} is removed from the cluster.", args.dead), out).await
 }
 
-/// A node of an older version also answers 404, because it does not know the request.
-async fn lists(context: &ClientContext<'_>, id: &str) -> anyhow::Result<bool> {
-    let nodes = table::rows_of(&operate::get(context, "/cluster/v1/nodes").await?, "nodes");
-    Ok(nodes.iter().any(|node| cell(node.get("id")) == id))
-}
-
 /// The id of the node that the user means. A replacement may have the same name or address, so a node that is down
 /// comes first.
-fn id_of(nodes: &[Map<String, Value>], word: &str) -> anyhow::Result<String> {
-    let has =
-        |node: &Map<String, Value>, field: &str, text: &str| node.get(field).and_then(Value::as_str) == Some(text);
-    let has_short_name = |node: &Map<String, Value>| cell(node.get("name")).split('@').next() == Some(word);
-    let mut found: Vec<_> = nodes
-        .iter()
-        .filter(|node| has_short_name(node) || ["id", "name", "address"].iter().any(|field| has(node, field, word)))
-        .collect();
-    if found.iter().any(|node| has(node, "state", "down")) {
-        found.retain(|node| has(node, "state", "down"));
+fn id_of(nodes: &[ListedNode], word: &str) -> anyhow::Result<String> {
+    let is_named = |node: &ListedNode| {
+        node.id == word || node.name == word || node.address == word || node.name.split('@').next() == Some(word)
+    };
+    let mut found: Vec<_> = nodes.iter().filter(|node| is_named(node)).collect();
+    if found.iter().any(|node| node.state == ListedNodeState::Down) {
+        found.retain(|node| node.state == ListedNodeState::Down);
     }
     match found.as_slice() {
         [] => bail!("the cluster has no node {word}; `callboard nodes` lists them"),
-        [node] => Ok(cell(node.get("id"))),
+        [node] => Ok(node.id.clone()),
         several => {
-            let named = several.iter().map(|node| format!("{} at {}", cell(node.get("id")), cell(node.get("address"))));
+            let named = several.iter().map(|node| format!("{} at {}", node.id, node.address));
             bail!("{word} names several nodes; give the id of one: {}", named.collect::<Vec<_>>().join(", "))
         }
     }
@@ -93,30 +81,27 @@ pub async fn replicas(context: ClientContext<'_>, args: ReplicasArgs, out: &mut 
     let context = &context.at(args.report.node);
     let copies = match args.count {
         Some(count) => change(context, count, args.accept_one_copy.then_some("one-copy")).await?,
-        None => context.read(REPLICAS).await?,
+        None => context.ask(GetReplicas {}).await?,
     };
     if args.report.form == OutputForm::Json {
-        writeln!(out, "{}", serde_json::to_string_pretty(&copies)?)?;
-        return Ok(0);
+        return table::json(&copies, out);
     }
     finish(context, &describe(&copies), out).await
 }
 
 /// Sets the number, and waits until all partitions have their copies.
 async fn change(context: &ClientContext<'_>, count: u32, accept: Option<&str>) -> anyhow::Result<ReplicasAnswer> {
-    let path = with_query(REPLICAS, &[("count", Some(count.to_string().as_str())), ("accept", accept)]);
-    let (mut answer, mut printed) = (ask(context, "PUT", &path).await?, String::new());
+    let mut copies = ask(context, &SetReplicas { count, accept: accept.map(str::to_owned) }).await?;
+    let mut printed = String::new();
     loop {
-        let copies: ReplicasAnswer =
-            serde_json::from_slice(&answer.ok()?).context("the node's answer cannot be read")?;
         ensure!(copies.replicas == count, "another command has set the number of copies to {}", copies.replicas);
         if copies.changing == 0 {
             return Ok(copies);
         }
-        let (left, all) = (copies.changing, copies.partitions);
+        let ReplicasAnswer { changing: left, partitions: all, .. } = copies;
         tell(&mut printed, format!("{left} of {all} partitions left; they wait for nodes that are down, if any"));
         tokio::time::sleep(RETRY_DELAY).await;
-        answer = ask(context, "GET", REPLICAS).await?;
+        copies = ask(context, &GetReplicas {}).await?;
     }
 }
 
@@ -133,14 +118,16 @@ fn describe(copies: &ReplicasAnswer) -> String {
 }
 
 /// Sends a request that may be repeated. It is sent again while the cluster is busy, a limited number of times.
-async fn ask(context: &ClientContext<'_>, method: &str, path: &str) -> anyhow::Result<ApiAnswer> {
+async fn ask<R>(context: &ClientContext<'_>, request: &R) -> Result<R::Response, ClusterApiError>
+where
+    R: AdminRequest<Body = ()> + Clone,
+{
     let mut attempts = 0;
     loop {
-        let request = ApiRequest { method: method.to_owned(), ..ApiRequest::get(path) };
-        let answer = context.endpoint()?.ask(request.token(context.token())).await?;
         attempts += 1;
-        if answer.status != StatusCode::SERVICE_UNAVAILABLE || attempts >= MAX_ATTEMPTS {
-            return Ok(answer);
+        match context.ask(request.clone()).await {
+            Err(error) if error.has_status(StatusCode::SERVICE_UNAVAILABLE) && attempts < MAX_ATTEMPTS => {}
+            answer => return answer,
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }
@@ -158,9 +145,9 @@ fn tell(printed: &mut String, progress: String) {
 /// Prints the result, and what may fail from now on.
 async fn finish(context: &ClientContext<'_>, result: &str, out: &mut impl Write) -> anyhow::Result<u8> {
     writeln!(out, "{result}")?;
-    let answer = operate::get(context, "/cluster/v1/nodes").await?;
-    writeln!(out, "{}", operate::may_fail(&answer))?;
-    operate::print_problems(&answer, out)?;
+    let answer = context.ask(ListNodes::default()).await?;
+    writeln!(out, "{}", operate::may_fail(answer.storage_nodes, answer.may_fail))?;
+    operate::print_problems(&answer.problems, out)?;
     Ok(0)
 }
 
@@ -170,11 +157,15 @@ mod tests {
 
     #[test]
     fn a_node_is_found_by_id_name_or_address_and_a_dead_one_comes_before_its_replacement() {
-        let nodes: Vec<Map<String, Value>> = serde_json::from_str(
-            r#"[{"id":"1","name":"a","address":"h:1","state":"up"},{"id":"2","name":"a","address":"h:2","state":"down"},
-                {"id":"3","name":"b","address":"h:3","state":"down"},{"id":"4","name":"b","address":"h:4","state":"down"}]"#,
-        )
-        .unwrap();
+        use ListedNodeState::{Down, Up};
+        let node = |id: u8, name: &str, state| ListedNode {
+            id: id.to_string(),
+            name: name.to_owned(),
+            address: format!("h:{id}"),
+            state,
+            ..ListedNode::default()
+        };
+        let nodes = [node(1, "a", Up), node(2, "a", Down), node(3, "b", Down), node(4, "b", Down)];
         for (word, id) in [("a", "2"), ("1", "1"), ("h:4", "4")] {
             assert_eq!(id_of(&nodes, word).unwrap(), id);
         }

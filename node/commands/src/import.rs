@@ -23,6 +23,8 @@ use std::path::PathBuf;
 use anyhow::Context;
 use callboard_actors::protocol::convert::encode_ops;
 use callboard_actors::protocol::load::LoadedActor;
+use callboard_admin::client::AdminClient;
+use callboard_admin::requests::GetStatus;
 use callboard_base::clock;
 use callboard_base::tasks::ShutdownSignal;
 use callboard_engine::placement::bucket;
@@ -33,13 +35,10 @@ use clap::Args;
 pub use foreign::importable_rows;
 use progress::{ImportProgress, RequestDigest};
 use rows::{ImportBatch, batches};
-use serde_json::Value;
 use source::{ImportSource, StoreCopy};
 
-use crate::client::ApiRequest;
 use crate::context::{ClientContext, NodeSelector};
-use crate::loader::{ImportClient, LoadTotals, RoundSize};
-use crate::operate::object;
+use crate::loader::{ImportClient, LoadMode, LoadTotals, RoundSize};
 use crate::progress_line::ProgressLine;
 
 mod foreign;
@@ -86,15 +85,13 @@ struct ImportRound {
 pub async fn run(context: ClientContext<'_>, args: ImportArgs, out: &mut impl Write) -> anyhow::Result<u8> {
     let password = context.env.get("REDISCLI_AUTH");
     if let Some(source) = foreign::ForeignSource::named(&args.directories, &args.foreign, password)? {
-        let mode = if args.overwrite { crate::loader::LoadMode::Overwrite } else { crate::loader::LoadMode::Keep };
+        let mode = if args.overwrite { LoadMode::Overwrite } else { LoadMode::Keep };
         return foreign::run(&context.at(args.node), source, args.foreign, mode, out).await;
     }
     let context = context.at(args.node);
-    let endpoint = context.endpoint()?;
-    let token = context.token();
-    let status = object(&endpoint.ask(ApiRequest::get("/cluster/v1/status").token(token)).await?.ok()?)?;
-    let cluster =
-        status.get("cluster").and_then(Value::as_str).context("the node has no cluster yet: try again soon")?;
+    let node = context.client()?;
+    let status = node.ask(GetStatus {}).await?;
+    let cluster = status.cluster.as_deref().context("the node has no cluster yet: try again soon")?;
     let mut sources: BTreeMap<PathBuf, ImportSource> = BTreeMap::new();
     for directory in &args.directories {
         let path = directory.canonicalize().unwrap_or_else(|_| directory.clone());
@@ -109,7 +106,8 @@ pub async fn run(context: ClientContext<'_>, args: ImportArgs, out: &mut impl Wr
     let now = clock::wall();
     let progress = sources.values().next().and_then(|source| open_progress(source, now));
     let began = progress.as_ref().map_or(now, |progress| progress.began);
-    let (client, totals) = (ImportClient::new(endpoint, token), LoadTotals::default());
+    let client = ImportClient::new(node);
+    let totals = LoadTotals::default();
     let mut target = ImportTarget { client, cluster, overwrite: args.overwrite, began, progress, totals };
     let mut copies = Vec::new();
     let result = read_in(&mut target, sources.values(), &mut copies).await;

@@ -33,7 +33,8 @@ pub struct InvokeArgs {
     /// A header of the request; repeatable [default: content-type: application/json]
     #[arg(long = "header", value_name = "NAME: VALUE")]
     headers: Vec<String>,
-    /// HTTP API of the node to ask
+    /// HTTP API of the node to ask; also `https://host:port`, with the certificate authority in the file
+    /// that CALLBOARD_CA_FILE names
     #[arg(long, value_name = "HOST:PORT")]
     address: Option<String>,
 }

@@ -5,38 +5,26 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use callboard_admin::cluster::{ListedNode, ListedNodeState, ListedProblem};
-use serde::Deserialize;
+use callboard_admin::cluster::{ListedNode, ListedNodeState, ListedProblem, StatusAnswer};
 
 use crate::table::{counted, printable};
 
 /// The most names in one list.
 const MAX_NAMES: usize = 8;
 
-/// What the lines need of the node's status.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub struct LaptopStatus {
-    name: Option<String>,
-    ephemeral: bool,
-    problems: Vec<ListedProblem>,
-}
-
-impl LaptopStatus {
-    pub fn lines(&self, nodes: &[ListedNode]) -> [String; 3] {
-        let up: Vec<_> = nodes.iter().filter(|node| node.state != ListedNodeState::Down).collect();
-        let first = format!(
-            "{}: {} in cluster {}.",
-            verdict(&self.problems),
-            counted(up.len(), "node runs", "nodes run"),
-            self.name.as_deref().unwrap_or_default(),
-        );
-        let data = match self.ephemeral {
-            true => "Data: temporary (--ephemeral). It is gone when its node ends.",
-            false => "Data: kept on disk, in one copy. For more copies, see `callboard help clusters`.",
-        };
-        [printable(&first), printable(&apps(&up)), data.to_owned()]
-    }
+pub fn lines(status: &StatusAnswer, nodes: &[ListedNode]) -> [String; 3] {
+    let up: Vec<_> = nodes.iter().filter(|node| node.state != ListedNodeState::Down).collect();
+    let first = format!(
+        "{}: {} in cluster {}.",
+        verdict(&status.problems),
+        counted(up.len(), "node runs", "nodes run"),
+        status.name.as_deref().unwrap_or_default(),
+    );
+    let data = match status.ephemeral {
+        true => "Data: temporary (--ephemeral). It is gone when its node ends.",
+        false => "Data: kept on disk, in one copy. For more copies, see `callboard help clusters`.",
+    };
+    [printable(&first), printable(&apps(&up)), data.to_owned()]
 }
 
 /// How the status of any cluster says whether its list of problems is empty.
@@ -83,8 +71,8 @@ mod tests {
         }
     }
 
-    fn status() -> LaptopStatus {
-        LaptopStatus { name: Some("default".into()), ..LaptopStatus::default() }
+    fn status() -> StatusAnswer {
+        StatusAnswer { name: Some("default".into()), ..StatusAnswer::default() }
     }
 
     #[test]
@@ -94,13 +82,13 @@ mod tests {
             "Apps: shop (actors: Cart, Order), till.",
             "Data: kept on disk, in one copy. For more copies, see `callboard help clusters`.",
         ];
-        assert_eq!(status().lines(&[node("shop", &["Cart", "Order"]), node("till", &[])]), expected);
-        assert!(LaptopStatus { ephemeral: true, ..status() }.lines(&[])[2].contains("gone"));
+        assert_eq!(lines(&status(), &[node("shop", &["Cart", "Order"]), node("till", &[])]), expected);
+        assert!(lines(&StatusAnswer { ephemeral: true, ..status() }, &[])[2].contains("gone"));
     }
 
     #[test]
     fn all_is_well_only_without_any_trouble() {
-        let troubled = LaptopStatus { problems: vec![ListedProblem::default()], ..status() };
-        assert_eq!(troubled.lines(&[node("shop", &[])])[0], "Not all is well: 1 node runs in cluster default.");
+        let troubled = StatusAnswer { problems: vec![ListedProblem::default()], ..status() };
+        assert_eq!(lines(&troubled, &[node("shop", &[])])[0], "Not all is well: 1 node runs in cluster default.");
     }
 }

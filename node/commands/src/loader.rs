@@ -17,6 +17,8 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, BufWriter, Seek, Write};
 
 use anyhow::{Context, ensure};
+use callboard_admin::client::AdminClient;
+use callboard_admin::requests::{ImportActorType, RecordRestoreProgress, RestoreRegistryRows};
 use callboard_admin::restore::ImportedType;
 use callboard_backup::BackupRecord;
 use callboard_engine::placement::bucket;
@@ -25,14 +27,13 @@ use callboard_machine::partition::ActorOp;
 use callboard_machine::partition::topic::HEAD_KEY;
 use callboard_registry_core::restore::{append_row, is_stored_first};
 use callboard_types::{ActorKey, SHARDS_NAMESPACE, is_of_actor_keys};
-use http::StatusCode;
 
 pub use self::client::{ImportClient, parsed};
 pub use self::reminders::remaining_reminder;
 use self::round::LoadRound;
 pub use self::round::{BatchRoom, REMINDER_TEXTS, RoundSize};
 pub use self::totals::LoadTotals;
-use crate::client::ApiEndpoint;
+use crate::operator_client::OperatorClient;
 
 mod client;
 mod reminders;
@@ -77,9 +78,9 @@ pub struct RowLoader {
 }
 
 impl RowLoader {
-    pub fn new(endpoint: ApiEndpoint, token: Option<&str>, mode: LoadMode) -> Self {
+    pub fn new(node: OperatorClient, mode: LoadMode) -> Self {
         Self {
-            client: ImportClient::new(endpoint, token),
+            client: ImportClient::new(node),
             mode,
             round: LoadRound::default(),
             registry: (None, Vec::new()),
@@ -95,8 +96,8 @@ impl RowLoader {
     }
 
     /// Loads for a run of a restore. It leaves out the first `steps`, and tells the cluster of the later ones.
-    pub fn of_restore(endpoint: ApiEndpoint, token: Option<&str>, run: u64, steps: u64) -> Self {
-        let mut loader = Self { marked_steps: steps, ..Self::new(endpoint, token, LoadMode::Replace) };
+    pub fn of_restore(node: OperatorClient, run: u64, steps: u64) -> Self {
+        let mut loader = Self { marked_steps: steps, ..Self::new(node, LoadMode::Replace) };
         loader.client.run = Some(run);
         loader
     }
@@ -181,7 +182,7 @@ impl RowLoader {
         if !self.is_done() {
             match record {
                 BackupRecord::ActorType { namespace, actor_type, app } => {
-                    self.register(&ImportedType { namespace, actor_type, app }).await?;
+                    self.client.send(ImportActorType {}, ImportedType { namespace, actor_type, app }).await?;
                 }
                 BackupRecord::Registry { key, value, .. } => self.add_to_registry(&key, &value).await?,
                 BackupRecord::State { actor, key, value } => {
@@ -200,12 +201,6 @@ impl RowLoader {
     /// Whether an earlier run has taken the next step.
     fn is_done(&self) -> bool {
         self.steps < self.marked_steps
-    }
-
-    async fn register(&self, actor_type: &ImportedType) -> anyhow::Result<()> {
-        let answer = self.client.ask("POST", "import/type", serde_json::to_vec(actor_type)?.into()).await?;
-        // A node of version 0.1 has no such request. Its lists show the app that hosts the type.
-        if answer.status == StatusCode::NOT_FOUND { Ok(()) } else { answer.ok().map(drop) }
     }
 
     async fn add(&mut self, actor: &ActorKey, op: ActorOp) -> anyhow::Result<()> {
@@ -237,14 +232,12 @@ impl RowLoader {
         }
         let rows = std::mem::take(&mut self.registry.1);
         if let Some(run) = self.client.run.filter(|_| !rows.is_empty()) {
-            let path = format!("restore/registry?run={run}");
-            self.client.ask("PUT", &path, rows.into()).await?.ok().context("restore the registry")?;
+            self.client.send(RestoreRegistryRows { run }, rows.into()).await.context("restore the registry")?;
         }
         let actors = self.round.take();
         self.client.load(&actors, self.mode != LoadMode::Keep, &mut self.totals, |_| {}).await?;
         if let Some(run) = self.client.run.filter(|_| self.marked_steps < self.steps) {
-            let path = format!("restore/progress?run={run}&steps={}", self.steps);
-            self.client.ask("PUT", &path, Vec::new().into()).await?.ok()?;
+            self.client.ask(RecordRestoreProgress { run, steps: self.steps }).await?;
             self.marked_steps = self.steps;
         }
         Ok(())

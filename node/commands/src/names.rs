@@ -2,18 +2,16 @@
 
 use std::io::Write;
 
-use anyhow::Context;
-use bytes::Bytes;
+use callboard_admin::client::AdminClient;
+use callboard_admin::cluster::NameOwnership;
+use callboard_admin::parameters::PageLimit;
+use callboard_admin::requests::{FreeName, ListNames, MoveName, ShareName};
 use callboard_registry_core::names::OwnedKind;
 use clap::{Args, Subcommand};
-use serde_json::{Map, Value};
 
-use crate::cluster::{RowQuery, RowRange, pages, show, with_query};
 use crate::context::{ClientContext, OutputForm, ReportArgs};
-
-const PATH: &str = "/cluster/v1/names";
-const COLUMNS: [(&str, &str); 5] =
-    [("NAMESPACE", "namespace"), ("KIND", "kind"), ("NAME", "name"), ("APPS", "apps"), ("REASON", "reason")];
+use crate::paging::{RowRange, pages};
+use crate::table;
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -68,46 +66,43 @@ struct OwnedNameArgs {
 pub async fn run(context: ClientContext<'_>, command: NamesCommand, out: &mut impl Write) -> anyhow::Result<u8> {
     let NamesCommand { action, namespace, range, report } = command;
     match action {
-        Some(NameAction::Share { with, name }) => change(context, "share", name, Some(with.as_str()), out).await,
-        Some(NameAction::Move { to, name }) => change(context, "move", name, Some(to.as_str()), out).await,
-        Some(NameAction::Free(name)) => change(context, "free", name, None, out).await,
+        Some(NameAction::Share { with: app, name: OwnedNameArgs { kind, name, namespace, report } }) => {
+            let context = &context.at(report.node);
+            let row = context.ask(ShareName { namespace, kind, name, app }).await?;
+            print(context, vec![row], report.form, out).await
+        }
+        Some(NameAction::Move { to: app, name: OwnedNameArgs { kind, name, namespace, report } }) => {
+            let context = &context.at(report.node);
+            let row = context.ask(MoveName { namespace, kind, name, app }).await?;
+            print(context, vec![row], report.form, out).await
+        }
+        Some(NameAction::Free(OwnedNameArgs { kind, name, namespace, report })) => {
+            let context = &context.at(report.node);
+            let row = context.ask(FreeName { namespace, kind, name }).await?;
+            writeln!(std::io::stderr(), "The name is free. These were its owners:")?;
+            print(context, vec![row], report.form, out).await
+        }
         None => {
-            let context = context.at(report.node);
-            let found = pages(&context, PATH, "names", &RowQuery { namespace, range, ..RowQuery::default() }).await?;
-            print(&context, &found.rows, report.form, out).await
+            let context = &context.at(report.node);
+            let found = pages(context, ListNames { namespace, ..Default::default() }, &range).await?;
+            print(context, found.rows, report.form, out).await
         }
     }
 }
 
-async fn change(
-    context: ClientContext<'_>,
-    action: &str,
-    args: OwnedNameArgs,
-    app_id: Option<&str>,
-    out: &mut impl Write,
-) -> anyhow::Result<u8> {
-    let OwnedNameArgs { kind, name, namespace, report } = args;
-    let context = context.at(report.node);
-    let query = [("namespace", namespace.as_deref()), ("kind", Some(&kind)), ("name", Some(&name)), ("app", app_id)];
-    let answer = context.send("POST", &with_query(&format!("{PATH}/{action}"), &query), Bytes::new()).await?;
-    let row = serde_json::from_slice(&answer).context("the node's answer cannot be read")?;
-    if app_id.is_none() {
-        writeln!(std::io::stderr(), "The name is free. These were its owners:")?;
-    }
-    print(&context, &[row], report.form, out).await
-}
-
 async fn print(
     context: &ClientContext<'_>,
-    rows: &[Map<String, Value>],
+    names: Vec<NameOwnership>,
     form: OutputForm,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
-    match form {
-        OutputForm::Json => writeln!(out, "{}", serde_json::to_string_pretty(rows)?)?,
-        OutputForm::Table => show(rows, &COLUMNS, out)?,
+    if form == OutputForm::Json {
+        table::json(&names, out)?;
+    } else {
+        let rows = names.into_iter().map(|row| [row.namespace, row.kind, row.name, row.apps.join(", "), row.reason]);
+        table::show(out, &["NAMESPACE", "KIND", "NAME", "APPS", "REASON"], rows)?;
     }
-    if context.read::<Value>(&format!("{PATH}?limit=1")).await?["enforced"] == false {
+    if !context.ask(ListNames { limit: PageLimit(1), ..Default::default() }).await?.enforced {
         writeln!(std::io::stderr(), "No node of this cluster has --name-owners, so every app may use every name.")?;
     }
     Ok(0)

@@ -7,25 +7,27 @@ use std::io::Write;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use callboard_admin::cluster::{BackupAge, ListedProblem, NodesAnswer};
+use callboard_admin::client::AdminClient;
+use callboard_admin::cluster::{
+    DepartureAnswer, ListedGroup, ListedNode, ListedNodeRole, ListedNodeState, ListedProblem, NodeTally, StatusAnswer,
+};
+use callboard_admin::parameters::WaitSeconds;
+use callboard_admin::requests::{DrainNode, GetStatus, LeaveCluster, ListNodes, ListPartitions};
 use clap::Args;
 use http::StatusCode;
-use serde_json::{Map, Value};
 
 use crate::backup;
-use crate::client::{ApiEndpoint, ApiRequest};
 use crate::context::{ClientContext, CommandScope, OutputForm, ReportArgs};
-use crate::laptop_status::{LaptopStatus, verdict};
-use crate::table::{self, cell};
+use crate::laptop_status::{self, verdict};
+use crate::operator_client::{ClusterApiError, OperatorClient};
+use crate::table::{self, json, optional};
 
 /// How long one request waits for the end of a drain. Then the command prints the progress.
-pub const WAIT_SECONDS: u64 = 2;
+pub const WAIT_SECONDS: WaitSeconds = WaitSeconds(2);
 /// Pause between two attempts to reach a node that has answered before.
 pub const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Most failed attempts in a row.
 pub const MAX_ATTEMPTS: u32 = 20;
-
-type JsonObject = Map<String, Value>;
 
 #[derive(Debug, Args)]
 pub struct StatusArgs {
@@ -40,56 +42,51 @@ pub struct StatusArgs {
 }
 
 pub async fn status(context: ClientContext<'_>, args: StatusArgs, out: &mut impl Write) -> anyhow::Result<u8> {
-    let (context, form) = (&context.at(args.report.node), args.report.form);
+    let ReportArgs { form, node } = args.report;
+    let context = &context.at(node);
     if context.env.get("DAPR_HTTP_PORT").is_none() {
         // The status names its cluster, and no other one runs here. So the user needs no message about the choice.
         context.told.call_once(|| ());
     }
-    let answer = if args.wait {
-        until_may_stop(context, args.timeout).await?
-    } else {
-        get(context, "/cluster/v1/status").await?
-    };
+    let answer =
+        if args.wait { until_may_stop(context, args.timeout).await? } else { context.ask(GetStatus {}).await? };
     if form == OutputForm::Json {
         return json(&answer, out);
     }
-    let count = |name: &str| answer.get("nodes").and_then(|nodes| nodes.get(name)?.as_u64()).unwrap_or(0);
-    let backups = answer.get("backups").and_then(|list| serde_json::from_value::<Vec<BackupAge>>(list.clone()).ok());
-    let backups = backups.iter().flatten().map(backup::status_line);
+    let backups = answer.backups.iter().map(backup::status_line);
     let mut lines: Vec<String> = Vec::new();
-    if count("storage") == 1 {
-        let nodes: NodesAnswer = context.read("/cluster/v1/nodes").await?;
-        let status: LaptopStatus = serde_json::from_value(Value::Object(answer.clone()))?;
-        lines.extend(status.lines(&nodes.nodes));
+    if answer.nodes.storage == 1 {
+        let nodes = context.ask(ListNodes::default()).await?;
+        lines.extend(laptop_status::lines(&answer, &nodes.nodes));
         lines.extend(backups.map(|line| format!("Backup: {line}.")));
     } else {
         lines.extend(status_lines(&answer));
         lines.extend(zone_line(&answer));
         lines.extend(backups.map(|line| format!("Backup      {line}")));
-        lines.push(format!("{}.", verdict(&problems_in(&answer)?)));
+        lines.push(format!("{}.", verdict(&answer.problems)));
     }
     for line in lines {
         writeln!(out, "{line}")?;
     }
-    print_problems(&answer, out)?;
+    print_problems(&answer.problems, out)?;
     Ok(0)
 }
 
 /// Asks until the status allows the next stop, and prints what it waits for. The node may still be starting.
-async fn until_may_stop(context: &ClientContext<'_>, seconds: u32) -> anyhow::Result<JsonObject> {
+async fn until_may_stop(context: &ClientContext<'_>, seconds: u32) -> anyhow::Result<StatusAnswer> {
     let mut printed = String::new();
     let asking = async {
         loop {
-            let request = ApiRequest::get("/cluster/v1/status").token(context.token());
-            let status = match async { context.endpoint()?.ask(request).await }.await {
+            let why = match context.ask(GetStatus {}).await {
+                Ok(answer) => match hindrances(&answer) {
+                    Some(why) => why,
+                    None => return Ok(answer),
+                },
                 // No wait mends a wrong token.
-                Ok(refused) if matches!(refused.status.as_u16(), 401 | 403) => return object(&refused.ok()?),
-                answer => answer.and_then(|answer| object(&answer.ok()?)),
-            };
-            let why = match status {
-                Ok(answer) if may_stop(&answer) => return Ok(answer),
-                Ok(answer) => hindrances(&answer),
-                Err(error) => format!("{error:#}"),
+                Err(error) if error.has_status(StatusCode::UNAUTHORIZED) || error.has_status(StatusCode::FORBIDDEN) => {
+                    return Err(anyhow::Error::new(error));
+                }
+                Err(error) => format!("{:#}", anyhow::Error::new(error)),
             };
             if why != printed {
                 // The line may be lost if stderr is closed.
@@ -103,46 +100,39 @@ async fn until_may_stop(context: &ClientContext<'_>, seconds: u32) -> anyhow::Re
     answer.ok().with_context(|| format!("after {seconds} s, no node may be stopped yet: {printed}"))?
 }
 
-/// A node of an older version only says how many nodes may fail.
-fn may_stop(answer: &JsonObject) -> bool {
-    let may_fail = || answer.get("mayFail").and_then(Value::as_u64) > Some(0);
-    answer.get("mayStop").and_then(Value::as_bool).unwrap_or_else(may_fail)
-}
-
-fn hindrances(answer: &JsonObject) -> String {
-    let problems = problems_in(answer).unwrap_or_default();
-    if problems.is_empty() {
-        return "a node stops, or copies are moving".to_owned();
-    }
-    problems.iter().map(|problem| table::printable(&problem.what)).collect::<Vec<_>>().join("; ")
+/// Why no node may be stopped. `None`: one may.
+fn hindrances(status: &StatusAnswer) -> Option<String> {
+    (!status.may_stop).then(|| match status.problems.as_slice() {
+        [] => "a node stops, or copies are moving".to_owned(),
+        problems => problems.iter().map(|problem| table::printable(&problem.what)).collect::<Vec<_>>().join("; "),
+    })
 }
 
 pub async fn nodes(context: &ClientContext<'_>, form: OutputForm, out: &mut impl Write) -> anyhow::Result<u8> {
-    let answer = get(context, "/cluster/v1/nodes").await?;
+    let answer = context.ask(ListNodes::default()).await?;
     if form == OutputForm::Json {
         return json(&answer, out);
     }
     let titles = ["NAME", "ID", "STATE", "ROLE", "ZONE", "ADDRESS", "APP", "TYPES", "LEADS", "HOLDS", "VERSION"];
-    let rows: Vec<_> = table::rows_of(&answer, "nodes").iter().map(node_row).collect();
+    let rows: Vec<_> = answer.nodes.into_iter().map(node_row).collect();
     table::print(out, &titles, &rows)?;
-    writeln!(out, "\n* the node that answers. {}", may_fail(&answer))?;
-    print_problems(&answer, out)?;
+    writeln!(out, "\n* the node that answers. {}", may_fail(answer.storage_nodes, answer.may_fail))?;
+    print_problems(&answer.problems, out)?;
     Ok(0)
 }
 
 pub async fn partitions(context: &ClientContext<'_>, form: OutputForm, out: &mut impl Write) -> anyhow::Result<u8> {
-    let answer = get(context, "/cluster/v1/partitions").await?;
+    let answer = context.ask(ListPartitions {}).await?;
     if form == OutputForm::Json {
         return json(&answer, out);
     }
     let titles = ["PARTITION", "OWNER", "EPOCH", "LEADER", "VOTERS", "LEARNERS", "MOVING", "APPLIED", "LEASE"];
-    let mut rows: Vec<_> = table::rows_of(&answer, "partitions").iter().map(partition_row).collect();
-    let others = ["meta", "registry"].into_iter().filter_map(|group| answer.get(group)?.as_object());
-    rows.extend(others.map(partition_row));
+    let groups = answer.partitions.iter().chain([&answer.meta]).chain(&answer.registry);
+    let rows: Vec<_> = groups.map(partition_row).collect();
     table::print(out, &titles, &rows)?;
-    let silent = table::rows_of(&answer, "silent");
+    let silent: Vec<_> = answer.silent.iter().map(|node| node.name.as_str()).collect();
     if !silent.is_empty() {
-        writeln!(out, "\nUp, but without an answer: {}", names(&silent))?;
+        writeln!(out, "\nUp, but without an answer: {}", silent.join(", "))?;
     }
     Ok(0)
 }
@@ -155,10 +145,10 @@ pub enum NodeOperation {
 }
 
 impl NodeOperation {
-    const fn path(self) -> &'static str {
+    async fn ask(self, client: &OperatorClient) -> Result<DepartureAnswer, ClusterApiError> {
         match self {
-            NodeOperation::Drain => "/cluster/v1/drain",
-            NodeOperation::Leave => "/cluster/v1/leave",
+            NodeOperation::Drain => client.ask(DrainNode { node: None, wait: WAIT_SECONDS }).await,
+            NodeOperation::Leave => client.ask(LeaveCluster { node: None, wait: WAIT_SECONDS }).await,
         }
     }
 
@@ -179,11 +169,11 @@ pub async fn run(
 ) -> anyhow::Result<u8> {
     let mut context = context.at(args.node);
     context.about = CommandScope::Node;
-    let endpoint = context.endpoint()?;
+    let client = context.client()?;
     let mut printed = None;
     loop {
-        let (status, answer) = step(&endpoint, operation, context.token(), printed.is_some()).await?;
-        if status == StatusCode::OK {
+        let answer = step(&client, operation, printed.is_some()).await?;
+        if answer.done {
             match args.form {
                 OutputForm::Json => json(&answer, out)?,
                 OutputForm::Table => writeln!(out, "{}", operation.done()).map(|()| 0)?,
@@ -200,104 +190,54 @@ pub async fn run(
 }
 
 /// Sends one request. Repeats it if the node is busy, or has answered before.
-async fn step(
-    endpoint: &ApiEndpoint,
-    operation: NodeOperation,
-    token: Option<&str>,
-    begun: bool,
-) -> anyhow::Result<(StatusCode, JsonObject)> {
+async fn step(client: &OperatorClient, operation: NodeOperation, begun: bool) -> anyhow::Result<DepartureAnswer> {
     let mut tries = 0;
     loop {
-        let request = ApiRequest {
-            method: "POST".into(),
-            path: format!("{}?wait={WAIT_SECONDS}", operation.path()),
-            ..ApiRequest::default()
-        };
-        let outcome = endpoint.ask(request.token(token)).await;
         tries += 1;
-        match outcome {
-            Ok(answer) if answer.status == StatusCode::SERVICE_UNAVAILABLE && tries < MAX_ATTEMPTS => {}
-            Ok(answer) => {
-                let status = answer.status;
-                return Ok((status, object(&answer.ok()?)?));
-            }
-            Err(error) if !begun => return Err(error),
-            Err(error) if tries >= MAX_ATTEMPTS => {
+        match operation.ask(client).await {
+            Err(error) if error.has_status(StatusCode::SERVICE_UNAVAILABLE) && tries < MAX_ATTEMPTS => {}
+            Err(ClusterApiError::Unanswered(_)) if begun && tries < MAX_ATTEMPTS => {}
+            Err(ClusterApiError::Unanswered(error)) if begun => {
                 let what =
                     if operation == NodeOperation::Leave { "; it may have left by now: ask another node" } else { "" };
                 bail!("the node no longer answers: {error:#}{what}");
             }
-            Err(_) => {}
+            answer => return Ok(answer?),
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
-pub async fn get(context: &ClientContext<'_>, path: &str) -> anyhow::Result<JsonObject> {
-    context.read(path).await
-}
-
-pub fn object(body: &[u8]) -> anyhow::Result<JsonObject> {
-    serde_json::from_slice(body).context("the node's answer is not JSON")
-}
-
-pub fn json(answer: &JsonObject, out: &mut impl Write) -> anyhow::Result<u8> {
-    writeln!(out, "{}", serde_json::to_string_pretty(answer)?)?;
-    Ok(0)
-}
-
-fn problems_in(answer: &JsonObject) -> anyhow::Result<Vec<ListedProblem>> {
-    let list = answer.get("problems").cloned().unwrap_or_default();
-    serde_json::from_value(list).context("the node's answer has no list of problems")
-}
-
-pub fn print_problems(answer: &JsonObject, out: &mut impl Write) -> anyhow::Result<()> {
-    for ListedProblem { kind, severity, what, advice, since, count, .. } in problems_in(answer)? {
-        let count = if count > 0 { format!(", {count} in all") } else { String::new() };
-        writeln!(out, "\nProblem: {}.", table::printable(&what))?;
+pub fn print_problems(problems: &[ListedProblem], out: &mut impl Write) -> anyhow::Result<()> {
+    for ListedProblem { kind, severity, what, advice, since, count, .. } in problems {
+        let count = if *count > 0 { format!(", {count} in all") } else { String::new() };
+        writeln!(out, "\nProblem: {}.", table::printable(what))?;
         writeln!(out, "  Since: {since}{count} ({kind}, {severity})")?;
-        writeln!(out, "  To do: {}.", table::printable(&advice))?;
+        writeln!(out, "  To do: {}.", table::printable(advice))?;
     }
     Ok(())
 }
 
-fn status_lines(answer: &JsonObject) -> Vec<String> {
-    let at = |path: &[&str]| {
-        let (first, rest) = path.split_first()?;
-        rest.iter().try_fold(answer.get(*first)?, |value, name| value.get(*name))
-    };
-    let text = |path: &[&str]| cell(at(path));
-    let unowned = at(&["partitions", "unowned"]).and_then(|list| Some(list.as_array()?.len())).unwrap_or(0);
-    let total = at(&["partitions", "total"]).and_then(|total| total.as_u64()).unwrap_or(0);
+fn status_lines(status: &StatusAnswer) -> Vec<String> {
+    let StatusAnswer { name, cluster, generation, node, version, partitions, moves, .. } = status;
+    let NodeTally { storage, gateways, up, leaving, down } = status.nodes;
+    let owned = partitions.total.saturating_sub(partitions.unowned.len());
     vec![
-        format!("Cluster     {} ({}), generation {}", text(&["name"]), text(&["cluster"]), text(&["generation"])),
-        format!("Answered by {} ({}), version {}", text(&["node", "name"]), text(&["node", "id"]), text(&["version"])),
-        format!(
-            "Nodes       {} up, {} leaving, {} down; storage {}, gateways {}",
-            text(&["nodes", "up"]),
-            text(&["nodes", "leaving"]),
-            text(&["nodes", "down"]),
-            text(&["nodes", "storage"]),
-            text(&["nodes", "gateways"]),
-        ),
-        format!(
-            "Partitions  {total}, {} with an owner; {} groups moving",
-            total.saturating_sub(unowned as u64),
-            text(&["moves"])
-        ),
-        format!(
-            "Links       {}",
-            if answer.get("mtls") == Some(&Value::Bool(true)) { "encrypted (mTLS)" } else { "open" }
-        ),
-        may_fail(answer),
+        format!("Cluster     {} ({}), generation {generation}", optional(name.as_ref()), optional(cluster.as_ref())),
+        format!("Answered by {} ({}), version {version}", node.name, node.id),
+        format!("Nodes       {up} up, {leaving} leaving, {down} down; storage {storage}, gateways {gateways}"),
+        format!("Partitions  {}, {owned} with an owner; {moves} groups moving", partitions.total),
+        format!("Links       {}", if status.mtls { "encrypted (mTLS)" } else { "open" }),
+        may_fail(storage, status.may_fail),
     ]
 }
 
-pub fn may_fail(answer: &JsonObject) -> String {
-    if answer.get("storageNodes") == Some(&Value::from(1)) {
+/// Says that `spare` of the storage nodes may fail.
+pub fn may_fail(storage_nodes: usize, spare: usize) -> String {
+    if storage_nodes == 1 {
         return "One node stores the data, so it has the only copy.".to_owned();
     }
-    match answer.get("mayFail").and_then(Value::as_u64).unwrap_or(0) {
+    match spare {
         0 => "No storage node may fail at this moment without loss of service.".to_owned(),
         1 => "One storage node may fail at this moment without loss of service, whichever it is.".to_owned(),
         more => format!("Any {more} storage nodes may fail at this moment without loss of service."),
@@ -305,8 +245,8 @@ pub fn may_fail(answer: &JsonObject) -> String {
 }
 
 /// `None`: the storage nodes have no zones.
-fn zone_line(answer: &JsonObject) -> Option<String> {
-    let needed = answer.get("neededZones")?.as_array()?.iter().filter_map(Value::as_str);
+fn zone_line(status: &StatusAnswer) -> Option<String> {
+    let needed = status.needed_zones.as_ref()?.iter().map(String::as_str);
     let needed: Vec<_> = needed.map(|zone| if zone.is_empty() { "the nodes without --zone" } else { zone }).collect();
     Some(match needed.is_empty() {
         true => "One zone may fail at this moment without loss of service, whichever it is.".to_owned(),
@@ -314,75 +254,70 @@ fn zone_line(answer: &JsonObject) -> Option<String> {
     })
 }
 
-fn node_row(node: &JsonObject) -> Vec<String> {
-    let text = |name: &str| cell(node.get(name));
-    let mark = if node.get("this") == Some(&Value::Bool(true)) { "*" } else { "" };
-    let app = node.get("app").and_then(Value::as_object).map(|app| {
-        let health = if app.get("healthy") == Some(&Value::Bool(true)) { "" } else { " (unhealthy)" };
-        format!("{}{health}", cell(app.get("id")))
-    });
+fn node_row(node: ListedNode) -> Vec<String> {
+    let mark = if node.this { "*" } else { "" };
+    let state = match node.state {
+        ListedNodeState::Up => "up",
+        ListedNodeState::Leaving => "leaving",
+        ListedNodeState::Down => "down",
+    };
+    let role = match node.role {
+        ListedNodeRole::Storage => "storage",
+        ListedNodeRole::Gateway => "gateway",
+    };
+    let app = node.app.map(|app| if app.healthy { app.id } else { format!("{} (unhealthy)", app.id) });
     vec![
-        format!("{}{mark}", text("name")),
-        text("id"),
-        text("state"),
-        text("role"),
-        text("zone"),
-        text("address"),
+        format!("{}{mark}", node.name),
+        node.id,
+        state.to_owned(),
+        role.to_owned(),
+        node.zone,
+        node.address,
         app.unwrap_or_default(),
-        text("types"),
-        text("leads"),
-        text("holds"),
-        text("version"),
+        node.types.join(", "),
+        node.leads.to_string(),
+        node.holds.to_string(),
+        node.version.unwrap_or_default(),
     ]
 }
 
-fn partition_row(partition: &JsonObject) -> Vec<String> {
-    let name = |field: &str| cell(partition.get(field).and_then(|node| node.get("name")));
-    let replicas = table::rows_of(partition, "replicas");
+fn partition_row(group: &ListedGroup) -> Vec<String> {
     let seated = |seat: &str| {
-        let of_seat: Vec<_> =
-            replicas.iter().filter(|replica| replica.get("seat") == Some(&Value::from(seat))).cloned().collect();
-        names(&of_seat)
+        let of_seat = group.replicas.iter().filter(|replica| replica.seat.as_deref() == Some(seat));
+        of_seat.map(|replica| replica.name.as_str()).collect::<Vec<_>>().join(", ")
     };
-    let number = |field: &str| partition.get(field).and_then(Value::as_u64).unwrap_or(0);
-    let moving = number("settled") < number("version");
-    let lease = partition.get("leaseAgeMs").and_then(Value::as_f64);
     vec![
-        cell(partition.get("partition")),
-        name("owner"),
-        cell(partition.get("epoch")),
-        name("leader"),
+        group.partition.to_string(),
+        optional(group.owner.as_ref().map(|node| &node.name)),
+        optional(group.epoch),
+        optional(group.leader.as_ref().map(|node| &node.name)),
         seated("voter"),
         seated("learner"),
-        if moving { "yes".to_owned() } else { String::new() },
-        cell(partition.get("applied")),
-        lease.map(|lease| format!("{lease:.0} ms")).unwrap_or_default(),
+        optional((group.settled < group.version).then_some("yes")),
+        optional(group.applied),
+        group.lease_age_ms.map(|lease| format!("{lease:.0} ms")).unwrap_or_default(),
     ]
 }
 
-fn names(nodes: &[JsonObject]) -> String {
-    nodes.iter().map(|node| cell(node.get("name"))).collect::<Vec<_>>().join(", ")
-}
-
-fn progress(answer: &JsonObject) -> String {
-    let number = |field: &str| answer.get(field).and_then(Value::as_u64).unwrap_or(0);
-    format!("{} replicas left, {} of them leading", number("held").max(number("placed")), number("led"))
+fn progress(left: &DepartureAnswer) -> String {
+    format!("{} replicas left, {} of them leading", left.held.max(left.placed), left.led)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn answer(text: &str) -> JsonObject {
-        object(text.as_bytes()).unwrap()
+    fn answer<T: serde::de::DeserializeOwned>(text: &str) -> T {
+        serde_json::from_str(text).unwrap()
     }
 
     #[test]
     fn the_status_shows_how_many_nodes_may_fail() {
-        let status = answer(
+        let status: StatusAnswer = answer(
             r#"{"cluster":"c1","name":"shop","generation":0,"mtls":true,"node":{"id":"a","name":"n1"},"version":"1","moves":2,
                 "nodes":{"storage":3,"gateways":1,"up":3,"leaving":0,"down":1},"mayFail":1,
-                "partitions":{"total":16,"unowned":[3]}}"#,
+                "partitions":{"total":16,"unowned":[3],"withoutQuorum":[]},
+                "protocol":1,"ephemeral":false,"mayStop":true,"sharedStore":false,"backups":[],"problems":[]}"#,
         );
         let lines = status_lines(&status);
         assert_eq!(
@@ -396,12 +331,12 @@ mod tests {
                 "One storage node may fail at this moment without loss of service, whichever it is.",
             ]
         );
-        assert!(may_fail(&answer("{}")).starts_with("No storage node"));
+        assert!(may_fail(3, 0).starts_with("No storage node"));
     }
 
     #[test]
     fn the_status_says_whether_a_zone_may_fail() {
-        let line = |zones: &str| zone_line(&answer(&format!(r#"{{"neededZones":{zones}}}"#)));
+        let line = |zones: &str| zone_line(&StatusAnswer { needed_zones: answer(zones), ..Default::default() });
         assert_eq!(line("null"), None);
         assert!(line("[]").unwrap().starts_with("One zone may fail"));
         assert!(line(r#"["","a"]"#).unwrap().ends_with("needs: the nodes without --zone, a."));
@@ -409,15 +344,15 @@ mod tests {
 
     #[test]
     fn the_wait_ends_when_a_node_may_be_stopped() {
-        assert!(may_stop(&answer(r#"{"mayFail":0,"mayStop":true}"#)), "two nodes");
-        assert!(may_stop(&answer(r#"{"mayFail":1}"#)), "an older version");
-        assert!(!may_stop(&answer(r#"{"mayFail":0,"mayStop":false}"#)) && !may_stop(&answer("{}")));
+        let why = |may_stop| hindrances(&StatusAnswer { may_fail: 0, may_stop, ..Default::default() });
+        assert_eq!(why(true), None, "two nodes");
+        assert!(why(false).is_some());
     }
 
     #[test]
     fn the_answering_node_and_unhealthy_apps_are_marked() {
-        let row = node_row(&answer(
-            r#"{"id":"a","name":"n1","zone":"","address":"h:1","role":"storage","state":"up","this":true,
+        let row = node_row(answer(
+            r#"{"id":"a","name":"n1","zone":"","address":"h:1","role":"storage","state":"up","this":true,"sharedStore":false,
                 "app":{"id":"shop","healthy":false},"types":["Cat","Dog"],"leads":5,"holds":16,"version":null}"#,
         ));
         assert_eq!(row, ["n1*", "a", "up", "storage", "", "h:1", "shop (unhealthy)", "Cat, Dog", "5", "16", ""]);
@@ -427,7 +362,8 @@ mod tests {
     fn a_partition_row_shows_the_voters_and_leaves_unknown_fields_empty() {
         let row = partition_row(&answer(
             r#"{"partition":3,"owner":{"id":"a","name":"n1"},"epoch":5,"leader":null,"version":2,"settled":1,
-                "replicas":[{"name":"n1","seat":"voter"},{"name":"n2","seat":"learner"},{"name":"n3","seat":null}],
+                "replicas":[{"id":"a","replica":1,"name":"n1","seat":"voter"},
+                    {"id":"b","replica":2,"name":"n2","seat":"learner"},{"id":"c","replica":3,"name":"n3","seat":null}],
                 "applied":null,"leaseAgeMs":12.4}"#,
         ));
         assert_eq!(row, ["3", "n1", "5", "", "n1", "n2", "yes", "", "12 ms"]);
@@ -435,6 +371,7 @@ mod tests {
 
     #[test]
     fn the_progress_counts_replicas_of_the_placement_table() {
-        assert_eq!(progress(&answer(r#"{"held":0,"placed":3,"led":0}"#)), "3 replicas left, 0 of them leading");
+        let left = DepartureAnswer { held: 0, placed: 3, ..Default::default() };
+        assert_eq!(progress(&left), "3 replicas left, 0 of them leading");
     }
 }

@@ -6,10 +6,13 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use anyhow::{anyhow, bail};
+use callboard_admin::client::{AdminClient, AdminRefusal};
+use callboard_admin::cluster::DeployedProxyRow;
+use callboard_admin::requests::{ListProxies, SetEnvironment, TraceProxy};
 use callboard_ingress_core::bundle::{BundleKind, ProblemList};
 use callboard_ingress_core::flow::compile;
 use callboard_ingress_core::routing::ProxyTable;
-use callboard_ingress_server::deployments::{USUAL_ENVIRONMENT, caller_of, shared_flows};
+use callboard_ingress_server::deployments::{caller_of, shared_flows};
 use callboard_ingress_server::sources::{BundleSource, bundles_below, read_bundle, read_environment};
 use clap::{Args, Subcommand};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -17,6 +20,7 @@ use serde_json::Value;
 
 use crate::client::{ApiAnswer, ApiRequest};
 use crate::context::{ClientContext, NodeSelector, OutputForm, ReportArgs};
+use crate::operator_client::ClusterApiError;
 use crate::table;
 
 #[derive(Debug, Subcommand)]
@@ -117,55 +121,49 @@ pub async fn run(context: ClientContext<'_>, command: ProxyCommand, out: &mut im
             // `{file: PATH}` and `{env: NAME}` stay as they are: each ingress reads them itself.
             let environment = read_environment(Some(&file)).map_err(anyhow::Error::msg)?;
             let text = serde_json::to_vec_pretty(&environment.settings)?;
-            ask(&context.at(node), "PUT", "/cluster/v1/environment".to_owned(), text).await?;
+            context.at(node).send(SetEnvironment {}, text.into()).await.map_err(only_message)?;
             writeln!(out, "The cluster has the environment of {}", file.display())?;
             Ok(0)
         }
     }
 }
 
-fn shown(value: &Value) -> String {
-    table::cell(Some(value))
-}
-
 fn encode(text: &str) -> String {
     utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
 }
 
+/// Sends a request to Apigee's management API, which is no part of the cluster API.
 async fn ask(context: &ClientContext<'_>, method: &str, path: String, body: Vec<u8>) -> anyhow::Result<ApiAnswer> {
     let request = ApiRequest { method: method.to_owned(), path, headers: Vec::new(), body: body.into() };
     let answer = context.endpoint()?.ask(request.token(context.token())).await?;
     if answer.status.is_success() {
         return Ok(answer);
     }
-    let message = serde_json::from_slice::<Value>(&answer.body).ok();
-    let message = message.and_then(|body| body.get("message")?.as_str().map(str::to_owned));
-    Err(anyhow!(message.unwrap_or_else(|| answer.text().trim().to_owned())))
+    Err(anyhow!(AdminRefusal::of(answer.status, &answer.body).message))
+}
+
+/// Shows a refusal of the cluster API like one of the management API.
+fn only_message(error: ClusterApiError) -> anyhow::Error {
+    if let ClusterApiError::Refused(refusal) = error { anyhow!(refusal.message) } else { error.into() }
 }
 
 async fn list(context: &ClientContext<'_>, form: OutputForm, out: &mut impl Write) -> anyhow::Result<u8> {
-    let answer = ask(context, "GET", "/cluster/v1/proxies".to_owned(), Vec::new()).await?;
-    let answer: Value = serde_json::from_slice(&answer.body)?;
+    let answer = context.ask(ListProxies {}).await.map_err(only_message)?;
     if form == OutputForm::Json {
-        writeln!(out, "{}", serde_json::to_string_pretty(&answer)?)?;
-        return Ok(0);
+        return table::json(&answer, out);
     }
-    if answer["port"].is_null() {
+    if answer.port.is_none() {
         writeln!(
             out,
             "This node serves no proxies: it has no --ingress-port. --app-id or --address asks another one."
         )?;
         return Ok(0);
     }
-    let rows = answer["proxies"].as_array().map(Vec::as_slice).unwrap_or_default();
-    let row = |proxy: &Value| -> Vec<String> {
-        let paths = proxy["paths"].as_array().map(Vec::as_slice).unwrap_or_default();
-        let paths: Vec<&str> = paths.iter().filter_map(Value::as_str).collect();
-        let state = proxy["error"].as_str().map_or("served", |error| error);
-        let field = |name: &str| shown(&proxy[name]);
-        vec![field("name"), field("kind"), field("revision"), field("environment"), paths.join(" "), state.to_owned()]
+    let row = |proxy: DeployedProxyRow| {
+        let state = proxy.error.unwrap_or_else(|| "served".to_owned());
+        vec![proxy.name, proxy.kind, proxy.revision.to_string(), proxy.environment, proxy.paths.join(" "), state]
     };
-    let rows: Vec<_> = rows.iter().map(row).collect();
+    let rows: Vec<_> = answer.proxies.into_iter().map(row).collect();
     table::print(out, &["NAME", "KIND", "REVISION", "ENVIRONMENT", "PATHS", "STATE"], &rows)?;
     Ok(0)
 }
@@ -175,9 +173,7 @@ async fn place_of(context: &ClientContext<'_>, given: Option<String>) -> anyhow:
     if let Some(place) = given {
         return Ok(place);
     }
-    let answer = ask(context, "GET", "/cluster/v1/proxies".to_owned(), Vec::new()).await?;
-    let served: Value = serde_json::from_slice(&answer.body)?;
-    Ok(served["environment"].as_str().unwrap_or(USUAL_ENVIRONMENT).to_owned())
+    Ok(context.ask(ListProxies {}).await.map_err(only_message)?.environment)
 }
 
 async fn deploy(context: &ClientContext<'_>, path: &Path, place: &str, out: &mut impl Write) -> anyhow::Result<u8> {
@@ -291,25 +287,21 @@ async fn trace(
     form: OutputForm,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
-    let path = format!("/cluster/v1/proxies/{}/trace?wait={wait}", encode(name));
-    let answer: Value = serde_json::from_slice(&ask(context, "GET", path, Vec::new()).await?.body)?;
+    let answer = context.ask(TraceProxy { name: name.to_owned(), wait: Some(wait) }).await.map_err(only_message)?;
     if form == OutputForm::Json {
-        writeln!(out, "{}", serde_json::to_string_pretty(&answer)?)?;
-        return Ok(0);
+        return table::json(&answer, out);
     }
-    let field = |name: &str| shown(&answer[name]);
-    writeln!(out, "{}: {} in {} ms", field("request"), field("status"), field("took"))?;
-    for step in answer["steps"].as_array().into_iter().flatten() {
-        let skipped = if step["skipped"] == true { " (skipped)" } else { "" };
-        let (begun, took) = (shown(&step["begun"]), shown(&step["took"]));
-        writeln!(out, "{begun:>6} ms  {} / {}{skipped}, {took} ms", shown(&step["flow"]), shown(&step["step"]))?;
-        for (kind, sign) in [("read", "<"), ("written", ">")] {
-            for variable in step[kind].as_array().into_iter().flatten() {
-                let value = variable["value"].as_str().map_or("(unset)".to_owned(), shortened);
-                writeln!(out, "             {sign} {} = {value}", shown(&variable["name"]))?;
+    writeln!(out, "{}: {} in {} ms", answer.request, answer.status, answer.took)?;
+    for step in &answer.steps {
+        let skipped = if step.skipped { " (skipped)" } else { "" };
+        writeln!(out, "{:>6} ms  {} / {}{skipped}, {} ms", step.begun, step.flow, step.step, step.took)?;
+        for (variables, sign) in [(&step.read, "<"), (&step.written, ">")] {
+            for variable in variables {
+                let value = variable.value.as_deref().map_or("(unset)".to_owned(), shortened);
+                writeln!(out, "             {sign} {} = {value}", variable.name)?;
             }
         }
-        if let Some(fault) = step["fault"].as_str() {
+        if let Some(fault) = &step.fault {
             writeln!(out, "             ! {fault}")?;
         }
     }

@@ -3,6 +3,7 @@
 use std::io::Write;
 
 use anyhow::Context;
+use callboard_admin::client::AdminRefusal;
 use callboard_os::program_name::ProgramName;
 use clap::Args;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -10,6 +11,7 @@ use serde_json::{Map, Value};
 
 use crate::client::ApiRequest;
 use crate::context::{ClientContext, NodeSelector};
+use crate::operator_client::refusal_text;
 
 #[derive(Debug, Args)]
 pub struct PublishArgs {
@@ -31,7 +33,8 @@ pub struct PublishArgs {
     /// Metadata, such as '{"partitionKey":"a","ttlInSeconds":60}'
     #[arg(long, short, value_name = "JSON")]
     metadata: Option<String>,
-    /// HTTP API of the node to ask
+    /// HTTP API of the node to ask; also `https://host:port`, with the certificate authority in the file
+    /// that CALLBOARD_CA_FILE names
     #[arg(long, value_name = "HOST:PORT")]
     address: Option<String>,
 }
@@ -52,7 +55,7 @@ pub async fn run(context: ClientContext<'_>, args: PublishArgs, out: &mut impl W
     let context = context.at(NodeSelector { app_id: args.publish_app_id, address: args.address });
     let answer = context.endpoint()?.ask(request.api_token(context.api_token())).await?;
     anyhow::ensure!(answer.status != http::StatusCode::UNAUTHORIZED, "the node needs its token in DAPR_API_TOKEN");
-    answer.ok()?;
+    anyhow::ensure!(answer.status.is_success(), "{}", refusal_text(&AdminRefusal::of(answer.status, &answer.body)));
     match context.program {
         ProgramName::Dapr => writeln!(out, "✅  Event published successfully")?,
         ProgramName::Callboard | ProgramName::Daprd => {}

@@ -7,15 +7,14 @@ use std::io::Write;
 use std::time::Duration;
 
 use anyhow::bail;
+use callboard_admin::client::AdminClient;
+use callboard_admin::cluster::{RecoveryAnswer, RecoveryNode};
+use callboard_admin::parameters::AcceptedLoss;
+use callboard_admin::requests::{GetStatus, RecoverCluster};
 use clap::Args;
-use serde_json::{Map, Value};
 
-use crate::client::ApiRequest;
 use crate::context::{ClientContext, OutputForm, ReportArgs};
-use crate::operate::{get, json, object};
-use crate::table::{cell, rows_of};
-
-type RecoveryReport = Map<String, Value>;
+use crate::table::{json, optional};
 
 /// Pause between two checks of the restarting cluster.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -32,10 +31,10 @@ pub struct RecoverArgs {
 }
 
 pub async fn run(context: ClientContext<'_>, args: RecoverArgs, out: &mut impl Write) -> anyhow::Result<u8> {
-    let (context, form) = (&context.at(args.report.node), args.report.form);
-    let path = if args.accept_data_loss { "/cluster/v1/recover?accept=data-loss" } else { "/cluster/v1/recover" };
-    let request = ApiRequest { method: "POST".into(), path: path.to_owned(), ..ApiRequest::default() };
-    let answer = object(&context.endpoint()?.ask(request.token(context.token())).await?.ok()?)?;
+    let ReportArgs { form, node } = args.report;
+    let context = &context.at(node);
+    let answer =
+        context.ask(RecoverCluster { accept: args.accept_data_loss.then_some(AcceptedLoss::DataLoss) }).await?;
     match form {
         OutputForm::Json => drop(json(&answer, out)?),
         OutputForm::Table => lines(&answer).iter().try_for_each(|line| writeln!(out, "{line}"))?,
@@ -54,7 +53,7 @@ pub async fn run(context: ClientContext<'_>, args: RecoverArgs, out: &mut impl W
         }
         return Ok(0);
     }
-    served(context, answer.get("generation")).await?;
+    served(context, answer.generation).await?;
     if form == OutputForm::Table {
         writeln!(out, "\nThe cluster works again: every partition has an owner.")?;
     }
@@ -62,29 +61,29 @@ pub async fn run(context: ClientContext<'_>, args: RecoverArgs, out: &mut impl W
 }
 
 /// Waits until the cluster has this recovery generation and every partition has an owner.
-async fn served(context: &ClientContext<'_>, generation: Option<&Value>) -> anyhow::Result<()> {
+async fn served(context: &ClientContext<'_>, generation: u64) -> anyhow::Result<()> {
     for _ in 0..MAX_POLLS {
         tokio::time::sleep(POLL_INTERVAL).await;
         // The node does not answer while it restarts.
-        let Ok(status) = get(context, "/cluster/v1/status").await else { continue };
-        let unowned = status.get("partitions").and_then(|partitions| partitions.get("unowned")?.as_array());
-        if status.get("generation") == generation && unowned.is_some_and(Vec::is_empty) {
+        let Ok(status) = context.ask(GetStatus {}).await else { continue };
+        if status.generation == generation && status.partitions.unowned.is_empty() {
             return Ok(());
         }
     }
     bail!("the recovery has begun, and not every partition has an owner yet: `callboard status` says what is missing")
 }
 
-fn lines(answer: &RecoveryReport) -> Vec<String> {
-    let node = |node: &RecoveryReport| format!("  {} ({})", cell(node.get("name")), cell(node.get("address")));
+fn lines(answer: &RecoveryAnswer) -> Vec<String> {
+    let node =
+        |node: &RecoveryNode| format!("  {} ({})", optional(node.name.as_ref()), optional(node.address.as_ref()));
     let mut lines = vec!["These nodes do not answer, and are given up for good:".to_owned()];
-    lines.extend(rows_of(answer, "lost").iter().map(node));
-    let restored = rows_of(answer, "alone");
-    if !restored.is_empty() {
+    lines.extend(answer.lost.iter().map(node));
+    if !answer.alone.is_empty() {
         lines.push("Groups that have lost their majority continue with the latest copy that is left:".to_owned());
         let mut by_node: Vec<(String, Vec<String>)> = Vec::new();
-        for row in &restored {
-            let (name, group) = (cell(row.get("node").and_then(|node| node.get("name"))), cell(row.get("partition")));
+        for row in &answer.alone {
+            let name = optional(row.node.name.as_ref());
+            let group = row.partition.to_string();
             match by_node.iter_mut().find(|(known, _)| *known == name) {
                 Some((_, groups)) => groups.push(group),
                 None => by_node.push((name, vec![group])),
@@ -92,7 +91,7 @@ fn lines(answer: &RecoveryReport) -> Vec<String> {
         }
         lines.extend(by_node.iter().map(|(name, groups)| format!("  on {name}: {}", groups.join(", "))));
     }
-    let gone = cell(answer.get("gone"));
+    let gone = answer.gone.iter().map(u32::to_string).collect::<Vec<_>>().join(", ");
     if !gone.is_empty() {
         lines.push(format!("Nothing is left of these partitions, and they begin empty: {gone}"));
     }
@@ -113,9 +112,11 @@ mod tests {
 
     #[test]
     fn lost_nodes_and_partitions_are_named() {
-        let answer = object(
-            br#"{"lost":[{"name":"n2","address":"10.0.0.2:50002"}],"gone":[3,7],
-                "alone":[{"partition":"meta","node":{"name":"n1"}},{"partition":0,"node":{"name":"n1"}}]}"#,
+        let answer = serde_json::from_slice::<RecoveryAnswer>(
+            br#"{"lost":[{"id":"b","name":"n2","address":"10.0.0.2:50002"}],"gone":[3,7],
+                "begun":false,"generation":1,"left":[],
+                "alone":[{"partition":"meta","node":{"id":"a","name":"n1"}},
+                    {"partition":0,"node":{"id":"a","name":"n1"}}]}"#,
         );
         let lines = lines(&answer.unwrap());
         for line in ["  n2 (10.0.0.2:50002)", "  on n1: meta, 0"] {

@@ -13,7 +13,9 @@ use std::io::Write;
 use std::sync::Arc;
 
 use anyhow::{Context, bail, ensure};
-use bytes::Bytes;
+use callboard_admin::body::RawJson;
+use callboard_admin::client::AdminClient;
+use callboard_admin::requests::{AbandonRestore, BeginRestore, CompleteRestore, InspectRestoreTarget};
 use callboard_backup::{
     BackupChoice, BackupRecord, BackupStore, ClusterChoice, FoldedRows, RecordName, RestorePoint, time_text,
 };
@@ -89,10 +91,10 @@ pub async fn run(context: ClientContext<'_>, args: RestoreArgs, out: &mut impl W
     let RestoreArgs { place, abandon, at, rows: wanted, overwrite, node } = args;
     let context = context.at(node);
     let store = place.filter(|_| !abandon).map(|place| place.open(context.env)).transpose()?;
-    let endpoint = context.endpoint()?;
-    let client = ImportClient::new(endpoint.clone(), context.token());
+    let node = context.client()?;
+    let client = ImportClient::new(node.clone());
     let Some(store) = store else { return give_up(&client, out).await };
-    let target: RestoreTarget = parsed(client.ask("POST", "restore/target", Bytes::new()).await?)?;
+    let target: RestoreTarget = parsed(client.ask(InspectRestoreTarget {}).await)?;
     let point = choose(&store, at, &wanted, overwrite, &target).await?;
     let mut request = RestoreRequest {
         plan: wanted.plan(&point, at, target.open.as_ref()),
@@ -111,7 +113,7 @@ pub async fn run(context: ClientContext<'_>, args: RestoreArgs, out: &mut impl W
     if !wanted.is_whole() {
         check_not_half_done(&mut rows, &request.plan)?;
     }
-    let begun = client.ask("POST", "restore/begin", serde_json::to_vec(&request)?.into()).await?;
+    let begun = client.send(BeginRestore {}, RawJson::of(&request)?).await;
     let RestoreMark { run, open } = parsed(begun)?;
     let open = open.context("the node's answer names no restore")?;
     if open.keeps_topics {
@@ -121,11 +123,10 @@ pub async fn run(context: ClientContext<'_>, args: RestoreArgs, out: &mut impl W
         writeln!(out, "Continuing the restore that was interrupted.")?;
     }
     let done = if open.phase == RestorePhase::Completing { u64::MAX } else { open.steps };
-    let loader = RowLoader::of_restore(endpoint, context.token(), run, done);
+    let loader = RowLoader::of_restore(node, run, done);
     let mut unseen = UnseenNames::of(&wanted);
     let totals = load(rows, loader, &open, &mut unseen).await.context(INCOMPLETE)?;
-    let completed = client.ask("POST", &format!("restore/complete?run={run}"), Bytes::new()).await;
-    let completed: RestoreMark = completed.and_then(parsed).context(INCOMPLETE)?;
+    let completed: RestoreMark = parsed(client.ask(CompleteRestore { run }).await).context(INCOMPLETE)?;
     // The backup may only have the deletion of an actor.
     ensure!(wanted.is_whole() || totals.actors + totals.of_actors.reminders.written > 0, "{NO_SUCH_ACTOR}");
     writeln!(out, "Restored {}.", summary(&totals))?;
@@ -144,7 +145,7 @@ fn moment(text: &str) -> Result<Timestamp, String> {
 }
 
 async fn give_up(client: &ImportClient, out: &mut impl Write) -> anyhow::Result<u8> {
-    let mark: RestoreMark = parsed(client.ask("POST", "restore/abandon", Bytes::new()).await?)?;
+    let mark: RestoreMark = parsed(client.ask(AbandonRestore {}).await)?;
     match &mark.open {
         None => writeln!(out, "No restore was open. The cluster serves all its data.")?,
         Some(OpenRestore { plan, phase: RestorePhase::Completing, .. }) => {
@@ -356,6 +357,7 @@ impl RestoredRows {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
     use callboard_machine::partition::StateValue;
     use callboard_types::ActorKey;
 

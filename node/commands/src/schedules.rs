@@ -5,15 +5,17 @@
 
 use std::io::Write;
 
-use bytes::Bytes;
-use callboard_admin::data::ScheduleChanges;
+use callboard_admin::client::AdminClient;
+use callboard_admin::parameters::PageLimit;
+use callboard_admin::requests::{DeleteReminders, FireReminders, ListDroppedFirings, ListJobs};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use serde_json::json;
 
-use crate::cluster::{self, RemindersArgs, RowQuery, RowRange, pages, show, with_query};
+use crate::cluster::{self, RemindersArgs};
 use crate::context::{ClientContext, NodeSelector, OutputForm, ReportArgs};
-use crate::{operate, table};
+use crate::paging::{RowRange, pages};
+use crate::table;
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -124,13 +126,21 @@ enum ScheduleVerb {
     Delete,
 }
 
+/// Whose reminders or jobs are meant.
+#[derive(Debug, Clone)]
+struct ScheduleOwnerFilter {
+    actor_type: Option<String>,
+    id: Option<String>,
+    app: Option<String>,
+}
+
 pub async fn reminders(context: ClientContext<'_>, args: RemindersCommand, out: &mut impl Write) -> anyhow::Result<u8> {
     let (verb, actors, chosen) = match args.change {
         None => return cluster::reminders(context, args.list, out).await,
         Some(ReminderAction::Fire { actors, chosen, dropped }) => (ScheduleVerb::Fire { dropped }, actors, chosen),
         Some(ReminderAction::Delete { actors, chosen }) => (ScheduleVerb::Delete, actors, chosen),
     };
-    let owner = [("type", Some(actors.actor_type.as_str())), ("id", actors.id.as_deref())];
+    let owner = ScheduleOwnerFilter { actor_type: Some(actors.actor_type), id: actors.id, app: None };
     change(context, verb, &owner, chosen, out).await
 }
 
@@ -138,37 +148,43 @@ pub async fn jobs(context: ClientContext<'_>, args: JobsCommand, out: &mut impl 
     let JobsCommand { change: action, namespace, app, range, report } = args;
     let (verb, app, chosen) = match action {
         None => {
-            let query = RowQuery { namespace, app, range, ..RowQuery::default() };
-            return list_jobs(&context.at(report.node), &query, report.form, out).await;
+            let request = ListJobs { namespace, app, ..Default::default() };
+            return list_jobs(&context.at(report.node), request, &range, report.form, out).await;
         }
         Some(JobAction::Fire { app, chosen, dropped }) => (ScheduleVerb::Fire { dropped }, app, chosen),
         Some(JobAction::Delete { app, chosen }) => (ScheduleVerb::Delete, app, chosen),
     };
-    change(context, verb, &[("app", Some(app.as_str()))], chosen, out).await
+    change(context, verb, &ScheduleOwnerFilter { actor_type: None, id: None, app: Some(app) }, chosen, out).await
 }
 
 async fn list_jobs(
     context: &ClientContext<'_>,
-    query: &RowQuery,
+    request: ListJobs,
+    range: &RowRange,
     form: OutputForm,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
-    let jobs = pages(context, "/cluster/v1/jobs", "rows", query).await?.rows;
-    let latest = operate::get(context, &query.page("/cluster/v1/firings/dropped", Some(cluster::PAGE), None)).await?;
-    let mut given_up = table::rows_of(&latest, "rows");
+    let jobs = pages(context, request.clone(), range).await?.rows;
+    let ListJobs { namespace, app, .. } = request;
+    let latest = ListDroppedFirings { namespace, app, limit: PageLimit::MAX, ..Default::default() };
+    let mut given_up = context.ask(latest).await?.rows;
     // The others are those of reminders.
-    given_up.retain(|row| row.get("app").is_some_and(Value::is_string));
+    given_up.retain(|row| row.app.is_some());
     if form == OutputForm::Json {
-        writeln!(out, "{}", serde_json::to_string_pretty(&json!({ "jobs": jobs, "givenUp": given_up }))?)?;
-        return Ok(0);
+        return table::json(&json!({ "jobs": jobs, "givenUp": given_up }), out);
     }
-    let job = [("NAMESPACE", "namespace"), ("APP", "app"), ("NAME", "name"), ("DUE", "due")];
-    let state = [("SCHEDULE", "period"), ("OCCURRENCE", "occurrence"), ("DROPPED", "dropped")];
-    show(&jobs, &[&job[..], &state[..]].concat(), out)?;
+    let rows = jobs.into_iter().map(|row| {
+        let app = row.app.unwrap_or_default();
+        [row.namespace, app, row.name, row.due, row.period, row.occurrence.to_string(), row.dropped.to_string()]
+    });
+    table::show(out, &["NAMESPACE", "APP", "NAME", "DUE", "SCHEDULE", "OCCURRENCE", "DROPPED"], rows)?;
     if !given_up.is_empty() {
         writeln!(out, "\nThe latest dropped firings:")?;
-        let end = [("OCCURRENCE", "occurrence"), ("DROPPED AT", "droppedAt"), ("REASON", "reason")];
-        show(&given_up, &[&job[..], &end[..]].concat(), out)?;
+        let rows = given_up.into_iter().map(|row| {
+            let app = row.app.unwrap_or_default();
+            [row.namespace, app, row.name, row.due, row.occurrence.to_string(), row.dropped_at, row.reason]
+        });
+        table::show(out, &["NAMESPACE", "APP", "NAME", "DUE", "OCCURRENCE", "DROPPED AT", "REASON"], rows)?;
     }
     Ok(0)
 }
@@ -177,30 +193,36 @@ async fn list_jobs(
 async fn change(
     context: ClientContext<'_>,
     verb: ScheduleVerb,
-    owner: &[(&str, Option<&str>)],
+    owner: &ScheduleOwnerFilter,
     chosen: ScheduleChoice,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
     let ScheduleChoice { names: ScheduleNames { name, all }, namespace, node } = chosen;
-    let (context, name) = (context.at(node), name.filter(|_| !all));
-    let (method, path, did, dropped) = match verb {
-        ScheduleVerb::Fire { dropped } => ("POST", "/cluster/v1/reminders/fire", "Fired", dropped.then_some("true")),
-        ScheduleVerb::Delete => ("DELETE", "/cluster/v1/reminders", "Deleted", None),
+    let context = context.at(node);
+    let did = match verb {
+        ScheduleVerb::Fire { .. } => "Fired",
+        ScheduleVerb::Delete => "Deleted",
     };
-    let (mut done, mut failed, mut after) = (0, 0, None::<String>);
+    let change_page = async |after: Option<String>| {
+        let ScheduleOwnerFilter { actor_type, id, app } = owner.clone();
+        let namespace = namespace.clone();
+        let name = name.clone().filter(|_| !all);
+        match verb {
+            ScheduleVerb::Fire { dropped } => {
+                let request = FireReminders { namespace, actor_type, app, id, name, dropped, occurrence: None, after };
+                context.ask(request).await
+            }
+            ScheduleVerb::Delete => context.ask(DeleteReminders { namespace, actor_type, app, id, name, after }).await,
+        }
+    };
+    let mut done = 0;
+    let mut failed = 0;
+    let mut after: Option<String> = None;
     loop {
-        let rest = [
-            ("namespace", namespace.as_deref()),
-            ("name", name.as_deref()),
-            ("dropped", dropped),
-            ("after", after.as_deref()),
-        ];
-        let path = with_query(path, &[owner, &rest[..]].concat());
-        let answer = context.send(method, &path, Bytes::new()).await.map_err(|error| match done {
+        let page = change_page(after.clone()).await.map_err(anyhow::Error::new).map_err(|error| match done {
             0 => error,
             _ => error.context(format!("{did} {done}, but not the rest")),
         })?;
-        let page: ScheduleChanges = serde_json::from_slice(&answer)?;
         for failure in &page.failed {
             // The line may be lost if stderr is closed.
             let _ = writeln!(std::io::stderr(), "{}", table::printable(failure));

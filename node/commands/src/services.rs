@@ -3,11 +3,17 @@
 use std::io::{IsTerminal, Write};
 
 use anyhow::bail;
+use callboard_admin::client::AdminClient;
+use callboard_admin::cluster::{
+    NewRootPassword, RegisteredService, ServiceInstanceRow, ServiceLabel, ServiceSchemaRow,
+};
+use callboard_admin::requests::{ListInstances, ListSchemas, ListServices, SetRootPassword};
 use clap::Args;
+use serde::Serialize;
 
-use crate::client::ApiRequest;
-use crate::cluster::{RowQuery, RowRange, pages, show};
 use crate::context::{ClientContext, OutputForm, ReportArgs};
+use crate::paging::{PagedRequest, RowRange, pages};
+use crate::table;
 
 #[derive(Debug, Args)]
 pub struct RegistryListArgs {
@@ -23,72 +29,75 @@ pub struct RegistryListArgs {
     report: ReportArgs,
 }
 
-/// What is listed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RegistryListKind {
-    Services,
-    Instances,
-    Schemas,
-}
-
-/// Titles of columns, and the fields in them.
-type Columns = &'static [(&'static str, &'static str)];
-
 /// The first columns of each row. They identify the service.
-const SERVICE: Columns = &[
-    ("DOMAIN", "domain"),
-    ("PROJECT", "project"),
-    ("ENVIRONMENT", "environment"),
-    ("APPLICATION", "application"),
-    ("NAME", "name"),
-    ("VERSION", "version"),
-];
+const SERVICE_TITLES: &[&str] = &["DOMAIN", "PROJECT", "ENVIRONMENT", "APPLICATION", "NAME", "VERSION"];
 
-impl RegistryListKind {
-    /// The last part of its path, and its field, in the cluster API.
-    const fn name(self) -> &'static str {
-        match self {
-            Self::Services => "services",
-            Self::Instances => "instances",
-            Self::Schemas => "schemas",
-        }
-    }
-
-    const fn columns(self) -> Columns {
-        match self {
-            Self::Services => &[
-                ("INSTANCES", "instances"),
-                ("UP", "up"),
-                ("REGISTERED BY", "registeredBy"),
-                ("CATALOGUE APPID", "catalogueAppId"),
-            ],
-            Self::Instances => &[("HOST", "host"), ("STATUS", "status"), ("ENDPOINTS", "endpoints")],
-            Self::Schemas => &[("SCHEMA", "schema"), ("BYTES", "size"), ("SUMMARY", "summary")],
-        }
-    }
+pub async fn services(context: ClientContext<'_>, args: RegistryListArgs, out: &mut impl Write) -> anyhow::Result<u8> {
+    let titles = ["INSTANCES", "UP", "REGISTERED BY", "CATALOGUE APPID"];
+    let cells = |row: RegisteredService| {
+        (row.service, [row.instances.to_string(), row.up.to_string(), row.registered_by, row.catalogue_app_id])
+    };
+    let request = args.services(None);
+    list(context, args, None, request, titles, cells, out).await
 }
 
-pub async fn list(
+pub async fn instances(
     context: ClientContext<'_>,
-    kind: RegistryListKind,
-    service: Option<String>,
-    RegistryListArgs { domain, project, range, report }: RegistryListArgs,
+    args: RegistryListArgs,
+    of: Option<String>,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
-    let context = &context.at(report.node);
-    let query = RowQuery { domain, project, service, range, ..RowQuery::default() };
-    let path = |name| format!("/cluster/v1/{name}");
-    let found = pages(context, &path(kind.name()), kind.name(), &query).await?.rows;
-    if report.form == OutputForm::Json {
-        writeln!(out, "{}", serde_json::to_string_pretty(&found)?)?;
-        return Ok(0);
+    let ListServices { domain, project, service, limit, after } = args.services(of.clone());
+    let request = ListInstances { domain, project, service, limit, after };
+    let cells = |row: ServiceInstanceRow| (row.service, [row.host, row.status, row.endpoints.join(", ")]);
+    list(context, args, of, request, ["HOST", "STATUS", "ENDPOINTS"], cells, out).await
+}
+
+pub async fn schemas(
+    context: ClientContext<'_>,
+    args: RegistryListArgs,
+    of: String,
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
+    let ListServices { domain, project, service, limit, after } = args.services(Some(of.clone()));
+    let request = ListSchemas { domain, project, service, limit, after };
+    let cells = |row: ServiceSchemaRow| (row.service, [row.schema, table::optional(row.size), row.summary]);
+    list(context, args, Some(of), request, ["SCHEMA", "BYTES", "SUMMARY"], cells, out).await
+}
+
+impl RegistryListArgs {
+    fn services(&self, service: Option<String>) -> ListServices {
+        ListServices { domain: self.domain.clone(), project: self.project.clone(), service, ..Default::default() }
     }
-    if let Some(service) = query.service.as_ref().filter(|_| found.is_empty() && query.range.after.is_none())
-        && pages(context, &path("services"), "services", &query).await?.rows.is_empty()
+}
+
+/// Prints the rows of `request`. `cells` gives the service of a row, and its cells under `titles`.
+async fn list<R: PagedRequest<Row: Serialize>, const N: usize>(
+    context: ClientContext<'_>,
+    args: RegistryListArgs,
+    service: Option<String>,
+    request: R,
+    titles: [&str; N],
+    cells: impl Fn(R::Row) -> (ServiceLabel, [String; N]),
+    out: &mut impl Write,
+) -> anyhow::Result<u8> {
+    let named = args.services(service.clone());
+    let RegistryListArgs { range, report, .. } = args;
+    let context = &context.at(report.node);
+    let found = pages(context, request, &range).await?.rows;
+    if report.form == OutputForm::Json {
+        return table::json(&found, out);
+    }
+    if let Some(service) = service.filter(|_| found.is_empty() && range.after.is_none())
+        && pages(context, named, &range).await?.rows.is_empty()
     {
         bail!("there is no service {service}; `callboard services` lists them");
     }
-    show(&found, &[SERVICE, kind.columns()].concat(), out)?;
+    let rows = found.into_iter().map(cells).map(|(label, own)| {
+        let ServiceLabel { domain, project, environment, application, name, version, .. } = label;
+        [domain, project, environment, application, name, version].into_iter().chain(own).collect::<Vec<_>>()
+    });
+    table::show(out, &[SERVICE_TITLES, &titles[..]].concat(), rows)?;
     Ok(0)
 }
 
@@ -101,10 +110,8 @@ pub async fn reset_root_password(context: &ClientContext<'_>, out: &mut impl Wri
         }
         std::io::stdin().read_line(&mut password)?;
     }
-    let body = serde_json::json!({ "password": password.trim_end_matches(['\r', '\n']) }).to_string().into();
-    let path = "/cluster/v1/registry/root-password".to_owned();
-    let request = ApiRequest { method: "PUT".into(), path, body, ..ApiRequest::default() };
-    context.endpoint()?.ask(request.token(context.token())).await?.ok()?;
+    let password = password.trim_end_matches(['\r', '\n']).to_owned();
+    context.send(SetRootPassword {}, NewRootPassword { password }).await?;
     writeln!(out, "root has the new password, and its old tokens have ended")?;
     Ok(0)
 }

@@ -4,27 +4,19 @@ use std::collections::BTreeSet;
 use std::io::{IsTerminal, Read, Write};
 
 use anyhow::{Context, bail};
-use bytes::Bytes;
-use callboard_admin::data::SettingStores;
+use callboard_admin::client::AdminClient;
+use callboard_admin::data::{SettingHistory, SettingLine};
+use callboard_admin::requests::{
+    DeleteKieValue, DeleteSetting, GetKieHistory, GetSettingHistory, ListKieValues, ListSettingStores, ListSettings,
+    SetKieValue, SetSetting,
+};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
-use serde_json::{Map, Value};
 
-use crate::cluster::{RowQuery, pages, show, with_query};
 use crate::context::{ClientContext, NodeSelector};
-use crate::operate;
-use crate::table::{self, cell};
-
-const DAPR_COLUMNS: &[(&str, &str)] =
-    &[("NAMESPACE", "namespace"), ("STORE", "store"), ("KEY", "key"), ("VALUE", "value")];
-const KIE_COLUMNS: &[(&str, &str)] = &[
-    ("DOMAIN", "domain"),
-    ("PROJECT", "project"),
-    ("KEY", "key"),
-    ("LABELS", "labels"),
-    ("STATUS", "status"),
-    ("VALUE", "value"),
-];
+use crate::operator_client::ClusterApiError;
+use crate::paging::{RowRange, pages};
+use crate::table;
 
 #[derive(Debug, Subcommand)]
 pub enum SettingCommand {
@@ -88,37 +80,48 @@ pub struct SettingPlace {
 }
 
 impl SettingPlace {
-    /// `list`: `items`, `history` or `stores`.
-    fn path(&self, list: &str) -> String {
-        format!("/cluster/v1/{}/{list}", if self.kie { "kie" } else { "configuration" })
+    async fn history(self, context: &ClientContext<'_>, key: String) -> Result<SettingHistory, ClusterApiError> {
+        let Self { kie, domain, project, labels, namespace, store, .. } = self;
+        match kie {
+            true => context.ask(GetKieHistory { domain, project, key, labels }).await,
+            false => context.ask(GetSettingHistory { namespace, store, key }).await,
+        }
     }
 
-    fn path_of_key(&self, list: &str, key: &str) -> String {
-        let pairs = [
-            ("namespace", self.namespace.as_deref()),
-            ("store", self.store.as_deref()),
-            ("domain", self.domain.as_deref()),
-            ("project", self.project.as_deref()),
-            ("labels", self.labels.as_deref()),
-            ("key", Some(key)),
-        ];
-        with_query(&self.path(list), &pairs)
+    async fn set(self, context: &ClientContext<'_>, key: String, value: String) -> Result<(), ClusterApiError> {
+        let Self { kie, domain, project, labels, namespace, store, .. } = self;
+        match kie {
+            true => context.send(SetKieValue { domain, project, key, labels }, value).await,
+            false => context.send(SetSetting { namespace, store, key }, value).await,
+        }
+    }
+
+    async fn delete(self, context: &ClientContext<'_>, key: String) -> Result<(), ClusterApiError> {
+        let Self { kie, domain, project, labels, namespace, store, .. } = self;
+        match kie {
+            true => context.ask(DeleteKieValue { domain, project, key, labels }).await,
+            false => context.ask(DeleteSetting { namespace, store, key }).await,
+        }
     }
 
     /// One key of kie is the item that `set` would change. A list covers all that the flags allow.
-    async fn items(&self, context: &ClientContext<'_>, key: Option<&str>) -> anyhow::Result<Vec<Map<String, Value>>> {
-        let usual = (self.kie && key.is_some()).then_some("default");
-        let query = RowQuery {
-            namespace: self.namespace.clone(),
-            store: self.store.clone(),
-            domain: self.domain.as_deref().or(usual).map(str::to_owned),
-            project: self.project.as_deref().or(usual).map(str::to_owned),
-            key: key.map(str::to_owned),
-            ..RowQuery::default()
-        };
-        let mut items = pages(context, &self.path("items"), "items", &query).await?.rows;
+    async fn items(&self, context: &ClientContext<'_>, key: Option<String>) -> anyhow::Result<Vec<SettingLine>> {
+        if !self.kie {
+            let request = ListSettings {
+                namespace: self.namespace.clone(),
+                store: self.store.clone(),
+                key,
+                ..Default::default()
+            };
+            return Ok(pages(context, request, &RowRange::default()).await?.rows);
+        }
+        let usual = key.is_some().then_some("default");
+        let domain = self.domain.as_deref().or(usual).map(str::to_owned);
+        let project = self.project.as_deref().or(usual).map(str::to_owned);
+        let request = ListKieValues { domain, project, key, ..Default::default() };
+        let mut items = pages(context, request, &RowRange::default()).await?.rows;
         if let Some(wanted) = self.labels.as_deref().or(usual.map(|_| "")) {
-            items.retain(|item| label_set(&cell(item.get("labels"))) == label_set(wanted));
+            items.retain(|item| label_set(&item.labels) == label_set(wanted));
         }
         Ok(items)
     }
@@ -134,47 +137,57 @@ pub async fn run(context: ClientContext<'_>, mut command: SettingCommand, out: &
     let context = &context.at(std::mem::take(&mut place.node));
     match command {
         SettingCommand::Get { key: Some(key), history: true, json, place } => {
-            let answer = operate::get(context, &place.path_of_key("history", &key)).await?;
+            let history = place.history(context, key).await?;
             if json {
-                return operate::json(&answer, out);
+                return table::json(&history, out);
             }
-            let mut versions = table::rows_of(&answer, "versions");
-            for version in versions.iter_mut().filter(|version| version.get("value").is_none_or(Value::is_null)) {
-                version.insert("value".to_owned(), "(deleted)".into());
-            }
-            show(&versions, &[("SET AT", "at"), ("VALUE", "value")], out)?;
+            let rows = history
+                .versions
+                .into_iter()
+                .map(|row| [row.at.unwrap_or_default(), row.value.unwrap_or_else(|| "(deleted)".to_owned())]);
+            table::show(out, &["SET AT", "VALUE"], rows)?;
         }
         SettingCommand::Get { key, json, place, .. } => {
-            let items = place.items(context, key.as_deref()).await?;
+            let items = place.items(context, key.clone()).await?;
             match key {
-                Some(key) if json => writeln!(out, "{}", serde_json::to_string_pretty(only(&items, &key)?)?)?,
+                Some(key) if json => return table::json(only(&items, &key)?, out),
                 Some(key) => {
-                    let value = cell(only(&items, &key)?.get("value"));
+                    let value = only(&items, &key)?.value.clone();
                     writeln!(out, "{}", printed(value, std::io::stdout().is_terminal()))?;
                 }
-                None if json => writeln!(out, "{}", serde_json::to_string_pretty(&items)?)?,
-                None => show(&items, if place.kie { KIE_COLUMNS } else { DAPR_COLUMNS }, out)?,
+                None if json => return table::json(&items, out),
+                None if place.kie => {
+                    let cells =
+                        |row: SettingLine| [row.domain, row.project, row.key, row.labels, row.status, row.value];
+                    let titles = ["DOMAIN", "PROJECT", "KEY", "LABELS", "STATUS", "VALUE"];
+                    table::show(out, &titles, items.into_iter().map(cells))?;
+                }
+                None => {
+                    let rows = items.into_iter().map(|row| [row.namespace, row.store, row.key, row.value]);
+                    table::show(out, &["NAMESPACE", "STORE", "KEY", "VALUE"], rows)?;
+                }
             }
         }
-        SettingCommand::Set { key, value, place } => {
-            let mut value = value.into_bytes();
-            if value == b"-" {
+        SettingCommand::Set { key, mut value, place } => {
+            if value == "-" {
                 value.clear();
-                std::io::stdin().read_to_end(&mut value).context("read standard input")?;
+                std::io::stdin().read_to_string(&mut value).context("read standard input")?;
             }
-            context.send("PUT", &place.path_of_key("items", &key), value.into()).await?;
+            let store = place.store.clone();
+            let namespace = place.namespace.clone().unwrap_or_default();
+            place.set(context, key.clone(), value).await?;
             writeln!(out, "Set {key}.")?;
             // The item is set, so the command succeeds also if the node does not list the stores.
-            if let Some(store) = &place.store
-                && let Ok(known) = context.read::<SettingStores>(&place.path("stores")).await
-                && let Some(warning) = known.warning(place.namespace.as_deref().unwrap_or_default(), store)
+            if let Some(store) = &store
+                && let Ok(known) = context.ask(ListSettingStores::default()).await
+                && let Some(warning) = known.warning(&namespace, store)
             {
                 // The line may be lost if stderr is closed.
                 let _ = writeln!(std::io::stderr(), "Warning: {}", table::printable(&warning));
             }
         }
         SettingCommand::Delete { key, place } => {
-            context.send("DELETE", &place.path_of_key("items", &key), Bytes::new()).await?;
+            place.delete(context, key.clone()).await?;
             writeln!(out, "Deleted {key}.")?;
         }
     }
@@ -187,14 +200,12 @@ fn printed(value: String, is_terminal: bool) -> String {
 }
 
 /// The one item with this key.
-fn only<'a>(items: &'a [Map<String, Value>], key: &str) -> anyhow::Result<&'a Map<String, Value>> {
+fn only<'a>(items: &'a [SettingLine], key: &str) -> anyhow::Result<&'a SettingLine> {
     match items {
         [item] => Ok(item),
         [] => bail!("{key}: nothing is stored there; without a key, this command lists the items"),
         several => {
-            let store = |item: &Map<String, Value>| {
-                format!("\n  --namespace {} --store {}", cell(item.get("namespace")), cell(item.get("store")))
-            };
+            let store = |item: &SettingLine| format!("\n  --namespace {} --store {}", item.namespace, item.store);
             let stores: String = several.iter().map(store).collect();
             bail!("{key}: several stores have this key; say which one is meant:{stores}")
         }
@@ -207,8 +218,7 @@ mod tests {
 
     #[test]
     fn a_key_that_several_stores_have_is_not_guessed() {
-        let item =
-            |store: &str| operate::object(format!(r#"{{"namespace":"n","store":"{store}"}}"#).as_bytes()).unwrap();
+        let item = |store: &str| SettingLine { namespace: "n".into(), store: store.into(), ..Default::default() };
         assert_eq!(only(&[item("a")], "k").unwrap(), &item("a"));
         assert!(only(&[], "k").is_err());
         let error = only(&[item("a"), item("b")], "k").unwrap_err().to_string();

@@ -1,8 +1,9 @@
-//! Prints rows as aligned columns. Programs use the JSON output instead.
+//! Prints rows as aligned columns for people, or as JSON for programs.
 
 use std::io::{self, Write};
 
-use serde_json::{Map, Value};
+use serde::Serialize;
+use serde_json::Value;
 
 /// Longest cell. The rest is cut off; the JSON output has the whole text.
 const MAX_CELL: usize = 60;
@@ -23,10 +24,25 @@ pub fn print(out: &mut impl Write, titles: &[&str], rows: &[Vec<String>]) -> io:
     rows.iter().try_for_each(|row| line(&mut row.iter().map(String::as_str)))
 }
 
-/// The objects in the array `field`.
-pub fn rows_of(answer: &Map<String, Value>, field: &str) -> Vec<Map<String, Value>> {
-    let values = answer.get(field).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
-    values.iter().filter_map(Value::as_object).cloned().collect()
+/// As [`print()`], but prints `None.` if there are no rows.
+pub fn show<R: Into<Vec<String>>>(
+    out: &mut impl Write,
+    titles: &[&str],
+    rows: impl Iterator<Item = R>,
+) -> io::Result<()> {
+    let rows: Vec<Vec<String>> = rows.map(Into::into).collect();
+    if rows.is_empty() { writeln!(out, "None.") } else { print(out, titles, &rows) }
+}
+
+/// Prints the output of `--json`, and returns the exit code 0.
+pub fn json(answer: &impl Serialize, out: &mut impl Write) -> anyhow::Result<u8> {
+    writeln!(out, "{}", serde_json::to_string_pretty(answer)?)?;
+    Ok(0)
+}
+
+/// A cell that is empty if the value is not known.
+pub fn optional(value: Option<impl ToString>) -> String {
+    value.map(|value| value.to_string()).unwrap_or_default()
 }
 
 /// A value as text for a cell: strings without quotes, lists with commas, everything else as JSON.
@@ -74,13 +90,9 @@ mod tests {
     }
 
     #[test]
-    fn rows_are_the_objects_of_the_array() {
-        let answer = serde_json::from_str(r#"{"other":[{}],"rows":[{"a":1},2,{"a":[3,"x"]}],"next":null}"#).unwrap();
-        let rows = rows_of(&answer, "rows");
-        assert_eq!(rows.len(), 2);
-        assert_eq!(cell(rows[1].get("a")), "3, x");
-        assert_eq!(cell(rows[1].get("b")), "");
-        assert_eq!(rows_of(&answer, "next"), []);
+    fn a_cell_has_a_list_with_commas_and_nothing_for_a_missing_value() {
+        assert_eq!(cell(Some(&serde_json::json!([3, "x"]))), "3, x");
+        assert_eq!(cell(None), "");
     }
 
     #[test]

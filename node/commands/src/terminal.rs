@@ -12,7 +12,9 @@ const USUAL_SIZE: (usize, usize) = (80, 24);
 /// The terminal at the standard output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TerminalScreen {
+    /// The width, in characters.
     pub columns: usize,
+    /// The height, in lines.
     pub rows: usize,
     /// The user has not set `NO_COLOR`.
     pub has_styles: bool,

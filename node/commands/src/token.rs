@@ -8,7 +8,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use bytes::Bytes;
+use callboard_admin::client::AdminClient;
+use callboard_admin::requests::{RotateKeys, RotateTokens};
 use callboard_cluster::keyring;
 use callboard_cluster::operators::OperatorRole;
 use callboard_network::discovery::RunningNode;
@@ -52,8 +53,8 @@ pub async fn run(context: ClientContext<'_>, args: TokenArgs, out: &mut impl Wri
     let running = context.registry.running();
     let node = node_at(&endpoint, &running).with_context(|| {
         format!(
-            "http://{}: no node of this user on this machine; the token is read from the node's data directory: ask where it runs",
-            endpoint.authority
+            "{}: no node of this user on this machine; the token is read from the node's data directory: ask where it runs",
+            endpoint.url()
         )
     })?;
     let role = args.operator.then_some(OperatorRole::Operator).or(args.reader.then_some(OperatorRole::Reader));
@@ -65,7 +66,7 @@ pub async fn run(context: ClientContext<'_>, args: TokenArgs, out: &mut impl Wri
         return Ok(0);
     }
     if args.rotate {
-        context.send("POST", "/cluster/v1/keys", Bytes::new()).await?;
+        context.ask(RotateKeys {}).await?;
     }
     let file: PathBuf = node.data_dir.join(keyring::TOKEN);
     let Some(secret) = keyring::read_token(&file)? else {
@@ -81,7 +82,7 @@ pub async fn run(context: ClientContext<'_>, args: TokenArgs, out: &mut impl Wri
 /// Replaces the tokens of operators. A gateway may answer before the storage node has written them, so this waits.
 async fn rotate(context: &ClientContext<'_>, node: &RunningNode, role: OperatorRole) -> anyhow::Result<()> {
     let former = read(&context.registry, node, role)?;
-    context.send("POST", "/cluster/v1/tokens", Bytes::new()).await?;
+    context.ask(RotateTokens {}).await?;
     let written = async {
         while read(&context.registry, node, role)? == former {
             tokio::time::sleep(POLL_INTERVAL).await;

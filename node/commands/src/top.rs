@@ -8,16 +8,18 @@ use std::time::Duration;
 
 use anyhow::Context;
 use callboard_admin::calls::RunningCalls;
+use callboard_admin::client::AdminClient;
 use callboard_admin::cluster::{ListedNodeState, NodesAnswer};
+use callboard_admin::parameters::StatsSeconds;
+use callboard_admin::requests::{GetStats, ListCalls, ListNodes};
 use callboard_admin::stats::{CallFigures, ClusterStats};
 use clap::Args;
 
 use crate::calls::{self, duration, in_namespace};
-use crate::cluster::with_query;
 use crate::context::{ClientContext, OutputForm, ReportArgs};
 use crate::error_text::describe_error;
+use crate::table;
 use crate::terminal::TerminalScreen;
-use crate::{operate, table};
 
 const FRAME_PAUSE: Duration = Duration::from_secs(1);
 /// The longest wait for the answers of one frame.
@@ -44,14 +46,12 @@ pub async fn run(context: ClientContext<'_>, args: TopArgs, out: &mut impl Write
     let TopArgs { namespace, actor_type, seconds, report: ReportArgs { form, node } } = args;
     let context = &context.at(node);
     let is_live = form == OutputForm::Table && TerminalScreen::of_stdout(context.env).is_some();
-    let seconds = seconds.unwrap_or(if is_live { 10 } else { 60 }).to_string();
-    let filter = [("namespace", namespace.as_deref()), ("type", actor_type.as_deref())];
-    let stats = with_query("/cluster/v1/stats", &[filter[0], filter[1], ("seconds", Some(seconds.as_str()))]);
-    let calls = with_query("/cluster/v1/calls", &filter);
+    let seconds = StatsSeconds(seconds.unwrap_or(if is_live { 10 } else { 60 }));
+    let stats = GetStats { namespace, actor_type, seconds };
     if form == OutputForm::Json {
-        return operate::json(&operate::get(context, &stats).await?, out);
+        return table::json(&context.ask(stats).await?, out);
     }
-    let first = TopFrame::ask(context, &stats, &calls).await?;
+    let first = TopFrame::ask(context, &stats).await?;
     if !is_live {
         out.write_all(first.text(MAX_ROWS)?.as_bytes())?;
         return Ok(0);
@@ -67,7 +67,7 @@ pub async fn run(context: ClientContext<'_>, args: TopArgs, out: &mut impl Write
         out.write_all(painted(&text, screen).as_bytes())?;
         out.flush()?;
         tokio::time::sleep(FRAME_PAUSE).await;
-        frame = TopFrame::ask(context, &stats, &calls).await;
+        frame = TopFrame::ask(context, &stats).await;
     }
     Ok(0)
 }
@@ -91,9 +91,11 @@ struct TopFrame {
 }
 
 impl TopFrame {
-    async fn ask(context: &ClientContext<'_>, stats: &str, calls: &str) -> anyhow::Result<Self> {
-        let nodes = context.read::<NodesAnswer>("/cluster/v1/nodes");
-        let (stats, calls) = (context.read::<ClusterStats>(stats), context.read::<RunningCalls>(calls));
+    async fn ask(context: &ClientContext<'_>, request: &GetStats) -> anyhow::Result<Self> {
+        let GetStats { namespace, actor_type, .. } = request.clone();
+        let stats = context.ask(request.clone());
+        let calls = context.ask(ListCalls { namespace, actor_type, ..Default::default() });
+        let nodes = context.ask(ListNodes::default());
         let answers = tokio::time::timeout(ANSWER_TIMEOUT, futures_util::future::try_join3(stats, calls, nodes));
         let (stats, calls, nodes) = answers.await.context("the node does not answer")??;
         Ok(Self { stats, calls, nodes })

@@ -5,14 +5,15 @@
 
 use std::io::Write;
 
-use bytes::Bytes;
-use callboard_admin::topics::{
-    ConsumerGroupLine, EventContent, EventLine, EventPage, TopicChange, TopicLine, TopicList,
+use callboard_admin::client::AdminClient;
+use callboard_admin::parameters::PageLimit;
+use callboard_admin::requests::{
+    DiscardParked, GetEvent, ListEvents, ListParked, ListTopics, PurgeTopic, RedeliverParked, RemoveConsumerGroup,
 };
+use callboard_admin::topics::{ConsumerGroupLine, EventContent, EventLine, EventPage, TopicChange, TopicLine};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 
-use crate::cluster::with_query;
 use crate::context::{ClientContext, NodeSelector, OutputForm, ReportArgs};
 use crate::table;
 
@@ -137,19 +138,10 @@ struct OneOrAllEvents {
     all: bool,
 }
 
-impl TopicChoice {
-    /// The path of a request about this topic.
-    fn path(&self, route: &str, further: &[(&str, Option<&str>)]) -> String {
-        let (pubsub, topic) = (Some(self.pubsub.as_str()), Some(self.topic.as_str()));
-        let own = [("namespace", self.namespace.as_deref()), ("pubsub", pubsub), ("topic", topic)];
-        with_query(&format!("/cluster/v1/topics/{route}"), &[&own[..], further].concat())
-    }
-}
-
-impl ParkedChoice {
-    fn path(&self, route: &str) -> String {
-        let event = self.events.event.as_deref().filter(|_| !self.events.all);
-        self.of.topic.path(route, &[("group", Some(self.of.group.as_str())), ("event", event)])
+impl OneOrAllEvents {
+    /// `None`: all of them.
+    fn one(self) -> Option<String> {
+        self.event.filter(|_| !self.all)
     }
 }
 
@@ -157,59 +149,55 @@ pub async fn run(context: ClientContext<'_>, args: TopicsCommand, out: &mut impl
     let TopicsCommand { action, namespace, pubsub, report } = args;
     match action {
         None => {
-            let filter = [("namespace", namespace.as_deref()), ("pubsub", pubsub.as_deref())];
-            let list: TopicList = context.at(report.node).read(&with_query("/cluster/v1/topics", &filter)).await?;
+            let list = context.at(report.node).ask(ListTopics { namespace, pubsub, topic: None }).await?;
             match report.form {
                 OutputForm::Json => writeln!(out, "{}", serde_json::to_string_pretty(&list)?)?,
-                OutputForm::Table => print(out, &TOPIC_COLUMNS, list.topics.iter().flat_map(topic_rows).collect())?,
+                OutputForm::Table => table::show(out, &TOPIC_COLUMNS, list.topics.iter().flat_map(topic_rows))?,
             }
             if list.is_partial && matches!(report.form, OutputForm::Table) {
                 writeln!(out, "There are too many topics to list all. Choose some with --namespace or --pubsub.")?;
             }
         }
-        Some(TopicAction::Events { topic, parked, limit, after, report }) => {
-            let (route, columns) = match parked {
-                Some(_) => ("parked", &EVENT_COLUMNS[..]),
-                None => ("events", &EVENT_COLUMNS[..KEPT_COLUMNS]),
+        Some(TopicAction::Events { topic: TopicChoice { topic, pubsub, namespace }, parked, limit, after, report }) => {
+            let context = context.at(report.node);
+            let limit = PageLimit(limit.into());
+            let columns = if parked.is_some() { &EVENT_COLUMNS[..] } else { &EVENT_COLUMNS[..KEPT_COLUMNS] };
+            let page = match parked {
+                Some(group) => context.ask(ListParked { namespace, pubsub, topic, group, limit, after }).await?,
+                None => context.ask(ListEvents { namespace, pubsub, topic, limit, after }).await?,
             };
-            let limit = limit.to_string();
-            let further = [("group", parked.as_deref()), ("limit", Some(limit.as_str())), ("after", after.as_deref())];
-            let page: EventPage = context.at(report.node).read(&topic.path(route, &further)).await?;
             print_events(out, &page, columns, report.form)?;
         }
-        Some(TopicAction::Show { topic, event, parked, report }) => {
-            let path = topic.path("event", &[("event", Some(event.as_str())), ("group", parked.as_deref())]);
-            let event: EventContent = context.at(report.node).read(&path).await?;
+        Some(TopicAction::Show { topic: TopicChoice { topic, pubsub, namespace }, event, parked: group, report }) => {
+            let event = context.at(report.node).ask(GetEvent { namespace, pubsub, topic, event, group }).await?;
             print_event(out, &event, report.form)?;
         }
-        Some(TopicAction::Redeliver(chosen)) => {
-            let path = chosen.path("redeliver");
-            writeln!(out, "Queued {} for delivery.", change(&context.at(chosen.of.node), "POST", &path).await?)?;
+        Some(TopicAction::Redeliver(ParkedChoice { of, events })) => {
+            let GroupChoice { topic: TopicChoice { topic, pubsub, namespace }, group, node } = of;
+            let request = RedeliverParked { namespace, pubsub, topic, group, event: events.one() };
+            writeln!(out, "Queued {} for delivery.", changed(context.at(node).ask(request).await?)?)?;
         }
-        Some(TopicAction::Discard(chosen)) => {
-            let path = chosen.path("parked");
-            writeln!(out, "Deleted {}.", change(&context.at(chosen.of.node), "DELETE", &path).await?)?;
+        Some(TopicAction::Discard(ParkedChoice { of, events })) => {
+            let GroupChoice { topic: TopicChoice { topic, pubsub, namespace }, group, node } = of;
+            let request = DiscardParked { namespace, pubsub, topic, group, event: events.one() };
+            writeln!(out, "Deleted {}.", changed(context.at(node).ask(request).await?)?)?;
         }
-        Some(TopicAction::Purge { topic, node }) => {
-            writeln!(out, "Deleted {}.", change(&context.at(node), "DELETE", &topic.path("events", &[])).await?)?;
+        Some(TopicAction::Purge { topic: TopicChoice { topic, pubsub, namespace }, node }) => {
+            let request = PurgeTopic { namespace, pubsub, topic };
+            writeln!(out, "Deleted {}.", changed(context.at(node).ask(request).await?)?)?;
         }
-        Some(TopicAction::RemoveGroup(GroupChoice { topic, group, node })) => {
-            let path = topic.path("group", &[("group", Some(group.as_str()))]);
-            context.at(node).send("DELETE", &path, Bytes::new()).await?;
+        Some(TopicAction::RemoveGroup(chosen)) => {
+            let GroupChoice { topic: TopicChoice { topic, pubsub, namespace }, group, node } = chosen;
+            context.at(node).ask(RemoveConsumerGroup { namespace, pubsub, topic, group }).await?;
             writeln!(out, "Removed the group.")?;
         }
     }
     Ok(0)
 }
 
-/// Returns how many events the node has changed, such as `2 events`.
-async fn change(context: &ClientContext<'_>, method: &str, path: &str) -> anyhow::Result<String> {
-    let TopicChange { done } = serde_json::from_slice(&context.send(method, path, Bytes::new()).await?)?;
-    Ok(table::counted(usize::try_from(done)?, "event", "events"))
-}
-
-fn print(out: &mut impl Write, titles: &[&str], rows: Vec<Vec<String>>) -> std::io::Result<()> {
-    if rows.is_empty() { writeln!(out, "None.") } else { table::print(out, titles, &rows) }
+/// How many events the node has changed, such as `2 events`.
+fn changed(change: TopicChange) -> anyhow::Result<String> {
+    Ok(table::counted(usize::try_from(change.done)?, "event", "events"))
 }
 
 /// One row for each group. A topic without a group has one row, too.
@@ -234,7 +222,7 @@ fn print_events(out: &mut impl Write, page: &EventPage, columns: &[&str], form: 
         let EventLine { event, published_at, key, size, attempts, reason, .. } = line.clone();
         vec![event, published_at, key.unwrap_or_default(), size.to_string(), attempts.to_string(), reason]
     };
-    print(out, columns, page.events.iter().map(row).collect())?;
+    table::show(out, columns, page.events.iter().map(row))?;
     if let Some(next) = &page.next {
         writeln!(out, "There may be more: --after {}", table::printable(next))?;
     }

@@ -2,11 +2,11 @@
 
 use std::io::Write;
 
-use anyhow::Context;
+use callboard_admin::client::AdminClient;
+use callboard_admin::requests::{FinishUpgrade, GetUpgrade};
 use callboard_admin::upgrade::{NodeVersion, UpgradeProgress};
 use clap::Args;
 
-use crate::client::ApiRequest;
 use crate::context::{ClientContext, OutputForm, ReportArgs};
 use crate::table;
 
@@ -21,15 +21,7 @@ pub struct UpgradeArgs {
 
 pub async fn run(context: ClientContext<'_>, args: UpgradeArgs, out: &mut impl Write) -> anyhow::Result<u8> {
     let context = context.at(args.report.node);
-    let method = if args.finish { "POST" } else { "GET" };
-    let request = ApiRequest { method: method.to_owned(), ..ApiRequest::get("/cluster/v1/upgrade") };
-    let answer = context.endpoint()?.ask(request.token(context.token())).await?;
-    anyhow::ensure!(
-        answer.status != http::StatusCode::NOT_FOUND,
-        "this node has version 0.1, which knows nothing of upgrades: ask a node with a later version"
-    );
-    let progress: UpgradeProgress =
-        serde_json::from_slice(&answer.ok()?).context("the node's answer cannot be read")?;
+    let progress = if args.finish { context.ask(FinishUpgrade {}).await? } else { context.ask(GetUpgrade {}).await? };
     if args.report.form == OutputForm::Json {
         writeln!(out, "{}", serde_json::to_string(&progress)?)?;
         return Ok(0);

@@ -10,10 +10,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Buf, Bytes};
-use callboard::fuzzing::{
-    BackupRecord, CliQuery, CommandChanges, MAX_APPS, PageProgress, importable_rows, members, read_manifest, rows_of,
-    show,
-};
+use callboard::fuzzing::{BackupRecord, CommandChanges, MAX_APPS, importable_rows, members, read_manifest};
 use callboard_actors::host::activation_journal::ActivationJournal;
 use callboard_actors::protocol::{convert, load, scan};
 use callboard_api::fuzzing::{MAX_PAGE, QueryParameters, bulk, cursor, items, operations, route, transaction};
@@ -50,7 +47,6 @@ use http::{HeaderMap, Method, Request, Response, Uri};
 use hyper::body::Incoming;
 use prost::Message;
 use serde_json::value::RawValue;
-use serde_json::{Map, Value};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -456,17 +452,22 @@ pub fn resources(data: &[u8]) {
 
 /// A node's answer, a page of rows, or an exported line. The command shows or skips it.
 pub fn cli_answer(data: &[u8]) {
-    if let Ok(answer) = serde_json::from_slice::<Map<String, Value>>(data) {
-        for (field, _) in &answer {
-            let shown = show(&rows_of(&answer, field), &[("A", "type"), ("B", "keys")], &mut Vec::new());
-            assert!(shown.is_ok(), "writing to memory does not fail");
-        }
+    use callboard::fuzzing::commands::{
+        AdminRequest, GetState, ListActors, ListReminders, PageProgress, show_actors, show_reminders,
+    };
+
+    let body = Bytes::copy_from_slice(data);
+    if let Ok(page) = ListActors::decode_response(body.clone()) {
+        assert!(show_actors(page.actors, &mut Vec::new()).is_ok(), "writing to memory does not fail");
+    }
+    if let Ok(page) = ListReminders::decode_response(body) {
+        assert!(show_reminders(page, &mut Vec::new()).is_ok(), "writing to memory does not fail");
     }
     let mut passed = PageProgress::default();
     // Lines that are not rows are refused.
     let _ = passed.take(data, &mut Vec::new());
-    let next = passed.next(1, None);
-    let page = CliQuery::default().page("/p", Some(1), next.as_deref());
+    let next = GetState { after: passed.next(1, None), ..GetState::default() };
+    let page = AdminRequest::encode(&next, ()).expect("any cursor can be sent").target;
     assert!(page.parse::<Uri>().is_ok() || page.len() > usize::from(u16::MAX));
 }
 

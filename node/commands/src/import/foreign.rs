@@ -20,6 +20,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
+use callboard_admin::client::AdminClient;
+use callboard_admin::requests::{GetState, GetStatus};
 use callboard_backup::BackupRecord;
 use callboard_base::clock;
 use callboard_cluster::import_mark;
@@ -30,10 +32,9 @@ use dapr_keys::{DaprKeyOptions, DaprKeys};
 use line::ImportLine;
 use redis_scan::RedisSource;
 use ring::digest::{self, SHA256};
-use serde_json::Value;
 use survey::ImportSurvey;
 
-use crate::cluster::with_query;
+use crate::cluster::{ListingTail, state_lines};
 use crate::context::ClientContext;
 use crate::loader::{LoadMode, LoadTotals, RowLoader};
 use crate::local_tokens;
@@ -104,7 +105,7 @@ pub async fn run(
     let (namespace, store) = (args.keys.namespace().to_owned(), args.keys.store().to_owned());
     if !args.dry_run {
         // Reading may take long, so a missing node or token is reported first.
-        context.read::<Value>("/cluster/v1/status").await?;
+        context.ask(GetStatus {}).await?;
     }
     let filters = args.keys.filters();
     let mut input = ImportInput::read(&source, DaprKeys::new(args.keys)?)?;
@@ -127,7 +128,7 @@ pub async fn run(
         writeln!(out, "--again adds what the cluster lacks. --overwrite also replaces what differs.")?;
         return Ok(0);
     }
-    let loader = RowLoader::new(context.endpoint()?, context.token(), mode);
+    let loader = RowLoader::new(context.client()?, mode);
     let totals = input.load(loader).await.context("the import has stopped; run the same command again")?;
     set_mark(context, &namespace, mark).await.context("all rows are imported, but the mark of the import is not")?;
     if matches!(source, ForeignSource::Redis(_)) {
@@ -242,25 +243,23 @@ fn show(progress: &mut ProgressLine, title: &str, done: u64, total: u64) {
 
 async fn is_marked(context: &ClientContext<'_>, namespace: &str, mark: &str) -> anyhow::Result<bool> {
     let whole = import_mark::bucket(namespace).outside(mark);
-    let mut after: Option<String> = None;
+    let client = context.client()?;
+    let mut request = GetState { namespace: Some(namespace.to_owned()), prefix: Some(whole), ..Default::default() };
     loop {
-        let query = [("namespace", Some(namespace)), ("prefix", Some(whole.as_str())), ("after", after.as_deref())];
-        let page = context.send("GET", &with_query("/cluster/v1/state", &query), Bytes::new()).await?;
-        let mut lines = serde_json::Deserializer::from_slice(&page).into_iter::<Value>();
+        let page = state_lines(&client, request.clone()).await?;
         // The key itself is the first of all keys that begin with it.
-        let Some(first) = lines.next().transpose().context("the node's answer cannot be read")? else {
-            return Ok(false);
-        };
-        match first["cursor"].as_str().filter(|next| first["more"] == true && after.as_deref() != Some(*next)) {
-            Some(next) => after = Some(next.to_owned()),
-            None => return Ok(first["key"] == whole.as_str()),
+        let Some(line) = page.lines().next() else { return Ok(false) };
+        let first: ListingTail = serde_json::from_slice(line).context("the node's answer cannot be read")?;
+        if !first.more || first.cursor.is_none() || first.cursor == request.after {
+            return Ok(first.key == request.prefix);
         }
+        request.after = first.cursor;
     }
 }
 
 async fn set_mark(context: &ClientContext<'_>, namespace: &str, key: String) -> anyhow::Result<()> {
     let value = StateValue { value: Bytes::from_static(b"true"), expires_at: None, revision: 0 };
-    let mut loader = RowLoader::new(context.endpoint()?, context.token(), LoadMode::Keep);
+    let mut loader = RowLoader::new(context.client()?, LoadMode::Keep);
     loader.push(BackupRecord::State { actor: import_mark::bucket(namespace).place(), key, value }).await?;
     loader.finish().await.map(drop)
 }

@@ -6,6 +6,10 @@ use anyhow::{Context, anyhow};
 use bytes::Bytes;
 use callboard_actors::protocol::ImportedRows;
 use callboard_actors::protocol::load::{BatchOutcome, LoadedActor, encode_actors};
+use callboard_admin::EncodedRequest;
+use callboard_admin::body::RawJson;
+use callboard_admin::client::AdminClient;
+use callboard_admin::requests::{ImportActor, ImportActors, RaiseRevisions};
 use callboard_base::clock;
 use futures_util::{StreamExt, stream};
 use http::StatusCode;
@@ -13,7 +17,8 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
 use super::totals::LoadTotals;
-use crate::client::{ApiAnswer, ApiConnection, ApiEndpoint, ApiRequest};
+use crate::client::ApiConnection;
+use crate::operator_client::{ClusterApiError, OperatorClient};
 
 /// Requests for single actors at a time.
 const AT_ONCE: usize = 8;
@@ -23,10 +28,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// How long one answer may take. A node gives up before that.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// The cluster API of one node.
+/// The cluster API of one node, over connections that stay open.
 pub struct ImportClient {
-    endpoint: ApiEndpoint,
-    token: Option<String>,
+    node: OperatorClient,
     /// The run of the restore that sends the rows. `None`: an import does.
     pub run: Option<u64>,
     /// At most [`AT_ONCE`].
@@ -34,8 +38,8 @@ pub struct ImportClient {
 }
 
 impl ImportClient {
-    pub fn new(endpoint: ApiEndpoint, token: Option<&str>) -> Self {
-        Self { endpoint, token: token.map(str::to_owned), run: None, idle: Mutex::default() }
+    pub fn new(node: OperatorClient) -> Self {
+        Self { node, run: None, idle: Mutex::default() }
     }
 
     /// Sends all actors in one request, and then each alone that the node has left out. `committed` gets the position
@@ -50,11 +54,8 @@ impl ImportClient {
         if actors.is_empty() {
             return Ok(());
         }
-        let answer =
-            self.ask("POST", &format!("import/batch?{}", self.terms(overwrite)), encode_actors(actors)).await?;
-        // A node of version 0.1 takes no batches.
-        let is_old = answer.status == StatusCode::NOT_FOUND;
-        let mut outcome = if is_old { BatchOutcome::leaving(actors.len()) } else { parsed(answer)? };
+        let request = ImportActors { overwrite, run: self.run };
+        let mut outcome: BatchOutcome = parsed(self.send(request, encode_actors(actors)).await)?;
         totals.of_actors += outcome.of_actors;
         totals.of_stores += outcome.of_stores;
         outcome.left.sort_unstable();
@@ -72,40 +73,36 @@ impl ImportClient {
 
     /// Makes all later ETags and tokens higher than those of a source whose highest known revision is `known`.
     pub async fn raise_revisions(&self, known: u64) -> anyhow::Result<()> {
-        let answer = self.ask("PUT", "import/floor", known.to_string().into()).await?;
-        answer.ok().map(drop).context("raise the revisions")
+        self.send(RaiseRevisions {}, known).await.context("raise the revisions")
     }
 
     async fn load_one(&self, one: &LoadedActor, overwrite: bool) -> anyhow::Result<ImportedRows> {
-        parsed(self.ask("POST", &format!("import?{}", self.terms(overwrite)), one.encode()).await?)
+        parsed(self.send(ImportActor { overwrite, run: self.run }, one.encode()).await)
     }
+}
 
-    fn terms(&self, overwrite: bool) -> String {
-        let run = self.run.map(|run| format!("&run={run}")).unwrap_or_default();
-        format!("overwrite={overwrite}{run}")
-    }
+impl AdminClient for ImportClient {
+    type Error = ClusterApiError;
 
-    /// Sends a request to `path` below `/cluster/v1/`, and repeats it while it may succeed in a moment.
-    pub async fn ask(&self, method: &str, path: &str, body: Bytes) -> anyhow::Result<ApiAnswer> {
+    /// Repeats the request while it may succeed in a moment.
+    async fn exchange(&self, request: EncodedRequest) -> Result<http::Response<Bytes>, ClusterApiError> {
         let give_up = clock::monotonic().saturating_add(RETRY_TIMEOUT);
-        let path = format!("/cluster/v1/{path}");
-        let request = ApiRequest { method: method.to_owned(), body, ..ApiRequest::get(path) };
-        let request = request.token(self.token.as_deref());
+        let request = self.node.authorized(request);
         loop {
             let idle = self.idle.lock().pop();
             let mut connection = match idle {
                 Some(open) => open,
-                None => self.endpoint.connect().await?,
+                None => self.node.endpoint.connect().await.map_err(ClusterApiError::Unanswered)?,
             };
             let answer = tokio::time::timeout(ANSWER_TIMEOUT, connection.ask(request.clone())).await;
-            let answer = answer.unwrap_or_else(|_| Err(anyhow!("{} does not answer", self.endpoint.url())));
+            let answer = answer.unwrap_or_else(|_| Err(anyhow!("{} does not answer", self.node.endpoint.url())));
             // An error may succeed, too: the node may have closed an idle connection.
             let is_final = answer.as_ref().is_ok_and(|answer| !may_succeed_later(answer.status));
             if is_final {
                 self.idle.lock().push(connection);
             }
             if is_final || clock::monotonic() >= give_up {
-                return answer;
+                return answer.map(Into::into).map_err(ClusterApiError::Unanswered);
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }
@@ -113,8 +110,8 @@ impl ImportClient {
 }
 
 /// The JSON of a successful answer.
-pub fn parsed<T: DeserializeOwned>(answer: ApiAnswer) -> anyhow::Result<T> {
-    serde_json::from_slice(&answer.ok()?).context("the node's answer is not understood")
+pub fn parsed<T: DeserializeOwned>(answer: Result<RawJson, ClusterApiError>) -> anyhow::Result<T> {
+    answer?.parse().context("the node's answer is not understood")
 }
 
 /// Whether the same request may succeed in a moment.

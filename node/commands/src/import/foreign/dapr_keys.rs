@@ -23,7 +23,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use callboard_backup::BackupRecord;
 use callboard_engine::parse::names;
-use callboard_engine::placement::bucket::{self, OAUTH_STORE, StateBucket};
+use callboard_engine::placement::bucket::{self, StateBucket};
 use callboard_machine::limits::MAX_TYPES;
 use callboard_machine::partition::{ActorOp, StateValue, check_actor, check_op};
 use callboard_types::{ActorKey, Timestamp};
@@ -328,10 +328,6 @@ fn checked(mut record: BackupRecord, now: Timestamp) -> ImportRow {
     let (actor, op) = match &mut record {
         BackupRecord::State { value, .. } if value.expires_at.is_some_and(|end| end <= now) => {
             return Err(SkippedRow::Needless("values that have expired"));
-        }
-        // Exports of earlier versions do not say that a value is hidden.
-        BackupRecord::State { actor, value, .. } if *actor.actor_type == *OAUTH_STORE && value.value == "null" => {
-            return Err(SkippedRow::Needless(HIDDEN));
         }
         BackupRecord::State { actor, key, value } => {
             (actor.clone(), ActorOp::Upsert { key: key.clone(), value: value.value.clone(), expires_at: None })

@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use callboard_engine::placement::bucket::StateBucket;
 use callboard_types::{FailurePolicy, Timestamp};
 use prost::encoding::encode_varint;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::dapr_keys::{ActorKeyPart, ImportRow, SkippedRow};
 use super::line::DaprRow;

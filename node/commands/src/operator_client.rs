@@ -1,0 +1,106 @@
+//! The transport of the cluster API for commands, and the ways in which a request can fail.
+
+use bytes::Bytes;
+use callboard_admin::body::InvalidBody;
+use callboard_admin::client::{AdminCallError, AdminClient, AdminRefusal};
+use callboard_admin::{EncodedRequest, UnwritableRequest};
+use http::StatusCode;
+
+use crate::client::{ApiAnswer, ApiEndpoint, ApiRequest};
+use crate::table::printable;
+
+/// The cluster API of one node. Each request has a connection of its own.
+#[derive(Clone)]
+pub struct OperatorClient {
+    pub endpoint: ApiEndpoint,
+    token: Option<String>,
+}
+
+impl OperatorClient {
+    pub fn new(endpoint: ApiEndpoint, token: Option<&str>) -> Self {
+        Self { endpoint, token: token.map(str::to_owned) }
+    }
+
+    /// Adds the operator's credentials.
+    pub fn authorized(&self, request: EncodedRequest) -> ApiRequest {
+        let EncodedRequest { method, target, content_type, body } = request;
+        let headers = Vec::from_iter(content_type.map(|kind| ("content-type".to_owned(), kind.to_owned())));
+        ApiRequest { method: method.to_string(), path: target, headers, body }.token(self.token.as_deref())
+    }
+}
+
+impl AdminClient for OperatorClient {
+    type Error = ClusterApiError;
+
+    async fn exchange(&self, request: EncodedRequest) -> Result<http::Response<Bytes>, ClusterApiError> {
+        self.endpoint.ask(self.authorized(request)).await.map(Into::into).map_err(ClusterApiError::Unanswered)
+    }
+}
+
+impl From<ApiAnswer> for http::Response<Bytes> {
+    fn from(answer: ApiAnswer) -> Self {
+        let mut response = Self::new(answer.body);
+        *response.status_mut() = answer.status;
+        response
+    }
+}
+
+/// Why a request has no result. The texts are for the user.
+#[derive(Debug, thiserror::Error)]
+pub enum ClusterApiError {
+    #[error(transparent)]
+    Unwritable(UnwritableRequest),
+    /// No node was found or reached, or its answer broke off.
+    #[error(transparent)]
+    Unanswered(anyhow::Error),
+    #[error("{}", refusal_text(.0))]
+    Refused(AdminRefusal),
+    #[error("the node's answer cannot be read")]
+    Unreadable(#[source] InvalidBody),
+}
+
+impl ClusterApiError {
+    /// Whether the node has refused the request with this status.
+    pub fn has_status(&self, status: StatusCode) -> bool {
+        matches!(self, Self::Refused(refusal) if refusal.status == status)
+    }
+}
+
+impl From<AdminCallError> for ClusterApiError {
+    fn from(error: AdminCallError) -> Self {
+        match error {
+            AdminCallError::Unwritable(error) => Self::Unwritable(error),
+            AdminCallError::Refused(refusal) => Self::Refused(refusal),
+            AdminCallError::Unreadable(error) => Self::Unreadable(error),
+        }
+    }
+}
+
+/// The refusal without control characters, and with a hint if the token is missing or wrong.
+pub fn refusal_text(refusal: &AdminRefusal) -> String {
+    let hint = match refusal.status {
+        StatusCode::UNAUTHORIZED => {
+            " (set CALLBOARD_OPERATOR_TOKEN to what `callboard token --operator` prints at a storage node)"
+        }
+        _ => "",
+    };
+    printable(&refusal.to_string()) + hint
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_of_the_api_is_shown_as_text() {
+        let text = |status, body: &str| ClusterApiError::Refused(AdminRefusal::of(status, body.as_bytes())).to_string();
+        for (body, reason) in [
+            (r#"{"errorCode":"ERR_X","message":"no\u001bsuch reminder"}"#, "no such reminder (ERR_X)"),
+            ("[1]", "[1]"),
+            ("plain\n", "plain"),
+        ] {
+            assert_eq!(text(StatusCode::NOT_FOUND, body), format!("the node answered 404 Not Found: {reason}"));
+        }
+        assert!(text(StatusCode::UNAUTHORIZED, "no token").contains("set CALLBOARD_OPERATOR_TOKEN"));
+    }
+}
