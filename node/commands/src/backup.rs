@@ -78,6 +78,8 @@ async fn clients(context: &ClientContext<'_>) -> anyhow::Result<Vec<OperatorClie
     let others = running.iter().filter(|node| status.name.as_ref() == Some(&node.cluster));
     let others =
         others.filter_map(|node| ApiEndpoint::parse(&node.http_address).ok()).filter(|other| *other != first.endpoint);
+    // A backup that begins over TLS never goes on in clear text.
+    let others = others.filter(|other| other.is_tls == first.endpoint.is_tls);
     // Several clusters may have one name, so each node must tell the id.
     let confirmed = others.take(SPARE_NODES).map(async |other: ApiEndpoint| {
         let other = OperatorClient::new(other, context.token());

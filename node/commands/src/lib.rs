@@ -36,6 +36,7 @@ mod services;
 mod settings;
 mod table;
 pub mod terminal;
+mod tls;
 mod token;
 mod top;
 mod topics;
