@@ -1,4 +1,4 @@
-//! A small HTTP client for the command line: one connection per command, without TLS.
+//! A small HTTP client for the command line.
 
 use std::time::Duration;
 
@@ -33,6 +33,10 @@ pub struct ApiEndpoint {
 
 impl ApiEndpoint {
     /// Takes `https://host:port`, `http://host:port`, `host:port`, a bare port, or `unix:/path`.
+    ///
+    /// # Errors
+    ///
+    /// The text has none of these forms.
     pub fn parse(text: &str) -> anyhow::Result<Self> {
         let Some(rest) = text.strip_prefix("https://") else {
             return Ok(Self { authority: api_authority(text)?, is_tls: false });
@@ -51,6 +55,10 @@ impl ApiEndpoint {
     }
 
     /// Opens a connection for several requests, one after the other.
+    ///
+    /// # Errors
+    ///
+    /// The node cannot be reached, TLS fails, or `CALLBOARD_CA_FILE` forbids clear text to it.
     pub async fn connect(&self) -> anyhow::Result<ApiConnection> {
         if let Some(path) = self.authority.strip_prefix(UNIX_SOCKET).filter(|_| !self.is_tls) {
             let stream = self.reach(UnixStream::connect(path)).await?;
@@ -112,7 +120,7 @@ impl ApiConnection {
             builder = builder.header(name, value);
         }
         let request = builder.body(Full::new(request.body)).context("not a valid HTTP request")?;
-        let closed = || format!("http://{} closed the connection", self.authority);
+        let closed = || format!("{} closed the connection", self.authority);
         self.sender.send_request(request).await.with_context(closed)
     }
 
