@@ -1,8 +1,8 @@
-//! A small HTTP client for the command line: one connection per command, without TLS.
+//! A small HTTP client for the command line.
 
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
@@ -19,7 +19,7 @@ use crate::tls;
 
 /// Longest time to open a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Most bytes of an answer that is read whole. Larger answers are streamed.
+/// Most bytes of an answer.
 const MAX_ANSWER: usize = 256 << 20;
 
 /// The address of a node's HTTP API.
@@ -33,6 +33,10 @@ pub struct ApiEndpoint {
 
 impl ApiEndpoint {
     /// Takes `https://host:port`, `http://host:port`, `host:port`, a bare port, or `unix:/path`.
+    ///
+    /// # Errors
+    ///
+    /// The text has none of these forms.
     pub fn parse(text: &str) -> anyhow::Result<Self> {
         let Some(rest) = text.strip_prefix("https://") else {
             return Ok(Self { authority: api_authority(text)?, is_tls: false });
@@ -51,6 +55,10 @@ impl ApiEndpoint {
     }
 
     /// Opens a connection for several requests, one after the other.
+    ///
+    /// # Errors
+    ///
+    /// The node cannot be reached, TLS fails, or `CALLBOARD_CA_FILE` forbids clear text to it.
     pub async fn connect(&self) -> anyhow::Result<ApiConnection> {
         if let Some(path) = self.authority.strip_prefix(UNIX_SOCKET).filter(|_| !self.is_tls) {
             let stream = self.reach(UnixStream::connect(path)).await?;
@@ -71,14 +79,11 @@ impl ApiEndpoint {
         connected.with_context(|| format!("cannot reach {}; does a node run there?", self.url()))
     }
 
-    /// Sends one request; the answer's body is not read yet.
-    pub async fn send(&self, request: ApiRequest) -> anyhow::Result<ApiResponse> {
-        let mut connection = self.connect().await?;
-        let response = connection.send(request).await?;
-        Ok(ApiResponse { _driver: connection.driver, response })
-    }
-
     /// Sends one request and reads the answer.
+    ///
+    /// # Errors
+    ///
+    /// The request is not valid HTTP, the connection fails, or the answer has over 256 MiB.
     pub async fn ask(&self, request: ApiRequest) -> anyhow::Result<ApiAnswer> {
         self.connect().await?.ask(request).await
     }
@@ -89,6 +94,7 @@ impl ApiEndpoint {
 pub struct ApiConnection {
     authority: String,
     sender: SendRequest<Full<Bytes>>,
+    #[expect(dead_code, reason = "it ends the connection when it is dropped")]
     driver: JoinSet<()>,
 }
 
@@ -114,11 +120,15 @@ impl ApiConnection {
             builder = builder.header(name, value);
         }
         let request = builder.body(Full::new(request.body)).context("not a valid HTTP request")?;
-        let closed = || format!("http://{} closed the connection", self.authority);
+        let closed = || format!("{} closed the connection", self.authority);
         self.sender.send_request(request).await.with_context(closed)
     }
 
     /// Sends one request and reads the answer.
+    ///
+    /// # Errors
+    ///
+    /// The request is not valid HTTP, the connection fails, or the answer has over 256 MiB.
     pub async fn ask(&mut self, request: ApiRequest) -> anyhow::Result<ApiAnswer> {
         let mut response = self.send(request).await?;
         let status = response.status();
@@ -128,24 +138,21 @@ impl ApiConnection {
     }
 }
 
-/// An answer whose body is still to be read, and the connection it comes over.
-#[derive(Debug)]
-pub struct ApiResponse {
-    pub response: http::Response<Incoming>,
-    /// Ends the connection when dropped.
-    _driver: JoinSet<()>,
-}
-
+/// An HTTP request with its whole body.
 #[derive(Debug, Clone, Default)]
 pub struct ApiRequest {
+    /// Such as `GET`.
     pub method: String,
     /// Path and query.
     pub path: String,
+    /// Names and values. `host` and `user-agent` are added.
     pub headers: Vec<(String, String)>,
+    /// Empty if there is none.
     pub body: Bytes,
 }
 
 impl ApiRequest {
+    /// A `GET` of this path and query.
     pub fn get(path: impl Into<String>) -> Self {
         Self { method: "GET".into(), path: path.into(), ..Self::default() }
     }
@@ -167,49 +174,18 @@ impl ApiRequest {
     }
 }
 
+/// An HTTP response with its whole body.
 #[derive(Debug, Clone)]
 pub struct ApiAnswer {
+    /// It may be that of an error.
     pub status: http::StatusCode,
+    /// Empty if there is none.
     pub body: Bytes,
 }
 
 impl ApiAnswer {
+    /// The body as text. Bytes that are not UTF-8 are replaced.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()
-    }
-
-    /// The body of a 2xx answer.
-    pub fn ok(self) -> anyhow::Result<Bytes> {
-        if self.status.is_success() {
-            return Ok(self.body);
-        }
-        let hint = match self.status {
-            http::StatusCode::UNAUTHORIZED => {
-                " (set CALLBOARD_OPERATOR_TOKEN to what `callboard token --operator` prints at a storage node)"
-            }
-            _ => "",
-        };
-        bail!("the node answered {}: {}{hint}", self.status, self.reason());
-    }
-
-    /// The message of an error of the API. Any other body is given as it is.
-    fn reason(&self) -> String {
-        let error: serde_json::Value = serde_json::from_slice(&self.body).unwrap_or_default();
-        match (error["errorCode"].as_str(), error["message"].as_str()) {
-            (Some(code), Some(message)) => crate::table::printable(&format!("{message} ({code})")),
-            _ => self.text().trim().to_owned(),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_error_of_the_api_is_shown_as_text() {
-        let reason = |body: &'static str| ApiAnswer { status: http::StatusCode::NOT_FOUND, body: body.into() }.reason();
-        assert_eq!(reason(r#"{"errorCode":"ERR_X","message":"no\u001bsuch reminder"}"#), "no such reminder (ERR_X)");
-        assert_eq!([reason("[1]"), reason("plain\n")], ["[1]", "plain"]);
     }
 }

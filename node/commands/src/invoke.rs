@@ -7,8 +7,8 @@ use callboard_os::program_name::ProgramName;
 use clap::Args;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
-use super::{ClientContext, NodeSelector};
 use crate::client::ApiRequest;
+use crate::context::{ClientContext, NodeSelector};
 
 /// Characters that must be escaped in a request line. All others are sent as given.
 const PATH: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`').add(b'{').add(b'}').add(b'#');
@@ -33,7 +33,8 @@ pub struct InvokeArgs {
     /// A header of the request; repeatable [default: content-type: application/json]
     #[arg(long = "header", value_name = "NAME: VALUE")]
     headers: Vec<String>,
-    /// HTTP API of the node to ask
+    /// HTTP API of the node to ask; also `https://host:port`, with the certificate authority in the file
+    /// that CALLBOARD_CA_FILE names
     #[arg(long, value_name = "HOST:PORT")]
     address: Option<String>,
 }
