@@ -19,7 +19,7 @@ use clap_complete::Shell;
 use super::flags::{self, GivenFlags};
 use super::kubernetes::injector::InjectorArgs;
 use super::usage_errors::UsageErrors;
-use super::{help, run_file};
+use super::{command_groups, help, run_file};
 
 /// Most unknown flags that are reported.
 const MAX_UNKNOWN: usize = 32;
@@ -315,24 +315,32 @@ pub fn grammar(program: ProgramName) -> Command {
                 .args_override_self(true)
                 .max_term_width(MAX_WIDTH),
         ),
-        ProgramName::Dapr => with_subcommands("dapr", dapr_run())
-            .version(DAPR_VERSION)
-            .about("Callboard as a drop-in for Dapr's launcher")
-            .disable_version_flag(true)
-            .arg(Arg::new("version").short('v').long("version").action(ArgAction::Version).help("Print the version"))
-            .subcommand(Command::new("init").hide(true).arg(anything()))
-            .subcommand(Command::new("uninstall").hide(true).arg(anything())),
-        ProgramName::Callboard => with_subcommands("callboard", callboard_run())
-            .version(env!("CARGO_PKG_VERSION"))
-            .about(ABOUT)
-            .after_help(help::list() + EXAMPLES)
-            .subcommand(
-                Command::new("bench")
-                    .about("Measure a node, or any other Dapr endpoint")
-                    .disable_help_flag(true)
-                    .arg(anything().id("words").value_parser(clap::value_parser!(OsString))),
-            ),
+        ProgramName::Dapr => command_groups::grouped(dapr_commands()),
+        ProgramName::Callboard => command_groups::grouped(callboard_commands()),
     }
+}
+
+fn dapr_commands() -> Command {
+    with_subcommands("dapr", dapr_run())
+        .version(DAPR_VERSION)
+        .about("Callboard as a drop-in for Dapr's launcher")
+        .disable_version_flag(true)
+        .arg(Arg::new("version").short('v').long("version").action(ArgAction::Version).help("Print the version"))
+        .subcommand(Command::new("init").hide(true).arg(anything()))
+        .subcommand(Command::new("uninstall").hide(true).arg(anything()))
+}
+
+fn callboard_commands() -> Command {
+    with_subcommands("callboard", callboard_run())
+        .version(env!("CARGO_PKG_VERSION"))
+        .about(ABOUT)
+        .after_help(help::list() + EXAMPLES)
+        .subcommand(
+            Command::new("bench")
+                .about("Measure a node, or any other Dapr endpoint")
+                .disable_help_flag(true)
+                .arg(anything().id("words").value_parser(clap::value_parser!(OsString))),
+        )
 }
 
 /// Columns of the help text on a wide terminal.
@@ -363,7 +371,7 @@ fn with_subcommands(name: &'static str, run: Command) -> Command {
 fn callboard_run() -> Command {
     let app = Arg::new("command")
         .value_name("COMMAND")
-        .help("The app to start, with its arguments; the node ends when the app does")
+        .help("The app and its arguments; the node ends when the app does")
         .num_args(1..)
         .last(true)
         .value_parser(clap::value_parser!(OsString));

@@ -1,5 +1,7 @@
 //! Command lines under each of the three names of the program.
 
+use callboard_os::env::ProcessEnv;
+
 use super::*;
 
 fn argv(line: &str) -> Vec<OsString> {
@@ -256,6 +258,74 @@ fn the_help_of_run_shows_all_flags_except_hidden_and_ignored_ones() {
         let shown = help.contains(&format!("--{} ", flag.name)) || help.contains(&format!("--{}[", flag.name));
         let visible = !matches!(flag.group, flags::FlagGroup::Hidden | flags::FlagGroup::Ignored);
         assert_eq!(shown, visible, "--{} in\n{help}", flag.name);
+    }
+}
+
+fn help_of(line: &str, program: ProgramName) -> String {
+    match parse(&argv(line), program) {
+        Err(ParseStop::Clap(help)) if help.kind() == ErrorKind::DisplayHelp => help.to_string(),
+        other => panic!("{line}: no help: {other:?}"),
+    }
+}
+
+/// Sorted, and with `help`.
+fn visible_commands(program: ProgramName) -> Vec<String> {
+    let mut grammar = grammar(program);
+    grammar.build();
+    let visible = grammar.get_subcommands().filter(|command| !command.is_hide_set());
+    let mut names: Vec<_> = visible.map(|command| command.get_name().to_owned()).collect();
+    names.sort_unstable();
+    names
+}
+
+#[test]
+fn every_command_is_in_exactly_one_group() {
+    let mut grouped: Vec<&str> = command_groups::GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
+    grouped.sort_unstable();
+    assert_eq!(grouped, visible_commands(ProgramName::Callboard));
+}
+
+#[test]
+fn the_help_lists_each_command_once_under_a_heading() {
+    for (line, program) in [("callboard --help", ProgramName::Callboard), ("dapr -h", ProgramName::Dapr)] {
+        let help = help_of(line, program);
+        let (commands, options) = help.split_once("\nOptions:\n").expect("the options follow the commands");
+        let mut listed: Vec<_> = commands.lines().filter_map(|row| row.strip_prefix("  ")?.split(' ').next()).collect();
+        listed.sort_unstable();
+        assert_eq!(listed, visible_commands(program), "{help}");
+        assert!(commands.contains("\n\nChange the cluster:\n  drain "), "{help}");
+        assert!(commands.contains("[alias: dashboard]") && options.contains("--version"), "{help}");
+    }
+}
+
+const NODE_COMMANDS: [(&str, ProgramName); 3] =
+    [("callboard run", ProgramName::Callboard), ("dapr run", ProgramName::Dapr), ("daprd", ProgramName::Daprd)];
+
+#[test]
+fn the_short_help_of_a_node_fits_one_screen_and_points_to_the_long_one() {
+    for (command, program) in NODE_COMMANDS {
+        let help = help_of(&format!("{command} -h"), program);
+        // The prompt takes the last of 24 lines.
+        assert!(help.lines().count() < 24, "{help}");
+        assert!(help.lines().all(|line| line.chars().count() <= 80), "{help}");
+        assert!(help.contains("-a, --app-id <ID>") && help.contains("--help lists all flags"), "{help}");
+    }
+}
+
+#[test]
+fn the_long_help_of_a_node_names_each_variable_at_the_flag_that_it_sets() {
+    for (command, program) in NODE_COMMANDS {
+        let help = help_of(&format!("{command} --help"), program);
+        let mut named = 0;
+        for entry in help.split("\n\n").filter(|entry| entry.ends_with(']')) {
+            let Some((_, variable)) = entry.trim_end_matches(']').split_once("[env: ") else { continue };
+            let flag = entry.split([' ', '[']).find_map(|word| word.strip_prefix("--")).expect("a flag");
+            let mut given = GivenFlags::default();
+            given.or_env(&ProcessEnv::from([(variable, "a value")]));
+            assert_eq!(given.text(flag), Some("a value"), "{entry}");
+            named += 1;
+        }
+        assert_eq!(named, flags::FLAGS.iter().filter(|flag| flag.env.is_some()).count(), "{help}");
     }
 }
 

@@ -9,6 +9,7 @@ mod table;
 
 use std::collections::BTreeMap;
 
+use clap::builder::Styles;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 pub use table::FLAGS;
 
@@ -107,7 +108,12 @@ impl FlagSpec {
     }
 
     fn arg(&'static self) -> Arg {
-        let mut arg = Arg::new(self.name).long(self.name).help(self.help);
+        // Not `Arg::env`: clap would read the variable itself, and print its value, which may be a secret.
+        let help = match self.env {
+            Some(variable) => format!("{} [env: {variable}]", self.help),
+            None => self.help.to_owned(),
+        };
+        let mut arg = Arg::new(self.name).long(self.name).help(help).hide_short_help(true);
         for alias in self.aliases {
             arg = arg.alias(*alias);
         }
@@ -185,9 +191,48 @@ impl GivenFlags {
     }
 }
 
-/// Adds the flags of a node to a command.
+/// The flags that `-h` shows, each with a text that is short enough for 80 columns.
+const COMMON_FLAGS: &[(&str, &str)] = &[
+    ("app-id", "Name under which others invoke the app"),
+    ("app-port", "Port the app listens on"),
+    ("app-protocol", "http, https, h2c, grpc or grpcs"),
+    ("dapr-http-port", "Port of the HTTP API"),
+    ("resources-path", "Folder with YAML resources"),
+    ("join", "Nodes of the cluster on other machines"),
+    ("data-dir", "Where this node alone keeps its data"),
+    ("ephemeral", "Keep no data after the node ends"),
+    ("check", "Look for mistakes, and start nothing"),
+];
+
+/// The end of `--help`.
+const VARIABLES: &str = "\
+A flag wins over its variable. A flag without [env: ...] has none. A node also reads:
+  DAPR_API_TOKEN        The token that callers of the Dapr APIs must send
+  APP_API_TOKEN         The token that the node sends to the app
+  NAMESPACE             The namespace of the app
+  DAPR_HOST_IP          The default of --advertise
+  CALLBOARD_BACKUP_KEY  The key of backups, if no file is given
+  CALLBOARD_LOG         What is logged, for example info,callboard_raft=debug";
+
+/// Adds the flags of a node to a command. `-h` shows the common ones on one screen, and `--help` shows all.
 pub fn augment(command: Command) -> Command {
-    FLAGS.iter().fold(command, |command, flag| command.arg(flag.arg()))
+    let summary = summary(command.get_styles());
+    command.args(FLAGS.iter().map(FlagSpec::arg)).after_help(summary).after_long_help(VARIABLES)
+}
+
+/// The end of `-h`. Clap would print each flag under the heading of its group, and that needs more than one screen.
+fn summary(styles: &Styles) -> String {
+    let header = styles.get_header();
+    let literal = styles.get_literal();
+    let mut text = format!("{header}Common flags:{header:#}\n");
+    for (name, about) in COMMON_FLAGS {
+        let flag = FLAGS.iter().find(|flag| flag.name == *name).expect("a common flag is in the table");
+        let short = flag.short.map(|short| format!("-{short},")).unwrap_or_default();
+        let long =
+            if flag.kind == FlagKind::Switch { format!("--{name}") } else { format!("--{name} <{}>", flag.value) };
+        text += &format!("  {literal}{short:<3} {long:<23}{literal:#}  {about}\n");
+    }
+    text + "\n--help lists all flags, with their defaults and environment variables."
 }
 
 /// Reads the values of the flags that [`augment`] has added.

@@ -30,6 +30,7 @@ mod backup_flags;
 mod check;
 mod cluster_flags;
 mod command;
+mod command_groups;
 mod dapr_lines;
 mod flag_reader;
 mod flags;
@@ -366,7 +367,7 @@ fn bench(words: &[OsString]) -> anyhow::Error {
         Err(error) => return error.into(),
     };
     let error = std::process::Command::new(&program).args(words).exec();
-    let makers = "the packages have it, and `make build` makes it";
+    let makers = "the packages have it, and `make install` installs it";
     anyhow::Error::new(error).context(format!("the benchmark is a separate program ({makers}): {}", program.display()))
 }
 

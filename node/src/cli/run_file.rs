@@ -107,7 +107,7 @@ fn is_harmless(flag: &FlagSpec) -> bool {
 /// Adds `--run-file` to `run`.
 pub fn augment(command: Command) -> Command {
     let file = Arg::new("run-file").long("run-file").short('f').value_name("FILE");
-    command.arg(file.help("Start every app of this multi-app run file (dapr.yaml) instead"))
+    command.arg(file.help("Start every app of this run file (dapr.yaml) instead"))
 }
 
 impl RunFileArgs {

@@ -119,8 +119,10 @@ fn links_lead_to_files_and_headings_that_exist() {
 
 /// The help of every command, one after the other.
 fn help_of_all() -> String {
-    let commands = listed(&printed(&["help"]), "Commands:");
-    let mut help: String = commands.iter().map(|command| printed(&["help", command])).collect();
+    let overview = printed(&["help"]);
+    let groups = overview.lines().take_while(|line| *line != "Options:").filter(|line| line.ends_with(':'));
+    let commands = groups.flat_map(|heading| listed(&overview, heading));
+    let mut help: String = commands.map(|command| printed(&["help", &command])).collect();
     for command in ["state", "config", "reminders", "jobs", "topics"] {
         for below in listed(&printed(&["help", command]), "Commands:").iter().filter(|below| *below != "help") {
             help.push_str(&printed(&["help", command, below]));
