@@ -33,11 +33,12 @@ tools:
 binaries: tools ## the one build that demo, test and sdk share, in the target folder's debug/
 	@$(PROGRESS) cargo build --locked --workspace --bins
 
-install: tools ## the optimised binary, into cargo's bin folder
-	@echo "compiling the optimised binary: about 20 minutes on two cores"
-	@$(PROGRESS) cargo install --locked --force --path node
+BIN := $(or $(CARGO_INSTALL_ROOT),$(CARGO_HOME),$(HOME)/.cargo)/bin
+install: build ## the optimised binary and its benchmark, into cargo's bin folder
+	@install -v -D -t "$(BIN)" $(RELEASE) $(RELEASE)-bench
 
 build: tools ## the optimised binary and its benchmark, in the target folder's release/
+	@echo "compiling the optimised binary: the first time, about 20 minutes on two cores"
 	@$(PROGRESS) cargo build --locked --release -p callboard -p callboard-bench
 	@echo "built: $(RELEASE)"
 
@@ -78,8 +79,9 @@ sdk-all: conversations ## every actor host with every client, plain HTTP among t
 
 pictures: PAIRS := console::
 pictures: export CALLBOARD_PICTURES := $(CARGO_TARGET_DIR)/pictures
-pictures: conversations ## a picture of each page of the console, in the target folder's pictures/; replaces that of the README
-	@cp $(CALLBOARD_PICTURES)/readme.png deploy/docs/console.png
+pictures: conversations build ## a picture of each page of the console, in the target folder's pictures/; replaces that of the README
+	@modules=$$(.ci/sdk | sed -n 's/^CALLBOARD_SDK_PLAYWRIGHT=//p'); \
+		NODE_PATH=$$modules node tests/sdk/console/readme.js $(RELEASE) deploy/docs/console.png
 
 KUBERNETES := kubernetes-server=1.34.3 kubernetes-client=1.34.3 kubernetes-helm=4.2.0 etcd=3.4.16
 sdk-all: export CALLBOARD_INCREMENTS := 10000

@@ -5,6 +5,7 @@
 const http = require("node:http");
 const { text } = require("node:stream/consumers");
 const { setTimeout: busy } = require("node:timers/promises");
+const { exchange } = require("./exchange");
 
 // The two transfers of a deadlock wait for each other here, so both have their turns before they call.
 let meet = null;
@@ -66,13 +67,9 @@ class Turn {
     this.headers = { "dapr-api-token": process.env.DAPR_API_TOKEN, ...(traceparent && { traceparent }) };
   }
 
-  async send(method, path, body, signal) {
+  send(method, path, body, signal) {
     const url = `http://127.0.0.1:${process.env.DAPR_HTTP_PORT}/v1.0/${path}`;
-    const headers = { ...this.headers, "content-type": "application/json" };
-    const answer = await fetch(url, { method, headers, body: JSON.stringify(body), signal });
-    const content = await answer.text();
-    if (!answer.ok) throw new Error(`${path} has failed`);
-    return content ? JSON.parse(content) : undefined;
+    return exchange(method, url, { body, headers: this.headers, signal });
   }
 
   call = (type, id, method, body, signal) => this.send("POST", `actors/${type}/${id}/method/${method}`, body, signal);

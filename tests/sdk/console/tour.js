@@ -253,11 +253,6 @@ async function seesTheLoad() {
   await follow("nav a", "Overview", "overview");
   await sees("#verdict", "All is well: 3 nodes are up, and 1 may fail.");
   await picture("overview", "dark", "narrow");
-  // The picture of the README ends below the map.
-  const map = await find("#map").boundingBox();
-  await page.setViewportSize({ ...WIDE, height: Math.floor(map.y + map.height) + 15 });
-  await shoot("readme", false);
-  await page.setViewportSize(WIDE);
 }
 
 async function seesADeadlock() {
