@@ -12,11 +12,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use callboard_engine::policy::registry_quotas::RegistryQuotas;
 use callboard_http::server::tls::ServerCertificate;
 use callboard_machine::meta::ClusterSecret;
 use callboard_network::mtls::files::CertificateFiles;
 use callboard_telemetry::metrics::spec::MetricsSpec;
+use callboard_types::RegistryQuotas;
 use ipnet::IpNet;
 
 /// All settings of a node.

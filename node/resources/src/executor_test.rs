@@ -1,6 +1,5 @@
 //! Calls under resiliency policies, with a paused clock.
 
-use callboard_engine::policy::resiliency::spec::ResiliencyResource;
 use serde_json::json;
 
 use super::*;
@@ -52,11 +51,9 @@ fn executors(target: serde_json::Value) -> PolicyExecutors {
         },
         "targets": {"apps": {"shop": target}}
     });
-    PolicyExecutors::new(ResiliencyPolicies::of([&ResiliencyResource::read(
-        "r",
-        serde_json::from_value(spec).unwrap(),
-    )
-    .unwrap()]))
+    PolicyExecutors::new(ResiliencyPolicies::of([
+        &crate::resiliency::read("r", serde_json::from_value(spec).unwrap()).unwrap()
+    ]))
 }
 
 #[tokio::test(start_paused = true)]

@@ -9,6 +9,7 @@
 //!   binding          cron, HTTP, SMTP and files
 //!   encryption       encryption of state values
 //!   pubsub           names for the built-in broker, and Subscriptions
+//!   resiliency       Resiliency: timeouts, retries and circuit breakers
 //!   secrets          local secret stores
 //!   configuration    features, access control, the parts of the API
 //!   telemetry_parts  logs, traces and metrics
@@ -46,6 +47,7 @@ mod files;
 pub mod middleware;
 mod misspelling;
 mod pubsub;
+pub mod resiliency;
 mod resources;
 mod secrets;
 mod startup_config;

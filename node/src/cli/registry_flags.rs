@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use callboard_config::{AccountsConfig, NodeRole, PortChoice, RegistryConfig, RegistryScope};
-use callboard_engine::policy::registry_quotas::RegistryQuotas;
 use callboard_http::server::tls::ServerCertificate;
 use callboard_registry_core::accounts::ROOT;
 use callboard_registry_core::accounts::password::check_new;
 use callboard_registry_core::v4::validate;
+use callboard_types::RegistryQuotas;
 
 use super::flag_reader::FlagReader;
 

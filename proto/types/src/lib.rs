@@ -9,6 +9,7 @@ mod error;
 mod idempotency;
 mod ids;
 mod policy;
+mod registry_quotas;
 mod time;
 mod topic;
 
@@ -17,6 +18,7 @@ pub use error::ErrorClass;
 pub use idempotency::{is_of_actor_keys, keys_place, target_namespace};
 pub use ids::{ActorKey, ClusterId, GroupId, NodeId, PartitionId, ReplicaId};
 pub use policy::FailurePolicy;
+pub use registry_quotas::RegistryQuotas;
 pub use time::Timestamp;
 pub use topic::{
     SHARDS_NAMESPACE, ShardKey, TopicKey, covers, is_of_topics, marked_namespace, marks_place, shard_number,

@@ -5,8 +5,6 @@ use callboard_engine::parse::duration::{SignedNanos, format_go, parse_go, parse_
 use callboard_engine::parse::json::{JsonFields, compact};
 use callboard_engine::parse::names::{self, NameKind};
 use callboard_engine::parse::quantity;
-use callboard_engine::policy::resiliency::breaker::BreakerCounts;
-use callboard_engine::policy::resiliency::trip::TripCondition;
 use callboard_engine::reminder::schedule::Schedule;
 use callboard_engine::reminder::timer::{TimerRequest, TimerTable};
 use callboard_engine::reminder::{ReminderRequest, ReminderView, callback_body};
@@ -106,20 +104,6 @@ pub fn engine_timer(data: &[u8]) {
         let Some(tick) = ticks.first() else { break };
         table.finished(tick);
     }
-}
-
-/// A parsed expression can be evaluated for the lowest and the highest counts; `holds` has the assertions.
-pub fn engine_trip(data: &[u8]) {
-    let Ok(trip) = TripCondition::parse(&String::from_utf8_lossy(data)) else { return };
-    let most = u32::MAX;
-    let _ = trip.holds(&BreakerCounts::default());
-    let _ = trip.holds(&BreakerCounts {
-        requests: most,
-        total_successes: most,
-        total_failures: most,
-        consecutive_successes: most,
-        consecutive_failures: most,
-    });
 }
 
 /// A configuration never hosts a type with an invalid name.

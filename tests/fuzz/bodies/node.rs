@@ -23,6 +23,7 @@ use callboard_base::compute::ComputePool;
 use callboard_base::tasks::Tasks;
 use callboard_engine::Instant;
 use callboard_engine::actor::fence::FenceLimits;
+use callboard_engine::policy::resiliency::breaker::BreakerCounts;
 use callboard_http::body::Body;
 use callboard_http::client::http1::{Http1Pool, OPEN, PoolLimits};
 use callboard_http::client::net::ServerAddress;
@@ -42,6 +43,7 @@ use callboard_proto::calls as wire;
 use callboard_proto::dapr::runtime::subscribe_actor_events_response_alpha1::ResponseType;
 use callboard_registry_core::memory::MemoryRegistry;
 use callboard_registry_server::fuzzing::{decode_answer, decode_request, encode_request};
+use callboard_resources::resiliency::trip;
 use callboard_resources::{ResourceFiles, ResourceReader, Resources};
 use callboard_types::{ClusterId, Timestamp};
 use futures_util::FutureExt;
@@ -533,4 +535,18 @@ pub fn registry_messages(data: &[u8]) {
     assert_eq!((same, &again.path, &again.query, &again.body), (id, &request.path, &request.query, &request.body));
     let (answer, _) = MemoryRegistry::default().run(&request);
     assert!(answer.status.as_u16() >= 100);
+}
+
+/// A parsed expression can be evaluated for the lowest and the highest counts; `holds` has the assertions.
+pub fn resources_trip(data: &[u8]) {
+    let Ok(trip) = trip::compile(&String::from_utf8_lossy(data)) else { return };
+    let most = u32::MAX;
+    let _ = trip.holds(&BreakerCounts::default());
+    let _ = trip.holds(&BreakerCounts {
+        requests: most,
+        total_successes: most,
+        total_failures: most,
+        consecutive_successes: most,
+        consecutive_failures: most,
+    });
 }

@@ -3,7 +3,5 @@
 pub mod access;
 pub mod fingerprint;
 pub mod path_readings;
-pub mod registry_quotas;
 pub mod resiliency;
 pub mod verb_readings;
-pub mod web_keys;

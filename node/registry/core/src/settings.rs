@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use callboard_engine::policy::registry_quotas::RegistryQuotas;
+use callboard_types::RegistryQuotas;
 use callboard_types::Timestamp;
 
 use crate::cluster::EngineCluster;

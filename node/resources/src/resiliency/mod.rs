@@ -4,16 +4,17 @@
 //! milliseconds. Policies for components apply to pub/sub and to bindings. The built-in state store tries again by
 //! itself.
 
+pub mod trip;
+
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::time::Duration;
 
+use callboard_engine::parse::duration::parse_go_duration;
+use callboard_engine::policy::resiliency::breaker::BreakerSettings;
+use callboard_engine::policy::resiliency::retry::{RetryMatcher, RetryPause, RetryPolicy};
+use callboard_engine::policy::resiliency::spec::{BreakerScope, ResiliencyResource, TargetPolicies};
 use serde::Deserialize;
-
-use super::breaker::BreakerSettings;
-use super::retry::{RetryMatcher, RetryPause, RetryPolicy};
-use super::trip::TripCondition;
-use crate::parse::duration::parse_go_duration;
 
 /// Dapr's default pause between constant attempts, and its default longest pause between exponential ones.
 const PAUSE: Duration = Duration::from_secs(5);
@@ -21,9 +22,9 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 
 type NamedSpecs<T> = Option<BTreeMap<String, T>>;
 
-/// The `spec` as it is written. [`ResiliencyResource::read`] checks it.
+/// The `spec` as it is written. [`read`] checks it.
 #[derive(Debug, Clone, Default, Deserialize)]
-pub struct ResiliencySpec {
+pub(crate) struct ResiliencySpec {
     #[serde(default)]
     policies: Option<PolicySpecs>,
     #[serde(default)]
@@ -112,84 +113,31 @@ impl Display for YamlScalar {
     }
 }
 
-/// The definitions of one resource, with their texts parsed.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub struct ResiliencyResource {
-    /// The name of the resource.
-    pub name: String,
-    /// By the name of the policy. Zero means no limit.
-    pub timeouts: BTreeMap<String, Duration>,
-    /// By the name of the policy.
-    pub retries: BTreeMap<String, RetryPolicy>,
-    /// By the name of the policy.
-    pub breakers: BTreeMap<String, BreakerSettings>,
-    /// By app id.
-    pub apps: BTreeMap<String, TargetPolicies>,
-    /// By actor type.
-    pub actors: BTreeMap<String, TargetPolicies>,
-    /// For calls of the app by a component, by the name of the component.
-    pub inbound: BTreeMap<String, TargetPolicies>,
-    /// For calls of a component by the app, by the name of the component.
-    pub outbound: BTreeMap<String, TargetPolicies>,
-}
-
-/// The names of the policies of one target.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct TargetPolicies {
-    /// The name of the resource that names the target.
-    pub resource: String,
-    /// A key of [`ResiliencyResource::timeouts`], of any resource.
-    pub timeout: Option<String>,
-    /// A key of [`ResiliencyResource::retries`], of any resource.
-    pub retry: Option<String>,
-    /// A key of [`ResiliencyResource::breakers`], of any resource.
-    pub breaker: Option<String>,
-    /// From `circuitBreakerScope`.
-    pub scope: BreakerScope,
-    /// How many breakers are kept for it; `None`: the default.
-    pub breakers: Option<usize>,
-}
-
-/// Which actors share a breaker.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum BreakerScope {
-    /// All actors of the type.
-    #[default]
-    Type,
-    /// Each actor has its own. `both` is read as this, too.
-    Id,
-}
-
-impl ResiliencyResource {
-    /// Parses the texts of the resource `name`.
-    ///
-    /// # Errors
-    ///
-    /// One invalid policy or target refuses the whole resource. The text names it.
-    pub fn read(name: &str, spec: ResiliencySpec) -> Result<Self, String> {
-        let policies = spec.policies.unwrap_or_default();
-        let targets = spec.targets.unwrap_or_default();
-        let mut resource = Self {
-            name: name.to_owned(),
-            timeouts: each("timeout", policies.timeouts, |text| duration(&text))?,
-            retries: each("retry", policies.retries, retry)?,
-            breakers: each("circuit breaker", policies.circuit_breakers, breaker)?,
-            apps: each("app", targets.apps, |target| target.read())?,
-            actors: each("actor type", targets.actors, |target| {
-                if target.circuit_breaker.is_some() && target.circuit_breaker_scope.is_none() {
-                    return Err("a circuit breaker of actors needs a circuitBreakerScope: type, id or both".to_owned());
-                }
-                target.read()
-            })?,
-            inbound: each("component", targets.components.clone(), |both| both.inbound.unwrap_or_default().read())?,
-            outbound: each("component", targets.components, |both| both.outbound.unwrap_or_default().read())?,
-        };
-        let all = [&mut resource.apps, &mut resource.actors, &mut resource.inbound, &mut resource.outbound];
-        for target in all.into_iter().flat_map(|targets| targets.values_mut()) {
-            name.clone_into(&mut target.resource);
-        }
-        Ok(resource)
+/// Parses the texts of the resource `name`. One invalid policy or target refuses the whole resource, and the error
+/// names it.
+pub(crate) fn read(name: &str, spec: ResiliencySpec) -> Result<ResiliencyResource, String> {
+    let policies = spec.policies.unwrap_or_default();
+    let targets = spec.targets.unwrap_or_default();
+    let mut resource = ResiliencyResource {
+        name: name.to_owned(),
+        timeouts: each("timeout", policies.timeouts, |text| duration(&text))?,
+        retries: each("retry", policies.retries, retry)?,
+        breakers: each("circuit breaker", policies.circuit_breakers, breaker)?,
+        apps: each("app", targets.apps, |target| target.read())?,
+        actors: each("actor type", targets.actors, |target| {
+            if target.circuit_breaker.is_some() && target.circuit_breaker_scope.is_none() {
+                return Err("a circuit breaker of actors needs a circuitBreakerScope: type, id or both".to_owned());
+            }
+            target.read()
+        })?,
+        inbound: each("component", targets.components.clone(), |both| both.inbound.unwrap_or_default().read())?,
+        outbound: each("component", targets.components, |both| both.outbound.unwrap_or_default().read())?,
+    };
+    let all = [&mut resource.apps, &mut resource.actors, &mut resource.inbound, &mut resource.outbound];
+    for target in all.into_iter().flat_map(|targets| targets.values_mut()) {
+        name.clone_into(&mut target.resource);
     }
+    Ok(resource)
 }
 
 fn each<S, T>(
@@ -229,9 +177,7 @@ fn breaker(spec: BreakerSpec) -> Result<BreakerSettings, String> {
         tries: u32::try_from(tries).map_err(|_| format!("maxRequests {tries} is not a count"))?.max(usual.tries),
         interval: span(spec.interval)?,
         pause: Some(span(spec.timeout)?).filter(|pause| !pause.is_zero()).unwrap_or(usual.pause),
-        trip: spec
-            .trip
-            .map_or(Ok(usual.trip), |text| TripCondition::parse(&text.to_string()).map_err(|e| e.to_string()))?,
+        trip: spec.trip.map_or(Ok(usual.trip), |text| trip::compile(&text.to_string()).map_err(|e| e.to_string()))?,
     })
 }
 
@@ -269,3 +215,6 @@ fn duration(text: &YamlScalar) -> Result<Duration, String> {
         Err(_) => parse_go_duration(text.trim()).map_err(|error| error.to_string()),
     }
 }
+
+#[cfg(test)]
+mod resiliency_test;

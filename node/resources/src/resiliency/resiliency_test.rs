@@ -1,14 +1,13 @@
 //! Resources as users write them, and which policies then apply to which target.
 
+use callboard_engine::policy::resiliency::retry::FailureKind;
+use callboard_engine::policy::resiliency::{DEFAULT_LOOKUP_RETRY, ResiliencyPolicies, ResiliencyRule};
 use serde_json::json;
 
-use super::breaker::BreakerSettings;
-use super::retry::{FailureKind, RetryPause};
-use super::trip::TripCondition;
 use super::*;
 
 fn read(spec: serde_json::Value) -> Result<ResiliencyResource, String> {
-    ResiliencyResource::read("r", serde_json::from_value(spec).unwrap())
+    super::read("r", serde_json::from_value(spec).unwrap())
 }
 
 const fn secs(secs: u64) -> Duration {
@@ -46,7 +45,7 @@ fn a_resource_is_read_with_defaults_for_what_it_leaves_out() {
     let wanted = [FailureKind::Http(429), FailureKind::Http(500), FailureKind::Grpc(6), FailureKind::Grpc(14)];
     assert_eq!(wanted.map(|failure| growing.matching.wants(failure)), [true, false, true, false]);
     assert_eq!(resource.breakers["plain"], BreakerSettings::default());
-    let trip = TripCondition::parse("consecutiveFailures > 8").unwrap();
+    let trip = trip::compile("consecutiveFailures > 8").unwrap();
     assert_eq!(resource.breakers["own"], BreakerSettings { tries: 2, interval: secs(8), pause: secs(45), trip });
     assert!(read(json!({})).is_ok() && read(json!({"policies": null})).is_ok());
 }
@@ -129,7 +128,8 @@ fn without_default_policies_other_targets_have_none() {
 #[test]
 fn the_built_in_search_for_an_app_can_be_changed_but_not_below_three_tries() {
     for (most, expected) in [(json!(1), Some(3)), (json!(9), Some(9)), (json!(-1), None)] {
-        let spec = json!({"policies": {"retries": {BUILT_IN: {"duration": "10ms", "maxRetries": most}}}});
+        let spec =
+            json!({"policies": {"retries": {"DaprBuiltInServiceRetries": {"duration": "10ms", "maxRetries": most}}}});
         let policies = ResiliencyPolicies::of([&read(spec).unwrap()]);
         assert_eq!(
             (policies.lookup_retry.pause, policies.lookup_retry.most),

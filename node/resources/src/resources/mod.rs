@@ -306,7 +306,7 @@ impl Resources {
             "Component" => self.take_component(document, reader, secrets, before)?,
             "Resiliency" => {
                 let metadata = document.metadata.clone();
-                let read = document.spec().and_then(|spec| spec::ResiliencyResource::read(&name, spec));
+                let read = document.spec().and_then(|spec| crate::resiliency::read(&name, spec));
                 policies.push(read.map_err(|why| format!("Could not read resiliency policy {name}: {why}"))?);
                 self.resiliencies.push(metadata);
             }

@@ -11,9 +11,10 @@
 //! The pattern is from Michael Nygard, *Release It!* (2007), "Circuit Breaker". The counts and the numbered states follow
 //! `sony/gobreaker`, which Dapr uses.
 
+use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
-use super::trip::TripCondition;
 use crate::Instant;
 
 /// The settings of a circuit breaker, from its policy.
@@ -32,6 +33,48 @@ pub struct BreakerSettings {
 impl Default for BreakerSettings {
     fn default() -> Self {
         Self { tries: 1, interval: Duration::ZERO, pause: Duration::from_secs(60), trip: TripCondition::default() }
+    }
+}
+
+/// A condition on the counts of a breaker. Two are equal if their texts are.
+#[derive(Clone)]
+pub struct TripCondition {
+    text: Arc<str>,
+    predicate: Arc<dyn Fn(&BreakerCounts) -> bool + Send + Sync>,
+}
+
+impl TripCondition {
+    /// `text` is an expression in CEL, and `predicate` calculates it from the counts alone.
+    pub fn new(text: &str, predicate: impl Fn(&BreakerCounts) -> bool + Send + Sync + 'static) -> Self {
+        Self { text: text.into(), predicate: Arc::new(predicate) }
+    }
+
+    /// `consecutiveFailures >= count`
+    pub fn consecutive_failures(count: u32) -> Self {
+        Self::new(&format!("consecutiveFailures >= {count}"), move |counts| counts.consecutive_failures >= count)
+    }
+
+    /// Whether the breaker opens.
+    pub fn holds(&self, counts: &BreakerCounts) -> bool {
+        (self.predicate)(counts)
+    }
+}
+
+impl Default for TripCondition {
+    fn default() -> Self {
+        Self::new("consecutiveFailures > 5", |counts| counts.consecutive_failures > 5)
+    }
+}
+
+impl PartialEq for TripCondition {
+    fn eq(&self, other: &Self) -> bool {
+        self.text == other.text
+    }
+}
+
+impl fmt::Debug for TripCondition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
     }
 }
 

@@ -8,12 +8,12 @@ fn at(millis: u64) -> Instant {
     Instant(millis * 1_000)
 }
 
-fn settings(trip: &str) -> BreakerSettings {
-    BreakerSettings {
-        pause: Duration::from_millis(100),
-        trip: TripCondition::parse(trip).unwrap(),
-        ..BreakerSettings::default()
-    }
+fn total_failures(count: u32) -> TripCondition {
+    TripCondition::new(&format!("totalFailures >= {count}"), move |counts| counts.total_failures >= count)
+}
+
+fn settings(trip: TripCondition) -> BreakerSettings {
+    BreakerSettings { pause: Duration::from_millis(100), trip, ..BreakerSettings::default() }
 }
 
 fn call(
@@ -29,7 +29,7 @@ fn call(
 
 #[test]
 fn it_opens_by_its_condition_and_closes_when_a_try_succeeds() {
-    let settings = settings("consecutiveFailures >= 3");
+    let settings = settings(TripCondition::consecutive_failures(3));
     let mut breaker = CircuitBreaker::new(&settings, at(0));
     for end in [CallEnd::Failed, CallEnd::Failed, CallEnd::Succeeded, CallEnd::Failed, CallEnd::Failed, CallEnd::Failed]
     {
@@ -49,7 +49,7 @@ fn it_opens_by_its_condition_and_closes_when_a_try_succeeds() {
 
 #[test]
 fn the_end_of_a_call_of_an_earlier_state_changes_nothing() {
-    let settings = settings("totalFailures >= 1");
+    let settings = settings(total_failures(1));
     let mut breaker = CircuitBreaker::new(&settings, at(0));
     let (first, slow) = (breaker.admit(&settings, at(0)).unwrap(), breaker.admit(&settings, at(0)).unwrap());
     breaker.ended(&settings, first, CallEnd::Failed, at(1));
@@ -62,7 +62,7 @@ fn the_end_of_a_call_of_an_earlier_state_changes_nothing() {
 
 #[test]
 fn when_a_caller_leaves_another_call_may_try() {
-    let settings = settings("totalFailures >= 1");
+    let settings = settings(total_failures(1));
     let mut breaker = CircuitBreaker::new(&settings, at(0));
     call(&mut breaker, &settings, CallEnd::Failed, at(0)).unwrap();
     for _ in 0..3 {
@@ -74,7 +74,7 @@ fn when_a_caller_leaves_another_call_may_try() {
 
 #[test]
 fn counts_are_set_to_zero_after_their_interval() {
-    let settings = BreakerSettings { interval: Duration::from_millis(10), ..settings("totalFailures >= 2") };
+    let settings = BreakerSettings { interval: Duration::from_millis(10), ..settings(total_failures(2)) };
     let mut breaker = CircuitBreaker::new(&settings, at(0));
     for now in [0, 10, 20] {
         call(&mut breaker, &settings, CallEnd::Failed, at(now)).unwrap();
@@ -107,7 +107,7 @@ proptest! {
     /// always ends.
     #[test]
     fn no_order_of_events_allows_too_many_calls_or_keeps_the_breaker_open_for_ever(steps in steps(), tries in 1..4_u32) {
-        let settings = BreakerSettings { tries, ..settings("consecutiveFailures >= 2") };
+        let settings = BreakerSettings { tries, ..settings(TripCondition::consecutive_failures(2)) };
         let (mut breaker, mut now) = (CircuitBreaker::new(&settings, at(0)), 0);
         let mut under_way: Vec<BreakerPass> = Vec::new();
         for step in steps {

@@ -1,10 +1,9 @@
 //! Resiliency: what happens when calls fail. Invocations, calls of actors and the ingress share these mechanisms.
 //!
 //! ```text
-//!   spec      reads the texts of a resource
+//!   spec      what one resource defines
 //!   retry     which failed calls are tried again, and after which pauses
 //!   breaker   whether a call may go out while others fail
-//!   trip      the expression that opens a breaker
 //!   ejection  which of several servers get no calls for a time
 //! ```
 //!
@@ -17,7 +16,6 @@ pub mod breaker;
 pub mod ejection;
 pub mod retry;
 pub mod spec;
-pub mod trip;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -256,7 +254,3 @@ impl ResiliencyResource {
 fn default<T>(levels: &[&str], what: &str, policies: &BTreeMap<String, T>) -> Option<String> {
     levels.iter().chain(&[""]).map(|level| format!("Default{level}{what}")).find(|name| policies.contains_key(name))
 }
-
-#[cfg(test)]
-#[path = "resiliency_test.rs"]
-mod tests;

@@ -10,12 +10,11 @@ use std::time::Duration;
 
 use callboard_engine::Instant;
 use callboard_engine::policy::resiliency::breaker::{
-    BreakerPass, BreakerRefusal, BreakerSettings, BreakerState, CallEnd, CircuitBreaker,
+    BreakerPass, BreakerRefusal, BreakerSettings, BreakerState, CallEnd, CircuitBreaker, TripCondition,
 };
 use callboard_engine::policy::resiliency::retry::{
     FailureKind, RetryAttempts, RetryBudget, RetryMatcher, RetryPause, RetryPolicy,
 };
-use callboard_engine::policy::resiliency::trip::TripCondition;
 use chrono::DateTime;
 use futures_util::future::select;
 use futures_util::lock::Mutex as AsyncMutex;

@@ -1,0 +1,55 @@
+//! What one Resiliency resource defines. `node/resources` reads it from its file.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::breaker::BreakerSettings;
+use super::retry::RetryPolicy;
+
+/// The definitions of one resource, with their texts parsed.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct ResiliencyResource {
+    /// The name of the resource.
+    pub name: String,
+    /// By the name of the policy. Zero means no limit.
+    pub timeouts: BTreeMap<String, Duration>,
+    /// By the name of the policy.
+    pub retries: BTreeMap<String, RetryPolicy>,
+    /// By the name of the policy.
+    pub breakers: BTreeMap<String, BreakerSettings>,
+    /// By app id.
+    pub apps: BTreeMap<String, TargetPolicies>,
+    /// By actor type.
+    pub actors: BTreeMap<String, TargetPolicies>,
+    /// For calls of the app by a component, by the name of the component.
+    pub inbound: BTreeMap<String, TargetPolicies>,
+    /// For calls of a component by the app, by the name of the component.
+    pub outbound: BTreeMap<String, TargetPolicies>,
+}
+
+/// The names of the policies of one target.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct TargetPolicies {
+    /// The name of the resource that names the target.
+    pub resource: String,
+    /// A key of [`ResiliencyResource::timeouts`], of any resource.
+    pub timeout: Option<String>,
+    /// A key of [`ResiliencyResource::retries`], of any resource.
+    pub retry: Option<String>,
+    /// A key of [`ResiliencyResource::breakers`], of any resource.
+    pub breaker: Option<String>,
+    /// From `circuitBreakerScope`.
+    pub scope: BreakerScope,
+    /// How many breakers are kept for it; `None`: the default.
+    pub breakers: Option<usize>,
+}
+
+/// Which actors share a breaker.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum BreakerScope {
+    /// All actors of the type.
+    #[default]
+    Type,
+    /// Each actor has its own. `both` is read as this, too.
+    Id,
+}
