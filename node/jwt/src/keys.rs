@@ -28,7 +28,7 @@ pub struct WebKey {
 
 impl WebKey {
     /// Whether this key has signed the message. Only algorithms with a public key count, so never `none` or `HS256`.
-    pub fn verifies(&self, algorithm: &str, message: &[u8], signed: &[u8]) -> bool {
+    pub(crate) fn verifies(&self, algorithm: &str, message: &[u8], signed: &[u8]) -> bool {
         if !["", "sig"].contains(&self.purpose.as_str()) || !["", algorithm].contains(&self.alg.as_str()) {
             return false;
         }

@@ -6,14 +6,17 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
-use callboard_engine::policy::web_keys::WebKey;
 use callboard_engine::work::parse_json;
+use ring::digest::SHA512_OUTPUT_LEN;
 use ring::hmac;
 use ring::rand::SystemRandom;
 use ring::signature::{self, EcdsaKeyPair, EcdsaSigningAlgorithm, Ed25519KeyPair, RsaEncoding, RsaKeyPair};
-use serde_json::{Map, Value};
+use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde_json::{Map, Value, json};
 
-use super::pem;
+use crate::keys::WebKey;
+use crate::pem;
 
 /// The algorithms with a shared secret.
 pub const WITH_SECRET: [&str; 3] = ["HS256", "HS384", "HS512"];
@@ -25,107 +28,202 @@ const MAX_TOKEN: usize = 256 << 10;
 /// The header or the claims of a token.
 pub type TokenFields = Map<String, Value>;
 
-/// Why a token is not made or not accepted. The name of a variant is the vendor's name of the fault.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum JwtError {
-    #[error("Failed to Decode Token")]
-    FailedToDecode,
-    #[error("Invalid JSON in the header or the payload")]
-    InvalidJsonFormat,
-    #[error("No algorithm found in the header")]
-    NoAlgorithmFoundInHeader,
-    #[error("Algorithm in header did not match the algorithm of the policy")]
-    AlgorithmMismatch,
-    #[error("Algorithm in header did not match any algorithm of the policy")]
-    AlgorithmInTokenNotPresentInConfiguration,
-    #[error("Unhandled critical header")]
-    UnhandledCriticalHeader,
-    #[error("Invalid token")]
-    InvalidToken,
-    #[error("The Token has expired")]
-    TokenExpired,
-    #[error("The Token is not yet valid")]
-    TokenNotYetValid,
-    #[error("Issuer mismatch")]
-    JwtIssuerMismatch,
-    #[error("Subject mismatch")]
-    JwtSubjectMismatch,
-    #[error("Audience mismatch")]
-    JwtAudienceMismatch,
-    #[error("Invalid Claim")]
-    InvalidClaim,
-    #[error("The token has no key id")]
-    KeyIdMissing,
-    #[error("Could not find a matching Public Key")]
-    NoMatchingPublicKey,
-    #[error("The key set is invalid, or cannot be fetched")]
-    InvalidKeyConfiguration,
-    #[error("Failed to parse key")]
-    KeyParsingFailed,
-    #[error("Insufficient key length")]
-    InsufficientKeyLength,
-    #[error("Wrong type of key for the algorithm")]
-    WrongKeyType,
-    #[error("Signing failed")]
+/// Why a token is not made or not accepted. Clients of the registry get these texts.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum TokenError {
+    /// The text does not have three parts, or is longer than 256 KiB.
+    #[error("invalid token structure")]
+    Structure,
+    /// A part is not base64url without padding.
+    #[error("invalid base64 decoding")]
+    Encoding,
+    /// The header is not the expected JSON.
+    #[error("malformed token header: {0}")]
+    Header(String),
+    /// The claims are not the expected JSON.
+    #[error("cannot deserialize claims: {0}")]
+    Claims(String),
+    /// `cty` says that the claims are not JSON.
+    #[error("unsupported content type: {0}")]
+    ContentType(String),
+    /// `alg` is missing, or is no string.
+    #[error("the header names no algorithm")]
+    NoAlgorithm,
+    /// The token is not for this kind of key.
+    #[error("token algorithm ({actual}) differs from expected ({expected})")]
+    OtherAlgorithm {
+        /// What the caller names.
+        expected: String,
+        /// What the token names.
+        actual: String,
+    },
+    /// The signature cannot be one of HS512.
+    #[error("invalid signature length: expected 64 bytes, got {0} bytes")]
+    SignatureLength(usize),
+    /// This key has not signed this token.
+    #[error("signature has failed verification")]
+    Signature,
+    /// The PEM text has no key for the algorithm.
+    #[error("the key cannot be read")]
+    UnreadableKey,
+    /// A secret needs as many bytes as the hash of its algorithm.
+    #[error("the secret is too short")]
+    ShortSecret,
+    /// The algorithm needs a secret, and the key is public.
+    #[error("a public key is no secret")]
+    PublicSecret,
+    /// The algorithm is unknown, or `ring` has failed.
+    #[error("the token cannot be signed")]
     SigningFailed,
-    #[error("A time of the policy is not valid")]
-    InvalidConfiguration,
+}
+
+/// The registered fields of a header that decide how a token is checked.
+#[derive(Debug, Deserialize)]
+pub struct TokenHeader {
+    /// The algorithm that the token names.
+    pub alg: String,
+    /// The id of its key in a key set.
+    pub kid: Option<String>,
+    /// Extensions that a reader must understand.
+    pub crit: Option<IgnoredAny>,
+    cty: Option<String>,
 }
 
 /// A token that is decoded. Its signature is not checked yet.
 #[derive(Debug)]
-pub struct SignedToken<'a> {
-    pub header: TokenFields,
-    pub claims: TokenFields,
+pub struct SignedToken<'a, H = TokenFields, C = TokenFields> {
+    /// The first part.
+    pub header: H,
+    /// The second part. Do not trust it before the signature is checked.
+    pub claims: C,
     /// The first two parts, as they were sent.
-    signed: &'a str,
-    signature: Vec<u8>,
+    signed: &'a [u8],
+    /// `None`: it is no Base64.
+    signature: Option<Vec<u8>>,
+}
+
+impl<'a, H: DeserializeOwned, C: DeserializeOwned> SignedToken<'a, H, C> {
+    fn decode(text: &'a str) -> Result<Self, TokenError> {
+        let bytes = |part: &str| BASE64_URL_SAFE_NO_PAD.decode(part).map_err(|_| TokenError::Encoding);
+        let parts = text.rsplit_once('.').filter(|_| text.len() <= MAX_TOKEN);
+        let (signed, signature) = parts.ok_or(TokenError::Structure)?;
+        let (header, claims) = signed.split_once('.').ok_or(TokenError::Structure)?;
+        Ok(Self {
+            header: parse_json(&bytes(header)?).map_err(|why| TokenError::Header(why.to_string()))?,
+            claims: parse_json(&bytes(claims)?).map_err(|why| TokenError::Claims(why.to_string()))?,
+            signed: signed.as_bytes(),
+            signature: bytes(signature).ok(),
+        })
+    }
+
+    /// Checks the signature, and no claim. The key must fit the algorithm, so `none` and `HS256` never pass.
+    pub fn is_signed_by(&self, algorithm: &str, key: &WebKey) -> bool {
+        key.verifies(algorithm, self.signed, self.signature())
+    }
+
+    fn signature(&self) -> &[u8] {
+        self.signature.as_deref().unwrap_or_default()
+    }
+}
+
+impl<'a, C: DeserializeOwned> SignedToken<'a, TokenHeader, C> {
+    /// Reads only the claims that `C` has. Other fields take no memory.
+    ///
+    /// # Errors
+    ///
+    /// The text is no token, or its claims do not fit `C`.
+    pub fn parse_typed(text: &'a str) -> Result<Self, TokenError> {
+        if text.split('.').count() != 3 {
+            return Err(TokenError::Structure);
+        }
+        let token = Self::decode(text)?;
+        if token.signature.is_none() {
+            return Err(TokenError::Encoding);
+        }
+        if let Some(other) = token.header.cty.as_ref().filter(|kind| !kind.eq_ignore_ascii_case("json")) {
+            return Err(TokenError::ContentType(other.clone()));
+        }
+        Ok(token)
+    }
 }
 
 impl<'a> SignedToken<'a> {
-    pub fn parse(text: &'a str) -> Result<Self, JwtError> {
-        let bytes = |part: &str| BASE64_URL_SAFE_NO_PAD.decode(part).map_err(|_| JwtError::FailedToDecode);
-        let fields = |part: &str| -> Result<TokenFields, JwtError> {
-            parse_json(&bytes(part)?).map_err(|_| JwtError::InvalidJsonFormat)
-        };
-        let parts = text.rsplit_once('.').filter(|_| text.len() <= MAX_TOKEN);
-        let (signed, signature) = parts.ok_or(JwtError::FailedToDecode)?;
-        let (header, claims) = signed.split_once('.').ok_or(JwtError::FailedToDecode)?;
-        // A signature that is no Base64 is a wrong signature.
-        let signature = bytes(signature).unwrap_or_default();
-        Ok(Self { header: fields(header)?, claims: fields(claims)?, signed, signature })
+    /// Reads all fields, as API proxies do. A signature that is no Base64 is only a wrong signature.
+    ///
+    /// # Errors
+    ///
+    /// The text is no token.
+    pub fn parse(text: &'a str) -> Result<Self, TokenError> {
+        Self::decode(text)
     }
 
     /// The algorithm that the token names.
-    pub fn algorithm(&self) -> Result<&str, JwtError> {
-        self.header.get("alg").and_then(Value::as_str).ok_or(JwtError::NoAlgorithmFoundInHeader)
+    ///
+    /// # Errors
+    ///
+    /// [`TokenError::NoAlgorithm`].
+    pub fn algorithm(&self) -> Result<&str, TokenError> {
+        self.header.get("alg").and_then(Value::as_str).ok_or(TokenError::NoAlgorithm)
     }
 
     /// Checks the signature, and no claim. `key`: the secret, or the PEM text of a public key or a certificate.
-    pub fn verify(&self, algorithm: &str, key: &[u8]) -> Result<(), JwtError> {
-        if self.algorithm()? != algorithm {
-            return Err(JwtError::AlgorithmMismatch);
-        }
+    ///
+    /// # Errors
+    ///
+    /// The token names another algorithm, the key does not fit the algorithm, or the signature is wrong.
+    pub fn verify(&self, algorithm: &str, key: &[u8]) -> Result<(), TokenError> {
+        check_algorithm(algorithm, self.algorithm()?)?;
         let is_signed = match secret_key(algorithm, key)? {
-            Some(secret) => hmac::verify(&secret, self.signed.as_bytes(), &self.signature).is_ok(),
+            Some(secret) => hmac::verify(&secret, self.signed, self.signature()).is_ok(),
             None => {
-                let public = pem::public_key(&String::from_utf8_lossy(key)).ok_or(JwtError::KeyParsingFailed)?;
+                let public = pem::public_key(&String::from_utf8_lossy(key)).ok_or(TokenError::UnreadableKey)?;
                 self.is_signed_by(algorithm, &public)
             }
         };
-        if is_signed { Ok(()) } else { Err(JwtError::InvalidToken) }
+        if is_signed { Ok(()) } else { Err(TokenError::Signature) }
+    }
+}
+
+/// A secret that a cluster has made for its own tokens. The rules for the secrets of users do not apply.
+#[derive(Debug, Clone)]
+pub struct Hs512Secret(hmac::Key);
+
+impl Hs512Secret {
+    /// `secret`: at least 32 random bytes.
+    pub fn new(secret: &[u8]) -> Self {
+        Self(hmac::Key::new(hmac::HMAC_SHA512, secret))
     }
 
-    pub fn is_signed_by(&self, algorithm: &str, key: &WebKey) -> bool {
-        key.verifies(algorithm, self.signed.as_bytes(), &self.signature)
+    /// Makes a token. `claims` is an object.
+    pub fn sign(&self, claims: &Value) -> String {
+        let signed = signing_input(&json!({"alg": "HS512", "typ": "JWT"}), claims);
+        format!("{signed}.{}", BASE64_URL_SAFE_NO_PAD.encode(hmac::sign(&self.0, signed.as_bytes())))
+    }
+
+    /// The claims of a token. The caller checks them.
+    ///
+    /// # Errors
+    ///
+    /// The text is no token with such claims, or this secret has not signed it.
+    pub fn verify<C: DeserializeOwned>(&self, text: &str) -> Result<C, TokenError> {
+        let token = SignedToken::<TokenHeader, C>::parse_typed(text)?;
+        check_algorithm("HS512", &token.header.alg)?;
+        if token.signature().len() != SHA512_OUTPUT_LEN {
+            return Err(TokenError::SignatureLength(token.signature().len()));
+        }
+        hmac::verify(&self.0, token.signed, token.signature()).map_err(|_| TokenError::Signature)?;
+        Ok(token.claims)
     }
 }
 
 /// Makes a token, and adds `alg` to its header. `key`: the secret, or the PEM text of a private key.
-pub fn sign(algorithm: &str, key: &[u8], mut header: TokenFields, claims: &TokenFields) -> Result<String, JwtError> {
+///
+/// # Errors
+///
+/// The algorithm is unknown, or the key does not fit it.
+pub fn sign(algorithm: &str, key: &[u8], mut header: TokenFields, claims: &TokenFields) -> Result<String, TokenError> {
     header.insert("alg".to_owned(), algorithm.into());
-    let part = |fields: TokenFields| BASE64_URL_SAFE_NO_PAD.encode(Value::Object(fields).to_string());
-    let signed = format!("{}.{}", part(header), part(claims.clone()));
+    let signed = signing_input(&Value::Object(header), &Value::Object(claims.clone()));
     let signature = match secret_key(algorithm, key)? {
         Some(secret) => hmac::sign(&secret, signed.as_bytes()).as_ref().to_vec(),
         None => sign_with_pair(algorithm, &String::from_utf8_lossy(key), signed.as_bytes())?,
@@ -133,8 +231,19 @@ pub fn sign(algorithm: &str, key: &[u8], mut header: TokenFields, claims: &Token
     Ok(format!("{signed}.{}", BASE64_URL_SAFE_NO_PAD.encode(signature)))
 }
 
+fn signing_input(header: &Value, claims: &Value) -> String {
+    [header, claims].map(|part| BASE64_URL_SAFE_NO_PAD.encode(part.to_string())).join(".")
+}
+
+fn check_algorithm(expected: &str, actual: &str) -> Result<(), TokenError> {
+    if actual != expected {
+        return Err(TokenError::OtherAlgorithm { expected: expected.to_owned(), actual: actual.to_owned() });
+    }
+    Ok(())
+}
+
 /// `None`: the algorithm has no shared secret.
-fn secret_key(algorithm: &str, secret: &[u8]) -> Result<Option<hmac::Key>, JwtError> {
+fn secret_key(algorithm: &str, secret: &[u8]) -> Result<Option<hmac::Key>, TokenError> {
     let kind = match algorithm {
         "HS256" => hmac::HMAC_SHA256,
         "HS384" => hmac::HMAC_SHA384,
@@ -142,32 +251,33 @@ fn secret_key(algorithm: &str, secret: &[u8]) -> Result<Option<hmac::Key>, JwtEr
         _ => return Ok(None),
     };
     if secret.len() < kind.digest_algorithm().output_len() {
-        return Err(JwtError::InsufficientKeyLength);
+        return Err(TokenError::ShortSecret);
     }
     // Every client may know a public key, and could then sign with it.
     if pem::public_key(&String::from_utf8_lossy(secret)).is_some() {
-        return Err(JwtError::WrongKeyType);
+        return Err(TokenError::PublicSecret);
     }
     Ok(Some(hmac::Key::new(kind, secret)))
 }
 
-fn sign_with_pair(algorithm: &str, key: &str, message: &[u8]) -> Result<Vec<u8>, JwtError> {
-    let (label, der) = pem::block(key).ok_or(JwtError::KeyParsingFailed)?;
-    let (is_pkcs8, random) = (label == "PRIVATE KEY", SystemRandom::new());
-    let rsa = |padding: &'static dyn RsaEncoding| -> Result<Vec<u8>, JwtError> {
+fn sign_with_pair(algorithm: &str, key: &str, message: &[u8]) -> Result<Vec<u8>, TokenError> {
+    let (label, der) = pem::block(key).ok_or(TokenError::UnreadableKey)?;
+    let is_pkcs8 = label == "PRIVATE KEY";
+    let random = SystemRandom::new();
+    let rsa = |padding: &'static dyn RsaEncoding| -> Result<Vec<u8>, TokenError> {
         let pair = if is_pkcs8 { RsaKeyPair::from_pkcs8(&der) } else { RsaKeyPair::from_der(&der) };
-        let pair = pair.map_err(|_| JwtError::KeyParsingFailed)?;
+        let pair = pair.map_err(|_| TokenError::UnreadableKey)?;
         let mut made = vec![0; pair.public().modulus_len()];
-        pair.sign(padding, &random, message, &mut made).map_err(|_| JwtError::SigningFailed)?;
+        pair.sign(padding, &random, message, &mut made).map_err(|_| TokenError::SigningFailed)?;
         Ok(made)
     };
-    let curve = |kind: &'static EcdsaSigningAlgorithm| -> Result<Vec<u8>, JwtError> {
+    let curve = |kind: &'static EcdsaSigningAlgorithm| -> Result<Vec<u8>, TokenError> {
         let pair = match pem::curve_pair(&der).filter(|_| !is_pkcs8) {
             Some((private, public)) => EcdsaKeyPair::from_private_key_and_public_key(kind, private, public, &random),
             None => EcdsaKeyPair::from_pkcs8(kind, &der, &random),
         };
-        let made = pair.map_err(|_| JwtError::KeyParsingFailed)?.sign(&random, message);
-        Ok(made.map_err(|_| JwtError::SigningFailed)?.as_ref().to_vec())
+        let made = pair.map_err(|_| TokenError::UnreadableKey)?.sign(&random, message);
+        Ok(made.map_err(|_| TokenError::SigningFailed)?.as_ref().to_vec())
     };
     match algorithm {
         "RS256" => rsa(&signature::RSA_PKCS1_SHA256),
@@ -179,10 +289,10 @@ fn sign_with_pair(algorithm: &str, key: &str, message: &[u8]) -> Result<Vec<u8>,
         "ES256" => curve(&signature::ECDSA_P256_SHA256_FIXED_SIGNING),
         "ES384" => curve(&signature::ECDSA_P384_SHA384_FIXED_SIGNING),
         "EdDSA" => {
-            let pair = Ed25519KeyPair::from_pkcs8_maybe_unchecked(&der).map_err(|_| JwtError::KeyParsingFailed)?;
+            let pair = Ed25519KeyPair::from_pkcs8_maybe_unchecked(&der).map_err(|_| TokenError::UnreadableKey)?;
             Ok(pair.sign(message).as_ref().to_vec())
         }
-        _ => Err(JwtError::SigningFailed),
+        _ => Err(TokenError::SigningFailed),
     }
 }
 
@@ -195,6 +305,22 @@ mod tests {
     #[test]
     fn a_string_of_a_token_is_not_parsed_as_json() {
         let header = BASE64_URL_SAFE_NO_PAD.encode(format!(r#"{{"a":{{"{RESERVED_MEMBER}":"[]"}}}}"#));
-        assert_eq!(SignedToken::parse(&format!("{header}.e30.")).err(), Some(JwtError::InvalidJsonFormat));
+        assert!(matches!(SignedToken::parse(&format!("{header}.e30.")), Err(TokenError::Header(_))));
+    }
+
+    #[test]
+    fn the_secret_of_a_cluster_says_why_it_refuses_a_token() {
+        let secret = Hs512Secret::new(&[1; 32]);
+        let unsigned = |header: Value| format!("{}.", signing_input(&header, &json!({})));
+        for (token, why) in [
+            ("a.b.c.d".to_owned(), "invalid token structure"),
+            (secret.sign(&json!({})) + "=", "invalid base64 decoding"),
+            (unsigned(json!({"alg": "HS512", "cty": "JWT"})), "unsupported content type: JWT"),
+            (unsigned(json!({"alg": "none"})), "token algorithm (none) differs from expected (HS512)"),
+            (unsigned(json!({"alg": "HS512"})), "invalid signature length: expected 64 bytes, got 0 bytes"),
+            (Hs512Secret::new(&[2; 32]).sign(&json!({})), "signature has failed verification"),
+        ] {
+            assert_eq!(secret.verify::<Value>(&token).unwrap_err().to_string(), why);
+        }
     }
 }

@@ -20,6 +20,7 @@ const PURE: [&str; 6] = [
     "callboard-engine",
     "callboard-registry-core",
     "callboard-ingress-core",
+    "callboard-jwt",
     "callboard-pubsub-core",
 ];
 

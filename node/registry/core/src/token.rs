@@ -1,16 +1,16 @@
 //! Tokens of accounts: JSON Web Tokens (RFC 7519), signed with HS512 (RFC 7518, section 3.2). Every node of the cluster
 //! can check one by itself.
 
-use chrono::{DateTime, Duration, Utc};
-use jwt_compact::alg::{Hs512, Hs512Key};
-use jwt_compact::{AlgorithmExt, Claims, Header, TimeOptions, UntrustedToken, ValidationError};
+use callboard_jwt::Hs512Secret;
+use chrono::Duration;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use crate::error::{ErrorCode, RegistryError};
 
 /// Signs and checks the tokens of a cluster.
 #[derive(Debug, Clone)]
-pub struct TokenSigner(Hs512Key);
+pub struct TokenSigner(Hs512Secret);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenClaims {
@@ -24,34 +24,30 @@ pub struct TokenClaims {
     pub stamp: String,
 }
 
+#[derive(Serialize, Deserialize)]
+struct ExpiringClaims {
+    /// The last second in which the token is valid, since the Unix epoch.
+    exp: i64,
+    #[serde(flatten)]
+    claims: TokenClaims,
+}
+
 impl TokenSigner {
     /// `secret`: at least 32 random bytes, the same on every node.
     pub fn new(secret: &[u8]) -> Self {
-        Self(Hs512Key::new(secret))
+        Self(Hs512Secret::new(secret))
     }
 
     /// `now`: in seconds since the Unix epoch.
     pub fn sign(&self, claims: TokenClaims, life: Duration, now: i64) -> String {
-        let claims = Claims::new(claims).set_duration(&at(now), life);
-        let header = Header::empty().with_token_type("JWT");
-        Hs512.token(&header, &claims, &self.0).expect("claims are JSON")
+        self.0.sign(&json!(ExpiringClaims { exp: now.saturating_add(life.num_seconds()), claims }))
     }
 
     pub fn check(&self, token: &str, now: i64) -> Result<TokenClaims, RegistryError> {
-        let refuse = |detail: String| RegistryError::new(ErrorCode::Unauthorized, detail);
-        let token = UntrustedToken::new(token).map_err(|error| refuse(error.to_string()))?;
-        let token =
-            Hs512.validator::<TokenClaims>(&self.0).validate(&token).map_err(|error| refuse(error.to_string()))?;
-        match token.claims().validate_expiration(&at(now)) {
-            Ok(claims) => Ok(claims.custom.clone()),
-            Err(ValidationError::Expired) => Err(RegistryError::new(ErrorCode::TokenExpired, "")),
-            Err(error) => Err(refuse(error.to_string())),
-        }
+        let token = self.0.verify::<ExpiringClaims>(token);
+        let token = token.map_err(|error| RegistryError::new(ErrorCode::Unauthorized, error.to_string()))?;
+        if now <= token.exp { Ok(token.claims) } else { Err(RegistryError::new(ErrorCode::TokenExpired, "")) }
     }
-}
-
-fn at(now: i64) -> TimeOptions<impl Fn() -> DateTime<Utc>> {
-    TimeOptions::new(Duration::zero(), move || DateTime::from_timestamp(now, 0).unwrap_or_default())
 }
 
 /// How long a token is valid: `15m` to `24h`, in Go's format. Empty: 12 hours.

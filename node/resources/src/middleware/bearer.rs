@@ -1,26 +1,24 @@
 //! `middleware.http.bearer`: a request needs a JSON Web Token that the issuer has signed for the audience.
 //!
-//! `jwt-compact` reads the token, and `ring` checks its signature. As in Dapr, clocks may differ by five minutes, and a
-//! token without `exp` does not expire. The token stays in the request.
+//! As in Dapr, clocks may differ by five minutes, and a token without `exp` does not expire. The token stays in the
+//! request.
 //!
 //! Sources: RFC 6750, section 2.1; RFC 7519, section 7.2; and Dapr's reference page "Bearer".
 
-use std::borrow::Cow;
-use std::convert::Infallible;
-
 use callboard_base::clock;
-use callboard_engine::policy::web_keys::{self, WebKey};
+use callboard_jwt::keys::{WebKey, named};
+use callboard_jwt::{SignedToken, TokenHeader};
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, StatusCode};
-use jwt_compact::{Algorithm, AlgorithmExt, AlgorithmSignature, Claims, UntrustedToken};
 use serde::Deserialize;
-use serde::de::IgnoredAny;
 
 use super::component::MiddlewareSettings;
 use super::issuer_keys::IssuerKeys;
 
 /// By how many seconds the issuer's clock may differ.
 const SKEW: i64 = 5 * 60;
+/// The latest `exp`, in the year 262142. A larger number is no time in seconds.
+const LAST_SECOND: f64 = 8_210_266_876_799.0;
 
 #[derive(Debug)]
 pub(super) struct BearerCheck {
@@ -28,21 +26,26 @@ pub(super) struct BearerCheck {
     keys: IssuerKeys,
 }
 
-type BearerToken<'a> = UntrustedToken<'a, BearerHeader>;
+type BearerToken<'a> = SignedToken<'a, TokenHeader, BearerClaims>;
 
-#[derive(Clone, Deserialize)]
-struct BearerHeader {
-    /// Extensions that a reader must understand. This one knows none.
-    crit: Option<IgnoredAny>,
-}
-
+/// Times are in seconds since the Unix epoch.
 #[derive(Deserialize)]
 struct BearerClaims {
     iss: String,
     aud: BearerAudience,
+    #[serde(default = "never")]
+    exp: f64,
+    #[serde(default)]
+    nbf: f64,
+    #[serde(default)]
+    iat: f64,
 }
 
-/// The library reads the claims before it checks the signature, so they must not become a `serde_json::Value`.
+fn never() -> f64 {
+    LAST_SECOND
+}
+
+/// The claims are read before the signature is checked, so they must not become a `serde_json::Value`.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum BearerAudience {
@@ -61,29 +64,29 @@ impl BearerCheck {
     /// The error is the status of the answer.
     pub async fn check(&self, headers: &HeaderMap) -> Result<(), StatusCode> {
         let token = token_in(headers).ok_or(StatusCode::UNAUTHORIZED)?;
-        let keys = self.keys.current(token.header().key_id.as_deref(), clock::monotonic()).await;
+        let keys = self.keys.current(token.header.kid.as_deref(), clock::monotonic).await;
         let keys = keys.ok_or(StatusCode::INTERNAL_SERVER_ERROR)?;
         if self.accepts(&token, &keys, clock::wall().as_secs()) { Ok(()) } else { Err(StatusCode::UNAUTHORIZED) }
     }
 
     /// `now`: in seconds since the Unix epoch.
     fn accepts(&self, token: &BearerToken<'_>, keys: &[WebKey], now: i64) -> bool {
-        let algorithm = RingAlgorithm(token.algorithm().to_owned());
-        let mut keys = web_keys::named(keys, token.header().key_id.as_deref());
-        let verified = keys.find_map(|key| algorithm.validator::<BearerClaims>(key).validate(token).ok());
-        token.header().other_fields.crit.is_none() && verified.is_some_and(|token| self.fits(token.claims(), now))
+        let TokenHeader { alg, kid, crit, .. } = &token.header;
+        let is_signed = named(keys, kid.as_deref()).any(|key| token.is_signed_by(alg, key));
+        // This reader knows no critical extension.
+        is_signed && crit.is_none() && self.fits(&token.claims, now)
     }
 
-    fn fits(&self, claims: &Claims<BearerClaims>, now: i64) -> bool {
-        let BearerClaims { iss, aud } = &claims.custom;
-        let audiences = match aud {
+    fn fits(&self, claims: &BearerClaims, now: i64) -> bool {
+        let audiences = match &claims.aud {
             BearerAudience::One(one) => std::slice::from_ref(one),
             BearerAudience::Several(all) => all.as_slice(),
         };
-        *iss == self.keys.issuer
+        claims.iss == self.keys.issuer
             && audiences.contains(&self.audience)
-            && claims.expiration.is_none_or(|end| now - SKEW < end.timestamp())
-            && [claims.not_before, claims.issued_at].into_iter().flatten().all(|begin| begin.timestamp() <= now + SKEW)
+            && claims.exp <= LAST_SECOND
+            && now - SKEW < claims.exp as i64
+            && claims.nbf.max(claims.iat) as i64 <= now + SKEW
     }
 }
 
@@ -94,41 +97,7 @@ fn token_in(headers: &HeaderMap) -> Option<BearerToken<'_>> {
     if values.next().is_some() || !scheme.eq_ignore_ascii_case("bearer") {
         return None;
     }
-    UntrustedToken::try_from(token.trim()).ok()
-}
-
-/// The algorithm that a token names. The key decides whether it may be used ([`WebKey::verifies`]).
-struct RingAlgorithm(String);
-
-struct SignatureBytes(Vec<u8>);
-
-impl Algorithm for RingAlgorithm {
-    /// A node signs no such tokens.
-    type SigningKey = Infallible;
-    type VerifyingKey = WebKey;
-    type Signature = SignatureBytes;
-
-    fn name(&self) -> Cow<'static, str> {
-        Cow::Owned(self.0.clone())
-    }
-
-    fn sign(&self, key: &Infallible, _message: &[u8]) -> SignatureBytes {
-        match *key {}
-    }
-
-    fn verify_signature(&self, signature: &SignatureBytes, key: &WebKey, message: &[u8]) -> bool {
-        key.verifies(&self.0, message, &signature.0)
-    }
-}
-
-impl AlgorithmSignature for SignatureBytes {
-    fn try_from_slice(slice: &[u8]) -> anyhow::Result<Self> {
-        Ok(Self(slice.to_vec()))
-    }
-
-    fn as_bytes(&self) -> Cow<'_, [u8]> {
-        Cow::Borrowed(&self.0)
-    }
+    BearerToken::parse_typed(token.trim()).ok()
 }
 
 #[cfg(test)]

@@ -55,6 +55,8 @@ fn a_token_must_be_of_the_issuer_for_the_audience_and_for_this_time() {
         ("exp", json!(NOW - SKEW + 1), true),
         ("exp", json!(NOW - SKEW), false),
         ("exp", json!("never"), false),
+        ("exp", json!(null), false),
+        ("exp", json!(NOW * 1_000_000), false),
         ("nbf", json!(NOW + SKEW), true),
         ("nbf", json!(NOW + SKEW + 1), false),
         ("iat", json!(NOW + SKEW + 1), false),

@@ -1,8 +1,7 @@
 //! The public keys with which an issuer signs its tokens.
 //!
-//! The first request with a token fetches them, so a node starts while the issuer is away. They are fetched again when
-//! they are old, or when a token names an unknown key. Clients cannot cause more than one fetch in each [`PAUSE`].
-//! Without keys, or with keys that are too old, no token is accepted.
+//! The [`KeyCache`] says when they are fetched. Clients cannot cause more than one fetch in each [`KeyCache::PAUSE`], even
+//! if they leave early.
 //!
 //! Source: OpenID Connect Discovery 1.0, section 4.
 
@@ -12,51 +11,42 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_engine::Instant;
-use callboard_engine::policy::web_keys::{WebKey, key_set, named};
 use callboard_engine::work::parse_json;
 use callboard_http::body::Body;
 use callboard_http::client::forward_proxy::ForwardProxies;
 use callboard_http::client::http1::{Http1Pool, HttpExchange, OPEN, PoolLimits};
 use callboard_http::client::net::{ServerAddress, TlsTarget};
 use callboard_http::client::tls;
+use callboard_jwt::KeyCache;
+use callboard_jwt::keys::{WebKey, key_set};
 use http::header::{HOST, LOCATION, PROXY_AUTHORIZATION, USER_AGENT};
 use http::{Request, Response, StatusCode, Uri};
-use parking_lot::Mutex;
 use serde_json::Value;
+use tokio::sync::Mutex;
 use tokio_rustls::rustls::pki_types::ServerName;
 
 /// After this time the keys are fetched again, as in Dapr.
 const FRESH: Duration = Duration::from_secs(10 * 60);
-/// How long keys count while the issuer does not answer. It may have withdrawn one.
-const USABLE: Duration = Duration::from_secs(60 * 60);
-/// The least time between the beginnings of two fetches.
-const PAUSE: Duration = Duration::from_secs(5);
 /// The time for one fetch, with discovery and redirects.
 const TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_DOCUMENT: u64 = 1 << 20;
 const MAX_REDIRECTS: usize = 3;
-const CONNECTION: PoolLimits = PoolLimits { connections: 1, idle: 1, idle_for: PAUSE, head: 64 << 10 };
+const CONNECTION: PoolLimits = PoolLimits { connections: 1, idle: 1, idle_for: KeyCache::PAUSE, head: 64 << 10 };
 
 type FetchedKeys = Pin<Box<dyn Future<Output = Result<Vec<WebKey>, String>> + Send>>;
 
-#[derive(Default)]
 struct KeyFetch {
-    begun: Option<Instant>,
-    /// If its client leaves, the next request continues the fetch. Otherwise a client could cancel every fetch.
-    running: Option<FetchedKeys>,
-}
-
-struct KnownKeys {
-    keys: Arc<[WebKey]>,
-    asked: Instant,
+    begun: Instant,
+    keys: FetchedKeys,
 }
 
 pub(super) struct IssuerKeys {
     pub issuer: String,
     /// `jwksURL`. `None`: the issuer's discovery document names it.
     url: Option<Uri>,
-    known: Mutex<Option<KnownKeys>>,
-    fetch: tokio::sync::Mutex<KeyFetch>,
+    cache: KeyCache,
+    /// If its client leaves, the next request continues the fetch. Otherwise a client could cancel every fetch.
+    running: Mutex<Option<KeyFetch>>,
 }
 
 impl fmt::Debug for IssuerKeys {
@@ -71,48 +61,25 @@ impl IssuerKeys {
         if url.is_none() {
             discovery_of(issuer)?;
         }
-        Ok(Self { issuer: issuer.to_owned(), url, known: Mutex::new(None), fetch: tokio::sync::Mutex::default() })
+        Ok(Self { issuer: issuer.to_owned(), url, cache: KeyCache::new(FRESH), running: Mutex::new(None) })
     }
 
     /// The keys for a token with this `kid`. `None`: the issuer has not answered.
-    pub async fn current(&self, id: Option<&str>, now: Instant) -> Option<Arc<[WebKey]>> {
-        let has_key = |age: Duration| self.not_older(age, now).is_some_and(|keys| named(&keys, id).next().is_some());
-        if !has_key(USABLE) {
-            match self.fetch.try_lock() {
-                Ok(mut fetch) => self.refresh(&mut fetch, now).await,
-                // A request waits for one fetch at most, however many are before it.
-                Err(_) => self.finish(&mut *self.fetch.lock().await, now).await,
-            }
-        } else if !has_key(FRESH)
-            && let Ok(mut fetch) = self.fetch.try_lock()
-        {
-            // Only one request waits. The others use the old keys.
-            self.refresh(&mut fetch, now).await;
-        }
-        self.not_older(USABLE, now)
+    pub async fn current(&self, id: Option<&str>, now: impl Fn() -> Instant + Copy) -> Option<Arc<[WebKey]>> {
+        self.cache.current(id, now, move || self.fetch(now())).await
     }
 
-    fn not_older(&self, age: Duration, now: Instant) -> Option<Arc<[WebKey]>> {
-        let known = self.known.lock();
-        known.as_ref().filter(|known| now.saturating_since(known.asked) <= age).map(|known| known.keys.clone())
-    }
-
-    async fn refresh(&self, fetch: &mut KeyFetch, now: Instant) {
-        if fetch.begun.is_none_or(|begun| now.saturating_since(begun) >= PAUSE) {
-            fetch.begun = Some(now);
-            fetch.running = Some(Box::pin(fetch_in_time(self.issuer.clone(), self.url.clone())));
+    async fn fetch(&self, now: Instant) -> Option<Vec<WebKey>> {
+        let mut running = self.running.lock().await;
+        // The answer to a fetch that was left long ago may be out of date.
+        running.take_if(|fetch| now.saturating_since(fetch.begun) >= KeyCache::PAUSE);
+        let start = || KeyFetch { begun: now, keys: Box::pin(fetch_in_time(self.issuer.clone(), self.url.clone())) };
+        let fetched = running.get_or_insert_with(start).keys.as_mut().await;
+        *running = None;
+        if let Err(why) = &fetched {
+            tracing::warn!(issuer = self.issuer, "the keys for bearer tokens cannot be fetched: {why}");
         }
-        self.finish(fetch, now).await;
-    }
-
-    async fn finish(&self, fetch: &mut KeyFetch, now: Instant) {
-        let Some(running) = &mut fetch.running else { return };
-        let fetched = running.await;
-        fetch.running = None;
-        match fetched {
-            Ok(keys) => *self.known.lock() = Some(KnownKeys { keys: keys.into(), asked: now }),
-            Err(why) => tracing::warn!(issuer = self.issuer, "the keys for bearer tokens cannot be fetched: {why}"),
-        }
+        fetched.ok()
     }
 }
 
@@ -211,21 +178,21 @@ mod tests {
         server.answers("/.well-known/openid-configuration", 200, &discovery.to_string());
         server.answers("/keys", 200, r#"{"keys": [7, {"kid": "a"}]}"#);
         let keys = IssuerKeys::new(&issuer, None).unwrap();
-        let at = |time: Duration| Instant::ZERO.saturating_add(time);
+        let at = |time: Duration| move || Instant::ZERO.saturating_add(time);
         for (id, time, fetches) in [
             ("a", Duration::ZERO, 1),
-            ("unknown", PAUSE / 2, 1),
-            ("a", PAUSE, 1),
-            ("unknown", PAUSE, 2),
+            ("unknown", KeyCache::PAUSE / 2, 1),
+            ("a", KeyCache::PAUSE, 1),
+            ("unknown", KeyCache::PAUSE, 2),
             ("a", FRESH * 2, 3),
         ] {
             let found = keys.current(Some(id), at(time)).await.map(|keys| keys.len());
             assert_eq!((found, server.count("/keys")), (Some(1), fetches), "{id} after {time:?}");
         }
         let other = IssuerKeys::new(&format!("{issuer}/"), None).unwrap();
-        assert!(other.current(Some("a"), Instant::ZERO).await.is_none(), "the document names another issuer");
+        assert!(other.current(Some("a"), at(Duration::ZERO)).await.is_none(), "the document names another issuer");
         server.stop().await;
-        assert!(keys.current(Some("a"), at(USABLE)).await.is_some());
-        assert!(keys.current(Some("a"), at(USABLE * 2)).await.is_none());
+        assert!(keys.current(Some("a"), at(KeyCache::USABLE)).await.is_some());
+        assert!(keys.current(Some("a"), at(KeyCache::USABLE * 2)).await.is_none());
     }
 }

@@ -1,10 +1,10 @@
 //! Whole requests with accounts on.
 
 use bytes::Bytes;
+use callboard_jwt::SignedToken;
 use callboard_machine::registry::{self, RegistryCommand, RegistryResponse};
 use http::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use http::{Method, Uri};
-use jwt_compact::UntrustedToken;
 use serde_json::{Value, json};
 
 use super::ROOT;
@@ -379,9 +379,9 @@ fn a18_passwords_are_changed_by_their_owner_or_an_administrator() {
 fn a01_a19_a29_a_token_names_account_roles_and_end() {
     let mut client = AccountClient::root();
     let token = client.token.clone();
-    let claims = UntrustedToken::new(&token).unwrap().deserialize_claims_unchecked::<Value>().unwrap();
-    assert_eq!((&claims.custom["account"], &claims.custom["roles"]), (&json!("root"), &json!(["admin"])));
-    assert_eq!(claims.expiration.unwrap().timestamp(), 12 * 3600);
+    let claims = SignedToken::parse(&token).unwrap().claims;
+    assert_eq!((&claims["account"], &claims["roles"]), (&json!("root"), &json!(["admin"])));
+    assert_eq!(claims["exp"], json!(12 * 3600));
     assert_eq!(client.code("POST /v4/token", json!({"name": "unknown", "password": PASSWORD})), "401202");
     for (header, code) in [
         (None, "401204"),

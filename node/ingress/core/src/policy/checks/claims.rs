@@ -1,11 +1,12 @@
 //! What `GenerateJWT` and `VerifyJWT` read in the same way: algorithms, secret keys, claims and times.
 
 use callboard_engine::work::{OverBudget, parse_json};
+use callboard_jwt::{TokenFields, WITH_PAIR, WITH_SECRET};
 use http::StatusCode;
 use serde_json::Value;
 
 use super::elements::{ByteSpelling, reference, refuse_others, secret_variable};
-use super::jws::{JwtError, TokenFields, WITH_PAIR, WITH_SECRET};
+use super::jwt_error::JwtError;
 use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
 use crate::fault::FlowFault;

@@ -1,11 +1,12 @@
 //! `GenerateJWT`: makes a signed token.
 
+use callboard_jwt::TokenFields;
 use chrono::{DateTime, NaiveDateTime};
 use serde_json::Value;
 
 use super::claims::{GivenClaims, JwtSecret, JwtStep, algorithms, given_duration, key_element, list, milliseconds};
 use super::elements::{given, refuse_others};
-use super::jws::{self, JwtError, TokenFields};
+use super::jwt_error::JwtError;
 use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
 use crate::fault::FlowFault;
@@ -73,8 +74,8 @@ impl GenerateJwt {
 
     pub fn run(&self, state: &mut FlowState) -> Result<(), FlowFault> {
         let key = self.key.read(&self.step, state)?;
-        let token = jws::sign(self.algorithm, &key, self.header(state)?, &self.payload(state)?);
-        let token = token.map_err(|error| self.step.fault(error))?;
+        let token = callboard_jwt::sign(self.algorithm, &key, self.header(state)?, &self.payload(state)?);
+        let token = token.map_err(|error| self.step.fault(error.into()))?;
         state.hide(&token);
         state.set(self.output, token);
         Ok(())

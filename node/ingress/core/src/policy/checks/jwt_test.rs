@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use callboard_jwt::{SignedToken, pem};
 use serde_json::{Value, json};
 
-use super::jws::{self, JwtError, SignedToken};
+use super::jwt_error::JwtError;
 use super::messages_test::outcome;
-use super::pem;
 use crate::flow::CompiledProxy;
 use crate::testing::{TestBundle, TestIngress, usual_answer};
 
@@ -85,7 +85,8 @@ fn verifying(elements: &str) -> TestBundle {
 }
 
 fn signed(algorithm: &str, key: &str, header: &Value, claims: &Value) -> String {
-    jws::sign(algorithm, key.as_bytes(), header.as_object().unwrap().clone(), claims.as_object().unwrap()).unwrap()
+    callboard_jwt::sign(algorithm, key.as_bytes(), header.as_object().unwrap().clone(), claims.as_object().unwrap())
+        .unwrap()
 }
 
 fn shown(ingress: &TestIngress, proxy: &Arc<CompiledProxy>, token: &str) -> String {
@@ -102,14 +103,15 @@ fn keys_are_read_as_openssl_writes_them() {
     ];
     for (algorithm, private, public) in pairs {
         let text = signed(algorithm, &private.replace('\n', "\\n"), &json!({}), &json!({"sub": "ann"}));
-        let verify = |text: &str| SignedToken::parse(text).unwrap().verify(algorithm, public.as_bytes());
+        let verify =
+            |text: &str| SignedToken::parse(text).unwrap().verify(algorithm, public.as_bytes()).map_err(JwtError::from);
         assert_eq!(verify(&text), Ok(()), "{algorithm}");
         let parts: Vec<&str> = text.split('.').collect();
         assert_eq!(verify(&[parts[0], "e30", parts[2]].join(".")), Err(JwtError::InvalidToken), "{algorithm}");
     }
     let token = SignedToken::parse(OF_PYTHON).unwrap();
     assert_eq!(token.verify("HS256", SECRET.as_bytes()), Ok(()));
-    assert_eq!(token.verify("HS256", b"short"), Err(JwtError::InsufficientKeyLength));
+    assert_eq!(token.verify("HS256", b"short").map_err(JwtError::from), Err(JwtError::InsufficientKeyLength));
 }
 
 #[test]

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use callboard_engine::policy::web_keys::{WebKey, named};
+use callboard_jwt::keys::{WebKey, named};
+use callboard_jwt::{SignedToken, TokenError, TokenFields, pem};
 use chrono::DateTime;
 use serde_json::Value;
 
 use super::claims::{GivenClaims, JwtSecret, JwtStep, algorithms, given_duration, key_element, list};
 use super::elements::{given, refuse_others};
-use super::jws::{JwtError, SignedToken, TokenFields};
-use super::pem;
+use super::jwt_error::JwtError;
 use super::published_keys::{PublishedKeys, keys_in};
 use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
@@ -49,7 +49,7 @@ impl DecodeJwt {
 
     pub fn run(&self, state: &mut FlowState) -> Result<(), FlowFault> {
         let text = self.token(state)?;
-        let token = SignedToken::parse(&text).map_err(|error| self.step.fault(error))?;
+        let token = SignedToken::parse(&text).map_err(|error| self.step.fault(error.into()))?;
         self.show(&token, state);
         Ok(())
     }
@@ -215,7 +215,7 @@ impl VerifyJwt {
         state.set(self.valid, false);
         let text = self.decode.token(state)?;
         let token = SignedToken::parse(&text);
-        let token = token.map_err(|error| step.fault(if text.contains('.') { error } else { self.no_token }))?;
+        let token = token.map_err(|error| step.fault(if text.contains('.') { error.into() } else { self.no_token }))?;
         self.check_signature(&token, state, outside).await?;
         self.check_critical(&token.header, state)?;
         self.check_times(&token.claims, state)?;
@@ -233,7 +233,8 @@ impl VerifyJwt {
     ) -> Result<(), FlowFault> {
         let step = &self.decode.step;
         let fault = |error: JwtError| step.fault(error);
-        let algorithm = token.algorithm().map_err(fault)?;
+        let refused = |error: TokenError| step.fault(error.into());
+        let algorithm = token.algorithm().map_err(refused)?;
         if !self.algorithms.contains(&algorithm) {
             return Err(fault(match self.algorithms.len() {
                 1 => JwtError::AlgorithmMismatch,
@@ -242,9 +243,9 @@ impl VerifyJwt {
         }
         let id = token.header.get("kid").and_then(Value::as_str).ok_or(JwtError::KeyIdMissing);
         let keys: Option<Arc<[WebKey]>> = match &self.keys {
-            VerifyingKeys::Secret(key) => return token.verify(algorithm, &key.read(step, state)?).map_err(fault),
+            VerifyingKeys::Secret(key) => return token.verify(algorithm, &key.read(step, state)?).map_err(refused),
             VerifyingKeys::Pem(key) => {
-                return token.verify(algorithm, step.read(key, state)?.as_bytes()).map_err(fault);
+                return token.verify(algorithm, step.read(key, state)?.as_bytes()).map_err(refused);
             }
             VerifyingKeys::Set(set) => keys_in(step.read(set, state)?.as_bytes()).map(Arc::from),
             VerifyingKeys::Published { variable, url, sets } => match url_of_keys(*variable, url, state) {

@@ -1,5 +1,6 @@
 //! Access tokens that are JWTs (RFC 9068). Any server with the key can check them.
 
+use callboard_jwt::SignedToken;
 use http::StatusCode;
 use serde_json::{Map, Value};
 
@@ -9,7 +10,7 @@ use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
 use crate::fault::FlowFault;
 use crate::policy::GivenText;
-use crate::policy::checks::jws::{self, JwtError, SignedToken};
+use crate::policy::checks::jwt_error::JwtError;
 use crate::variable::FlowState;
 use crate::variable::context::uuid;
 
@@ -66,7 +67,7 @@ impl AccessTokenKey {
         ];
         let claims: Map<String, Value> = claims.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
         let header = Map::from_iter([("typ".to_owned(), Value::from(TYPE))]);
-        jws::sign(&self.algorithm, self.key.read(state).as_bytes(), header, &claims).map_err(fault)
+        callboard_jwt::sign(&self.algorithm, self.key.read(state).as_bytes(), header, &claims).map_err(fault)
     }
 
     /// What the claims of a token say, if its signature is right. The caller checks its time.
@@ -92,7 +93,8 @@ impl AccessTokenKey {
     }
 }
 
-fn fault(error: JwtError) -> FlowFault {
+fn fault(error: impl Into<JwtError>) -> FlowFault {
+    let error: JwtError = error.into();
     let names = [
         (JwtError::FailedToDecode, "JWTDecodingFailed"),
         (JwtError::InvalidJsonFormat, "JWTDecodingFailed"),

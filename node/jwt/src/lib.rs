@@ -1,0 +1,19 @@
+//! JSON Web Tokens, for the bearer middleware, API proxies and the accounts of the registry.
+//!
+//! ```text
+//!   token  reads and makes tokens, and checks their signatures
+//!   keys   public keys, and sets of them
+//!   pem    keys in PEM texts
+//!   cache  when a published key set is fetched, and how long it counts
+//! ```
+//!
+//! The callers check the claims, because each follows the rules of another product. They also bring the clock and the
+//! network.
+
+mod cache;
+pub mod keys;
+pub mod pem;
+mod token;
+
+pub use cache::KeyCache;
+pub use token::{Hs512Secret, SignedToken, TokenError, TokenFields, TokenHeader, WITH_PAIR, WITH_SECRET, sign};
