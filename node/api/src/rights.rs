@@ -18,6 +18,7 @@ use callboard_cluster::operators::OperatorRole;
 use callboard_machine::meta::OperatorSecret;
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
+use subtle::ConstantTimeEq;
 use tokio::sync::watch;
 
 /// Who may use a route.
@@ -106,8 +107,7 @@ pub fn credentials<'a>(headers: &'a HeaderMap, scheme: &str) -> Option<&'a str> 
 
 /// Compares in constant time, so that the duration does not show where a wrong token differs.
 pub fn same(given: &[u8], expected: &[u8]) -> bool {
-    let differences = given.iter().zip(expected).fold(0, |sum, (a, b)| sum | (a ^ b));
-    given.len() == expected.len() && differences == 0
+    given.ct_eq(expected).into()
 }
 
 #[cfg(test)]

@@ -6,10 +6,11 @@
 //! The API limits the length of names far below the longest URI, so a path that consists of names is always a valid
 //! URI.
 
-use callboard_http::escaping::hex;
+use callboard_http::escaping::starts_with_escape;
 use callboard_types::ActorKey;
 use http::Uri;
 use http::uri::InvalidUri;
+use percent_encoding::percent_encode_byte;
 
 /// A path that must be sent unchanged has a `%` that starts no escape.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -91,7 +92,7 @@ pub fn push_segment(path: &mut String, segment: &str) {
         if byte != b'/' && byte != b'%' && is_plain(byte) {
             path.push(byte as char);
         } else {
-            push_escaped(path, byte);
+            path.push_str(percent_encode_byte(byte));
         }
     }
 }
@@ -102,7 +103,7 @@ pub fn push_method(path: &mut String, method: &str) {
         if byte != b'%' && is_plain(byte) {
             path.push(byte as char);
         } else {
-            push_escaped(path, byte);
+            path.push_str(percent_encode_byte(byte));
         }
     }
 }
@@ -111,11 +112,10 @@ pub fn push_method(path: &mut String, method: &str) {
 /// itself.
 pub fn push_verbatim(path: &mut String, method: &[u8]) {
     for (at, byte) in method.iter().copied().enumerate() {
-        let digit = |after: usize| method.get(at + after).copied().and_then(hex);
-        if is_plain(byte) || (byte == b'%' && digit(1).zip(digit(2)).is_some()) {
+        if is_plain(byte) || starts_with_escape(&method[at..]) {
             path.push(byte as char);
         } else {
-            push_escaped(path, byte);
+            path.push_str(percent_encode_byte(byte));
         }
     }
 }
@@ -123,13 +123,6 @@ pub fn push_verbatim(path: &mut String, method: &[u8]) {
 /// Whether a character of a path needs no escape.
 fn is_plain(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"-_.~$&+,/:;=@!'()*[]".contains(&byte)
-}
-
-fn push_escaped(path: &mut String, byte: u8) {
-    const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
-    path.push('%');
-    path.push(DIGITS[usize::from(byte >> 4)] as char);
-    path.push(DIGITS[usize::from(byte & 15)] as char);
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use serde_json::value::RawValue;
 
 use crate::error::Error;
 use crate::key::BackupKey;
-use crate::names::{BackupId, ManifestName, NAME_DIGITS, hex, sha256};
+use crate::names::{BackupId, ManifestName, NAME_DIGITS, sha256};
 use crate::object::ObjectEntry;
 
 /// Rises when an earlier version would misunderstand a backup.
@@ -91,7 +91,7 @@ impl BackupManifest {
     pub fn encode(&self, key: Option<&BackupKey>) -> Result<Vec<u8>, Error> {
         let manifest = serde_json::value::to_raw_value(self).map_err(Error::stopped)?;
         let hmac = key.map(|key| BASE64_STANDARD.encode(hmac::sign(&key.for_manifests(), manifest.get().as_bytes())));
-        let file = ManifestFile { format: FORMAT, key_id: key.map(|key| hex(&key.id())), hmac, manifest };
+        let file = ManifestFile { format: FORMAT, key_id: key.map(|key| hex::encode(key.id())), hmac, manifest };
         serde_json::to_vec(&file).map_err(Error::stopped)
     }
 }
@@ -130,7 +130,7 @@ impl UntrustedManifest {
             (None, None) => Ok(self.content),
             (None, Some(_)) => Err(Error::KeyNeeded(id)),
             (Some(_), None) => Err(Error::NotEncrypted(id)),
-            (Some(key), Some(key_id)) if key_id != hex(&key.id()) => Err(Error::OtherKey(id)),
+            (Some(key), Some(key_id)) if key_id != hex::encode(key.id()) => Err(Error::OtherKey(id)),
             (Some(key), Some(_)) => {
                 let tag = self.file.hmac.and_then(|text| BASE64_STANDARD.decode(text).ok()).unwrap_or_default();
                 match hmac::verify(&key.for_manifests(), self.file.manifest.get().as_bytes(), &tag) {

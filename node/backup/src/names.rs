@@ -1,6 +1,6 @@
 //! The names of backups and of their manifests. Their times are those of the writer's clock, which may be wrong.
 
-use std::fmt::{self, Write as _};
+use std::fmt;
 
 use callboard_types::Timestamp;
 use chrono::{DateTime, NaiveDateTime};
@@ -114,16 +114,7 @@ pub(crate) fn cluster_tag(cluster: &str) -> String {
 
 /// As `sha256sum` prints it.
 pub(crate) fn sha256(bytes: &[u8]) -> String {
-    hex(digest(&SHA256, bytes).as_ref())
-}
-
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(2 * bytes.len());
-    for byte in bytes {
-        // Writing to a string does not fail.
-        let _ = write!(text, "{byte:02x}");
-    }
-    text
+    hex::encode(digest(&SHA256, bytes))
 }
 
 fn is_hex(text: &str, digits: usize) -> bool {

@@ -10,6 +10,7 @@ use callboard_http::sites::{LinkUse, SiteRules};
 use http::header::FORWARDED;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName};
+use subtle::ConstantTimeEq;
 
 pub struct OriginGuard {
     sites: SiteRules,
@@ -39,8 +40,7 @@ impl OriginGuard {
 
     /// Whether a POST comes from a page of this console. `token`: the page token in its form.
     pub fn admits_change(&self, headers: &HeaderMap, token: &str) -> bool {
-        let differences = token.bytes().zip(self.page_token.bytes()).fold(0, |sum, (a, b)| sum | (a ^ b));
-        let has_token = token.len() == self.page_token.len() && differences == 0;
+        let has_token = bool::from(token.as_bytes().ct_eq(self.page_token.as_bytes()));
         has_token && is_same_origin(headers)
     }
 }

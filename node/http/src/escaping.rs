@@ -59,40 +59,22 @@ pub enum PlusMeaning {
 ///
 /// [`UnescapeError::Escape`] for the first malformed escape.
 pub fn percent_decode(text: &[u8], plus: PlusMeaning) -> Result<Vec<u8>, UnescapeError> {
-    let mut decoded = Vec::with_capacity(text.len());
-    let mut at = 0;
-    while at < text.len() {
-        match text[at] {
-            b'%' => {
-                let escape = text.get(at + 1).copied().and_then(hex).zip(text.get(at + 2).copied().and_then(hex));
-                let Some((high, low)) = escape else {
-                    let wrong = &text[at..text.len().min(at + 3)];
-                    return Err(UnescapeError::Escape(String::from_utf8_lossy(wrong).into_owned()));
-                };
-                decoded.push(high << 4 | low);
-                at += 3;
-            }
-            b'+' if plus == PlusMeaning::Space => {
-                decoded.push(b' ');
-                at += 1;
-            }
-            byte => {
-                decoded.push(byte);
-                at += 1;
-            }
-        }
+    // The library lets malformed escapes pass. Go, and so Dapr, does not.
+    if let Some(at) = (0..text.len()).find(|&at| text[at] == b'%' && !starts_with_escape(&text[at..])) {
+        let wrong = &text[at..text.len().min(at + 3)];
+        return Err(UnescapeError::Escape(String::from_utf8_lossy(wrong).into_owned()));
     }
-    Ok(decoded)
+    let text: Cow<'_, [u8]> = match plus {
+        PlusMeaning::Space => text.iter().map(|&byte| if byte == b'+' { b' ' } else { byte }).collect(),
+        PlusMeaning::Itself => Cow::Borrowed(text),
+    };
+    let decoded: Cow<'_, [u8]> = percent_encoding::percent_decode(&text).into();
+    Ok(decoded.into_owned())
 }
 
-/// The value of one hexadecimal digit.
-pub fn hex(digit: u8) -> Option<u8> {
-    match digit {
-        b'0'..=b'9' => Some(digit - b'0'),
-        b'a'..=b'f' => Some(digit - b'a' + 10),
-        b'A'..=b'F' => Some(digit - b'A' + 10),
-        _ => None,
-    }
+/// Whether the text begins with `%` and two hexadecimal digits.
+pub fn starts_with_escape(text: &[u8]) -> bool {
+    matches!(text, [b'%', high, low, ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit())
 }
 
 /// Cleans an absolute path: one slash between segments, no `.` or `..`. Keeps a trailing slash. Does not copy a clean

@@ -50,9 +50,10 @@ pub(super) async fn answer_chassis(
     uri: &Uri,
 ) -> Option<Response<Body>> {
     if uri.path() == CHASSIS_HEALTH && *method == Method::GET {
-        let asked = uri.query().unwrap_or_default().split('&').find_map(|pair| pair.strip_prefix("instanceId="));
+        let mut query = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
+        let asked = query.find_map(|(name, value)| (name == "instanceId").then_some(value));
         let is_healthy = app.channel.watch().borrow().healthy;
-        return Some(json((is_healthy && asked == Some(registry.own_instance_id().as_str())).to_string()));
+        return Some(json((is_healthy && asked.as_deref() == Some(registry.own_instance_id().as_str())).to_string()));
     }
     let (verb, path) = ContractDocument::ChassisSchemas.request();
     if uri.path() != path || *method != verb {

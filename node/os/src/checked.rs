@@ -22,9 +22,10 @@ pub fn seal(line: &str) -> String {
 /// As [`seal`], in place: the line is the end of `text`, from byte `start` on.
 pub fn seal_from(text: &mut Vec<u8>, start: usize) {
     let checksum = crc32c::crc32c(text.get(start..).unwrap_or_default());
-    let digits = checksum.to_be_bytes().into_iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
+    let mut digits = [0; 8];
+    hex::encode_to_slice(checksum.to_be_bytes(), &mut digits).expect("four bytes have eight digits");
     text.push(b' ');
-    text.extend(digits.map(|digit| b"0123456789abcdef"[usize::from(digit)]));
+    text.extend(digits);
 }
 
 fn checksum(line: &str) -> String {

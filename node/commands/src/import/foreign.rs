@@ -219,8 +219,7 @@ fn read_lines(mut from: impl BufRead, mut add: impl FnMut(&[u8]) -> anyhow::Resu
         all.update(&line);
         add(&line)?;
     }
-    let digits: Vec<String> = all.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
-    Ok(format!("sha256:{}", digits.concat()))
+    Ok(format!("sha256:{}", hex::encode(all.finish())))
 }
 
 /// Replaces `line` with the next line, with its line break. Returns false at the end.

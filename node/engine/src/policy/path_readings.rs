@@ -21,6 +21,7 @@
 
 use std::borrow::Cow;
 
+use hex::FromHex;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
 use crate::parse::names;
@@ -99,16 +100,15 @@ pub fn decode_fully(text: &str) -> Cow<'_, str> {
     if !text.contains('%') {
         return Cow::Borrowed(text);
     }
-    let digit = |byte: &u8| u8::try_from(char::from(*byte).to_digit(16)?).ok();
     let mut decoded = Vec::with_capacity(text.len());
     for byte in text.bytes() {
         decoded.push(byte);
         // A decoded byte may complete another escape.
         while let [.., b'%', high, low] = &decoded[..]
-            && let (Some(high), Some(low)) = (digit(high), digit(low))
+            && let Ok([escaped]) = <[u8; 1]>::from_hex([*high, *low])
         {
             decoded.truncate(decoded.len() - 3);
-            decoded.push(high << 4 | low);
+            decoded.push(escaped);
         }
     }
     Cow::Owned(String::from_utf8_lossy(&decoded).into_owned())

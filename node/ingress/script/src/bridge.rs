@@ -129,8 +129,7 @@ fn digest_text(arguments: &[ScriptValue]) -> Result<ScriptValue, String> {
         return Err("digest has got a value of the wrong type".to_owned());
     };
     let hash = digest(algorithm, text.as_bytes())?;
-    let hex = || hash.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-    Ok(Text(if form == "hex" { hex() } else { BASE64_STANDARD.encode(&hash) }))
+    Ok(Text(if form == "hex" { hex::encode(&hash) } else { BASE64_STANDARD.encode(&hash) }))
 }
 
 fn digest(algorithm: &str, bytes: &[u8]) -> Result<Vec<u8>, String> {

@@ -49,8 +49,7 @@ impl CertificateAuthority {
     pub fn of(secret: &ClusterSecret) -> Result<Self, Error> {
         let pkcs8 = [&PKCS8[..], &derived(secret, "callboard authority")].concat();
         let key = KeyPair::from_pkcs8_der_and_sign_algo(&PrivatePkcs8KeyDer::from(pkcs8), &PKCS_ED25519)?;
-        let mark: String =
-            digest(&SHA256, key.der_bytes()).as_ref()[..8].iter().map(|byte| format!("{byte:02x}")).collect();
+        let mark = hex::encode(&digest(&SHA256, key.der_bytes()).as_ref()[..8]);
         let mut params = CertificateParams::default();
         params.distinguished_name = named(&format!("callboard {mark}"));
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

@@ -35,7 +35,7 @@ pub fn content_key(name: &str) -> RowKey<Bytes> {
 
 /// The digest of the large row. Nodes use it as the name of their copy.
 pub fn digest(content: &[u8]) -> String {
-    Sha256::digest(content).iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(Sha256::digest(content))
 }
 
 /// The file in the large row. `None`: the row has another form.

@@ -62,12 +62,8 @@ pub struct SidecarCaller {
 impl RegistryRequest {
     /// `now`: in seconds since the Unix epoch; `seed`: random.
     pub fn new(method: &Method, uri: &Uri, headers: HeaderMap, body: Bytes, now: i64, seed: u64) -> Self {
-        let path = uri.path().trim_matches('/').split('/').map(|segment| decode(segment, false)).collect();
-        let pairs = uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty());
-        let query = pairs.map(|pair| {
-            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            (decode(name, true), decode(value, true))
-        });
+        let path = uri.path().trim_matches('/').split('/').map(decode).collect();
+        let query = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).into_owned();
         let (client, locks, verb) = (String::new(), Vec::new(), Verb::of(method));
         Self {
             verb,
@@ -157,7 +153,6 @@ impl Verb {
     }
 }
 
-fn decode(text: &str, plus_is_space: bool) -> String {
-    let plain = if plus_is_space { text.replace('+', " ") } else { text.to_owned() };
-    percent_decode_str(&plain).decode_utf8_lossy().into_owned()
+fn decode(segment: &str) -> String {
+    percent_decode_str(segment).decode_utf8_lossy().into_owned()
 }

@@ -2,7 +2,7 @@
 //!
 //! Changes are made in the text itself, so that all other pairs keep their exact bytes.
 
-use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, utf8_percent_encode};
 
 /// Everything else is escaped.
 const PLAIN: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
@@ -16,17 +16,9 @@ pub(crate) fn encode(text: &str) -> String {
     utf8_percent_encode(text, PLAIN).to_string()
 }
 
-fn decode(text: &str) -> String {
-    let text = text.replace('+', " ");
-    percent_decode_str(&text).decode_utf8_lossy().into_owned()
-}
-
 /// The pairs of a text, decoded.
 pub fn pairs(text: &str) -> impl Iterator<Item = (String, String)> {
-    parts(text).map(|part| {
-        let (name, value) = part.split_once('=').unwrap_or((part, ""));
-        (decode(name), decode(value))
-    })
+    form_urlencoded::parse(text.as_bytes()).into_owned()
 }
 
 fn parts(text: &str) -> impl Iterator<Item = &str> {
@@ -35,13 +27,13 @@ fn parts(text: &str) -> impl Iterator<Item = &str> {
 
 fn is_named(part: &str, name: &str) -> bool {
     let raw = part.split_once('=').map_or(part, |(name, _)| name);
-    raw == name || decode(raw) == name
+    raw == name || form_urlencoded::parse(raw.as_bytes()).any(|(decoded, _)| decoded == name)
 }
 
 /// The values of a name, in their order.
 pub(crate) fn values<'a>(text: &'a str, name: &'a str) -> impl Iterator<Item = String> + 'a {
     let named = parts(text).filter(move |part| is_named(part, name));
-    named.map(|part| part.split_once('=').map_or(String::new(), |(_, value)| decode(value)))
+    named.flat_map(pairs).map(|(_, value)| value)
 }
 
 pub(crate) fn add(text: &mut String, name: &str, value: &str) {

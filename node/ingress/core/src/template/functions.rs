@@ -1,7 +1,5 @@
 //! The functions of templates.
 
-use std::fmt::Write;
-
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use callboard_engine::work::{OverBudget, WorkBudget, WorkMemory};
@@ -143,7 +141,7 @@ impl TemplateFunction {
         match self {
             Self::Hash { kind, is_hex } => {
                 let digest = kind.digest(first.as_bytes());
-                Some(if is_hex { hex(&digest) } else { BASE64_STANDARD.encode(digest) })
+                Some(if is_hex { hex::encode(digest) } else { BASE64_STANDARD.encode(digest) })
             }
             Self::Hmac(kind) => hmac(kind, first, argument(1)?, argument(2), argument(3)),
             Self::EncodeBase64 => Some(BASE64_STANDARD.encode(first)),
@@ -209,30 +207,15 @@ impl HashKind {
 
 fn hmac(kind: HashKind, key: &str, text: &str, key_encoding: Option<&str>, form: Option<&str>) -> Option<String> {
     let key = match key_encoding {
-        Some("hex" | "base16") => from_hex(key)?,
+        Some("hex" | "base16") => hex::decode(key).ok()?,
         Some("base64") => BASE64_STANDARD.decode(key).ok()?,
         Some(_) | None => key.as_bytes().to_vec(),
     };
     let signed = kind.sign(&key, text.as_bytes())?;
     Some(match form {
-        Some("hex" | "base16") => hex(&signed),
+        Some("hex" | "base16") => hex::encode(signed),
         Some(_) | None => BASE64_STANDARD.encode(signed),
     })
-}
-
-pub fn hex(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len() * 2);
-    for byte in bytes {
-        // Writing to a string does not fail.
-        let _ = write!(text, "{byte:02x}");
-    }
-    text
-}
-
-pub fn from_hex(text: &str) -> Option<Vec<u8>> {
-    let digits: Option<Vec<u8>> = text.chars().map(|digit| digit.to_digit(16).map(|digit| digit as u8)).collect();
-    let digits = digits.filter(|digits| digits.len().is_multiple_of(2))?;
-    Some(digits.chunks(2).map(|pair| pair[0] << 4 | pair[1]).collect())
 }
 
 /// Counts characters. A negative number counts from the end.

@@ -12,7 +12,7 @@ use std::borrow::Cow;
 
 use expression::FunctionExpression;
 use functions::TemplateFunction;
-pub(crate) use functions::{HashKind, escape_xml, from_hex, hash_named, hex};
+pub(crate) use functions::{HashKind, escape_xml, hash_named};
 use parse::ExpressionTime;
 pub use parse::TemplateSyntax;
 use percent_encoding::{AsciiSet, utf8_percent_encode};

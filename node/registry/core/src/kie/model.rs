@@ -58,7 +58,7 @@ impl NewConfigValue {
     pub fn id(&self, tenant: &Tenant) -> String {
         let Tenant { domain, project } = tenant;
         let path = format!("{domain}/{project}/{}/{}", self.key, label_format(&self.labels));
-        Sha256::digest(path).iter().map(|byte| format!("{byte:02x}")).collect()
+        hex::encode(Sha256::digest(path))
     }
 }
 

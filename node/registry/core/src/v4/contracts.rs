@@ -20,7 +20,7 @@ use crate::tenant::Tenant;
 
 /// SHA-256 of the text, in hexadecimal digits.
 pub fn text_digest(text: &str) -> String {
-    Sha256::digest(text).iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(Sha256::digest(text))
 }
 
 /// Names a schema of a service.

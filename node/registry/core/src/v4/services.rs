@@ -114,7 +114,7 @@ pub fn id_of(tenant: &Tenant, key: VersionKey<'_>) -> String {
     let VersionKey { environment, app_id, name, version } = key;
     let (domain, project) = (&tenant.domain, &tenant.project);
     let path = format!("/cse-sr/ms/indexes/{domain}/{project}/{environment}/{app_id}/{name}/{version}");
-    Sha1::digest(path).iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(Sha1::digest(path))
 }
 
 /// Whether the service asks for an id that [`id_of`] could give to another service. That service could then not

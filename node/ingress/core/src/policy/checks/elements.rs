@@ -9,7 +9,6 @@ use crate::compile::BundleCompiler;
 use crate::fault::FlowFault;
 use crate::message::HttpMessage;
 use crate::policy::GivenText;
-use crate::template::from_hex;
 use crate::variable::state::HeldKind;
 use crate::variable::{FlowState, VariableId};
 
@@ -105,7 +104,7 @@ impl ByteSpelling {
     pub(super) fn decode(self, text: &str) -> Option<Vec<u8>> {
         match self {
             Self::Utf8 => Some(text.as_bytes().to_vec()),
-            Self::Hex => from_hex(&text.split_whitespace().collect::<String>()),
+            Self::Hex => hex::decode(text.split_whitespace().collect::<String>()).ok(),
             Self::Base64 | Self::Base64Url => {
                 let standard = text.trim().trim_end_matches('=').replace('-', "+").replace('_', "/");
                 BASE64_STANDARD_NO_PAD.decode(standard).ok()

@@ -9,7 +9,7 @@ use crate::bundle::XmlElement;
 use crate::compile::BundleCompiler;
 use crate::fault::FlowFault;
 use crate::policy::GivenText;
-use crate::template::{HashKind, MessageTemplate, UnresolvedVariable, hash_named, hex};
+use crate::template::{HashKind, MessageTemplate, UnresolvedVariable, hash_named};
 use crate::variable::part::MessagePart;
 use crate::variable::{FlowState, VariableId};
 
@@ -100,7 +100,7 @@ impl HmacPolicy {
             }
         }
         let (encoding, text) = match self.output.1 {
-            ByteSpelling::Hex => ("base16", hex(&made)),
+            ByteSpelling::Hex => ("base16", hex::encode(&made)),
             ByteSpelling::Base64Url => ("base64url", BASE64_URL_SAFE_NO_PAD.encode(made)),
             ByteSpelling::Base64 | ByteSpelling::Utf8 => ("base64", BASE64_STANDARD.encode(made)),
         };
