@@ -14,7 +14,7 @@ const SHARED_TEST_NAMES: usize = 26;
 
 /// Crates that the pure crates must not depend on, not even indirectly.
 const IMPURE: [&str; 9] = ["tokio", "tonic", "openraft", "chitchat", "rocksdb", "hyper", "mio", "socket2", "async-std"];
-const PURE: [&str; 6] = [
+const PURE: [&str; 7] = [
     "callboard-types",
     "callboard-machine",
     "callboard-engine",
