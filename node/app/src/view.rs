@@ -21,7 +21,7 @@ pub struct AppView {
     pub is_ending: bool,
     /// The actor types that the app hosts, while it is healthy.
     pub hosted: Option<Arc<HostedTypes>>,
-    /// The types that it names, while it is healthy. It hosts those that [`TypeGrants`] allows.
+    /// The types that it names, while it is healthy. It hosts those that [`crate::TypeGrants`] allows.
     pub named: Option<Arc<HostedTypes>>,
     /// The event stream that serves each type. If it changes, instances of the type are doubtful, even if the process
     /// runs.

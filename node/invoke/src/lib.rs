@@ -10,7 +10,7 @@
 //!     failure      why a call fails, and what its caller gets
 //!   callees
 //!     local        this node's app; `access`, `identity` and `callbacks` say who may call what
-//!     remote       apps of other nodes
+//!     remote       apps of other nodes; `app_service` takes their calls
 //!     services     services of the registry that no node serves; `ejection` says when calls avoid one
 //!     external     URLs outside the cluster
 //!   shares       limits the calls of the API for each callee

@@ -21,7 +21,7 @@
 //!   middleware       runs HTTP middleware
 //! ```
 //!
-//! A Resiliency defines policies for calls ([`PolicyExecutors`]). A state store of any type becomes a name for the
+//! A Resiliency defines policies for calls ([`executor::PolicyExecutors`]). A state store of any type becomes a name for the
 //! built-in store. A local secret store provides secrets for the other resources. Middleware runs if a pipeline names
 //! it. A pub/sub component of any type becomes a name for the built-in broker. Components without a module above and
 //! unknown kinds are ignored, and the log names them.

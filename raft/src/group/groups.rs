@@ -1,6 +1,6 @@
 //! All Raft groups of a node. [`Groups`] opens them, passes requests to the right one, and ends them in order.
 //!
-//! The node's own rows say which replicas it holds ([`ReplicaRecord`]). They decide what is opened, not the placement
+//! The node's own rows say which replicas it holds ([`crate::convert::ReplicaRecord`]). They decide what is opened, not the placement
 //! table, because a replica must respect the votes that it gave, even if the table has changed. Stores that do not
 //! belong together are refused before any replica can vote.
 //!

@@ -46,7 +46,7 @@ pub(crate) struct GroupsInner {
     pub(crate) changes: watch::Sender<u64>,
     /// What the replicas here do not take, because the disk is full.
     pub(crate) full: RwLock<RefusedData>,
-    /// See [`DataAlarms::kept_stores`].
+    /// See [`super::status::DataAlarms::kept_stores`].
     pub(super) kept_stores: Mutex<Vec<String>>,
     /// The flusher, the task that frees the changes of backups, that of coalesced heartbeats, and one follower per group.
     pub(super) tasks: Mutex<JoinSet<()>>,

@@ -207,7 +207,7 @@ pub(crate) struct WantedDeployments {
     pub problems: Vec<String>,
     /// The cluster's environment file as this node has read it last. `None`: the node uses none.
     pub of_cluster: Option<ClusterEnvironment>,
-    /// As [`ServedProxies::lacks_environment`].
+    /// As [`crate::ServedProxies::lacks_environment`].
     pub lacks_environment: bool,
 }
 
