@@ -6,7 +6,8 @@ use callboard_admin::stats::LastTurns;
 use futures_util::future::join3;
 
 use super::calls::cycle_badge;
-use super::{CELL_TEXT, PAGE_ROWS, reminders, shown, silence, type_url, unusual};
+use super::parts::{CELL_TEXT, PAGE_ROWS, shown, silence, type_url, unusual};
+use super::reminders;
 use crate::view::{ConsolePage, DataTable, Markup, Tone, badge, code, dash, facts, inline, link, panel, plain};
 use crate::visit::{PageVisit, moment, url};
 use crate::words;

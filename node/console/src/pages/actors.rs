@@ -8,7 +8,8 @@ use callboard_admin::data::StoredActorPage;
 use callboard_admin::stats::ClusterStats;
 use futures_util::future::join4;
 
-use super::{CELL_TEXT, actor_link, row_key, shown, silence, traffic, unusual};
+use super::parts::{CELL_TEXT, actor_link, row_key, shown, silence, unusual};
+use super::traffic;
 use crate::view::{ActionForm, ConsolePage, DataTable, Markup, Tone, badge, dash, inline, link, panel, plain};
 use crate::visit::{PageVisit, url};
 use crate::words;

@@ -6,7 +6,8 @@ use callboard_admin::cluster::{ListedNode, NodesAnswer};
 use callboard_admin::stats::{CallEdge, ClusterStats};
 use futures_util::future::join;
 
-use super::{row_key, shown, silence, traffic, type_url, unusual};
+use super::parts::{row_key, shown, silence, type_url, unusual};
+use super::traffic;
 use crate::drawings::{MapArrow, call_map};
 use crate::view::{ConsolePage, Markup, Tone, badge, dash, empty, inline, link, panel, plain};
 use crate::visit::PageVisit;

@@ -2,7 +2,7 @@
 
 use callboard_admin::calls::{CallCycle, CallSummary, CycleCertainty, RunningCalls, RunningTurn};
 
-use super::{CELL_TEXT, actor_link, row_key, shown, silence};
+use super::parts::{CELL_TEXT, actor_link, row_key, shown, silence};
 use crate::view::{ConsolePage, DataTable, Markup, Tone, badge, dash, inline, link, notice, panel, plain};
 use crate::visit::{PageVisit, url};
 use crate::words;

@@ -8,7 +8,7 @@ use callboard_admin::cluster::{
 };
 use futures_util::future::join3;
 
-use super::{CELL_TEXT, shown};
+use super::parts::{CELL_TEXT, shown};
 use crate::drawings::{RingSector, ring};
 use crate::view::{ConsolePage, DataTable, Markup, Tone, badge, dash, explained, inline, link, notice, panel, plain};
 use crate::visit::{PageVisit, moment, url};

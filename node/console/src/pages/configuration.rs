@@ -4,7 +4,7 @@ use callboard_admin::data::{SettingHistory, SettingLine, SettingPage, SettingSto
 use futures_util::future::{join, join3};
 use http::StatusCode;
 
-use super::{CELL_TEXT, PAGE_ROWS, row_key, shown, unusual};
+use super::parts::{CELL_TEXT, PAGE_ROWS, row_key, shown, unusual};
 use crate::view::{ConsolePage, DataTable, Markup, Tone, badge, code, dash, empty, inline, link, panel, plain};
 use crate::visit::{PageVisit, moment, url};
 use crate::words;

@@ -25,6 +25,7 @@ mod calls;
 mod cluster;
 mod configuration;
 mod overview;
+mod parts;
 pub mod proxies;
 mod reminders;
 mod services;
@@ -32,14 +33,8 @@ mod topics;
 mod traces;
 mod traffic;
 
-use crate::view::{ConsolePage, Markup, Tone, link, notice, plain};
-use crate::visit::{ApiRefusal, ApiResult, PageVisit, url};
-use crate::words;
-
-/// The rows of one page of a list.
-const PAGE_ROWS: &str = "50";
-/// How many characters of a name or a value a table shows.
-const CELL_TEXT: usize = 120;
+use crate::view::ConsolePage;
+use crate::visit::PageVisit;
 
 #[derive(Clone, Copy)]
 pub struct NavigationLink {
@@ -99,37 +94,4 @@ pub async fn show(visit: &PageVisit) -> Option<ConsolePage> {
 pub fn not_found() -> ConsolePage {
     let page = ConsolePage::new("not-found", "", "There is no such page").still();
     page.lead("This port serves only the console. The APIs of the node have other ports.")
-}
-
-/// What `show` makes of an answer, or why there is none.
-fn shown<T>(answer: &ApiResult<T>, show: impl FnOnce(&T) -> Markup) -> Markup {
-    answer.as_ref().map_or_else(ApiRefusal::notice, show)
-}
-
-/// Says that an answer lacks the part of some nodes.
-fn silence(nodes: &[String]) -> Markup {
-    if nodes.is_empty() {
-        return Markup::default();
-    }
-    let title = format!("No answer from {}.", words::shortened(&nodes.join(", "), CELL_TEXT));
-    notice(Tone::Warn, &title, plain("This page lacks what happens there."))
-}
-
-/// The namespace, unless it is the usual one.
-fn unusual(namespace: &str) -> String {
-    if namespace.is_empty() || namespace == "default" { String::new() } else { format!("namespace {namespace}") }
-}
-
-fn actor_link(namespace: &str, actor_type: &str, id: &str) -> Markup {
-    let href = url("/actor", &[("namespace", namespace), ("type", actor_type), ("id", id)]);
-    link("mono", words::shortened(&format!("{actor_type}/{id}"), CELL_TEXT), href).note(unusual(namespace))
-}
-
-fn type_url(namespace: &str, actor_type: &str) -> String {
-    url("/actors", &[("namespace", namespace), ("type", actor_type)])
-}
-
-/// A key for a row that several names identify.
-fn row_key(names: &[&str]) -> String {
-    names.join("/")
 }

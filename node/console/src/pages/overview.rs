@@ -8,7 +8,8 @@ use callboard_base::problems::ProblemKind;
 use futures_util::future::join4;
 
 use super::cluster::{NodeColours, app_cell, state_badge};
-use super::{CELL_TEXT, apps, shown, traffic};
+use super::parts::{CELL_TEXT, shown};
+use super::{apps, traffic};
 use crate::view::{ConsolePage, DataTable, Markup, Tone, dash, facts, inline, link, notice, panel, plain};
 use crate::visit::PageVisit;
 use crate::words::{self, counted};

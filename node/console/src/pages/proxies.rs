@@ -2,7 +2,7 @@
 
 use callboard_admin::cluster::{ProxiesAnswer, ProxyTraceAnswer, ProxyTraceVariable};
 
-use super::{row_key, shown};
+use super::parts::{row_key, shown};
 use crate::drawings::bar;
 use crate::view::{
     ActionForm, ConsolePage, DataTable, Markup, Tone, badge, code, dash, inline, link, notice, panel, plain,

@@ -2,7 +2,7 @@
 
 use callboard_admin::data::{DroppedPage, ScheduleLine, SchedulePage, StoredActor};
 
-use super::{CELL_TEXT, PAGE_ROWS, actor_link, row_key, shown, unusual};
+use super::parts::{CELL_TEXT, PAGE_ROWS, actor_link, row_key, shown, unusual};
 use crate::view::{ActionForm, ConsolePage, DataTable, Markup, Tone, dash, inline, link, panel, plain, tabs};
 use crate::visit::{PageVisit, moment, url};
 use crate::words;

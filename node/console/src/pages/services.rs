@@ -3,7 +3,7 @@
 use callboard_admin::cluster::{InstancesAnswer, MethodsAnswer, RegisteredService, ServicesAnswer};
 use futures_util::future::join3;
 
-use super::{CELL_TEXT, PAGE_ROWS, row_key, shown};
+use super::parts::{CELL_TEXT, PAGE_ROWS, row_key, shown};
 use crate::view::{ConsolePage, DataTable, Markup, Tone, badge, dash, facts, inline, link, panel, plain};
 use crate::visit::{PageVisit, url};
 use crate::words;

@@ -2,7 +2,7 @@
 
 use callboard_admin::topics::{ConsumerGroupLine, EventContent, EventPage, TopicLine, TopicList};
 
-use super::{CELL_TEXT, PAGE_ROWS, row_key, shown, unusual};
+use super::parts::{CELL_TEXT, PAGE_ROWS, row_key, shown, unusual};
 use crate::view::{ConsolePage, DataTable, Markup, Tone, badge, code, dash, facts, inline, link, panel, plain};
 use crate::visit::{PageVisit, moment, url};
 use crate::words;

@@ -8,7 +8,7 @@ use futures_util::future::join;
 use http::StatusCode;
 
 use super::cluster::COLOURS;
-use super::{CELL_TEXT, shown, silence, unusual};
+use super::parts::{CELL_TEXT, shown, silence, unusual};
 use crate::drawings::bar;
 use crate::view::{ConsolePage, DataTable, Markup, Tone, badge, empty, facts, inline, link, panel, plain, tabs};
 use crate::visit::{PageVisit, escaped, moment, url};

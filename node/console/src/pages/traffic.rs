@@ -3,7 +3,7 @@
 use callboard_admin::stats::{CallFigures, ClusterStats, MethodStats, OTHER_NAMES, StatsPoint};
 use callboard_base::clock;
 
-use super::{row_key, type_url, unusual};
+use super::parts::{row_key, type_url, unusual};
 use crate::drawings::chart;
 use crate::view::{DataTable, Markup, Tone, dash, inline, link, panel, plain};
 use crate::words;

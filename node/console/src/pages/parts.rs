@@ -1,0 +1,43 @@
+//! The small parts that many pages have.
+
+use crate::view::{Markup, Tone, link, notice, plain};
+use crate::visit::{ApiRefusal, ApiResult, url};
+use crate::words;
+
+/// The rows of one page of a list.
+pub const PAGE_ROWS: &str = "50";
+/// How many characters of a name or a value a table shows.
+pub const CELL_TEXT: usize = 120;
+
+/// What `show` makes of an answer, or why there is none.
+pub fn shown<T>(answer: &ApiResult<T>, show: impl FnOnce(&T) -> Markup) -> Markup {
+    answer.as_ref().map_or_else(ApiRefusal::notice, show)
+}
+
+/// Says that an answer lacks the part of some nodes.
+pub fn silence(nodes: &[String]) -> Markup {
+    if nodes.is_empty() {
+        return Markup::default();
+    }
+    let title = format!("No answer from {}.", words::shortened(&nodes.join(", "), CELL_TEXT));
+    notice(Tone::Warn, &title, plain("This page lacks what happens there."))
+}
+
+/// The namespace, unless it is the usual one.
+pub fn unusual(namespace: &str) -> String {
+    if namespace.is_empty() || namespace == "default" { String::new() } else { format!("namespace {namespace}") }
+}
+
+pub fn actor_link(namespace: &str, actor_type: &str, id: &str) -> Markup {
+    let href = url("/actor", &[("namespace", namespace), ("type", actor_type), ("id", id)]);
+    link("mono", words::shortened(&format!("{actor_type}/{id}"), CELL_TEXT), href).note(unusual(namespace))
+}
+
+pub fn type_url(namespace: &str, actor_type: &str) -> String {
+    url("/actors", &[("namespace", namespace), ("type", actor_type)])
+}
+
+/// A key for a row that several names identify.
+pub fn row_key(names: &[&str]) -> String {
+    names.join("/")
+}
