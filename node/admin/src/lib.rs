@@ -12,8 +12,7 @@
 //! | `Binary`, `Utf8Text` | `Bytes`, `String` | |
 //! | `StateAnswer` | [`data::StateAnswer`]: one row, or JSON lines | 200 |
 //!
-//! **A client** sends what [`AdminRequest::encode`] gives. It reads a response of 2xx with
-//! [`AdminRequest::decode_response`]. Any other response has a [`body::ErrorAnswerBody`], or a text to show as it is.
+//! **A client** implements the transport of [`client::AdminClient`], and then sends requests by their types.
 //!
 //! **A node** calls [`AdminRoute::find`], and applies the route's [`AdminRight`] and [`AdminRules`]. It matches on the
 //! route, calls [`AdminRequest::decode`] and [`AdminRequest::decode_body`], then the handler, and then
@@ -27,6 +26,7 @@
 
 pub mod body;
 pub mod calls;
+pub mod client;
 pub mod cluster;
 pub mod data;
 pub mod parameters;

@@ -165,8 +165,26 @@ pub(crate) fn given(
     Ok(given)
 }
 
-/// `form_urlencoded` repairs a wrong escape. The request would then be about another name than its caller has meant.
-fn has_valid_escapes(text: &str) -> bool {
+/// Reads a request from the fields of a form. They include the parameters of its path.
+///
+/// # Errors
+///
+/// A field is unknown, empty, missing or not valid.
+pub fn from_fields<T: DeserializeOwned>(fields: &BTreeMap<String, String>) -> Result<T, InvalidParameter> {
+    let known = names::<T>();
+    for (name, value) in fields {
+        if !known.contains(&name.as_str()) {
+            return Err(InvalidParameter::Unknown { name: name.clone(), known: known.to_vec() });
+        }
+        if value.is_empty() {
+            return Err(InvalidParameter::Empty(name.clone()));
+        }
+    }
+    typed(fields)
+}
+
+/// Whether each `%` begins an escape, and the result is UTF-8. `form_urlencoded` checks neither.
+pub fn has_valid_escapes(text: &str) -> bool {
     let is_escape = |rest: &str| rest.as_bytes().get(..2).is_some_and(|two| two.iter().all(u8::is_ascii_hexdigit));
     text.split('%').skip(1).all(is_escape) && percent_decode_str(text).decode_utf8().is_ok()
 }
