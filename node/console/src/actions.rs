@@ -1,62 +1,31 @@
 //! The POSTs below `/do/`. Each is one route of the cluster API, which checks the user's right.
 //!
 //! The query of the form's address and its fields become the parameters of the route. The field `body` is its body.
-
-use std::time::Duration;
+//! An unknown or empty parameter stops the action here, because a missing one may mean "all".
 
 use askama::Template;
-use callboard_admin::cluster::ProxyTraceAnswer;
-use callboard_admin::data::{MethodAnswer, ScheduleChanges, SettingStores};
+use callboard_admin::body::RawJson;
+use callboard_admin::client::AdminClient;
+use callboard_admin::data::{MethodAnswer, ScheduleChanges};
+use callboard_admin::parameters::{InvalidParameter, from_fields};
+use callboard_admin::requests::{
+    CallActor, DeleteActor, DeleteActorValue, DeleteKieValue, DeleteReminders, DeleteSetting, DiscardParked, DrainNode,
+    FireReminders, ListSettingStores, PurgeTopic, RedeliverParked, RemoveConsumerGroup, SetActorValue, SetKieValue,
+    SetSetting, TraceProxy,
+};
 use callboard_admin::topics::TopicChange;
-use http::{Method, StatusCode};
+use http::StatusCode;
 
+use crate::forms::{ConsoleAction, FormValues};
 use crate::pages::{self, proxies};
 use crate::view::{ConsolePage, Markup, Tone, code, inline, markup, notice, plain};
-use crate::visit::{ApiResult, FormValues, PageVisit, decoded, escaped, url};
+use crate::visit::{ApiResult, PageVisit};
 use crate::words;
 
-/// Longer than a call of an actor may wait and run by default.
-const ACTION_TIME: Duration = Duration::from_secs(120);
 /// One action on all reminders of a type handles at most this many pages.
 const MAX_PAGES: usize = 200;
 /// How many failures an action lists.
 const FAILURES_SHOWN: usize = 5;
-
-/// What an action says when the cluster API has accepted it.
-#[derive(Clone, Copy)]
-enum ActionReport {
-    Sentence(&'static str),
-    ActorAnswer,
-    /// How many reminders or jobs it has handled, behind this verb.
-    Schedules(&'static str),
-    /// How many events it has handled, behind these words.
-    Events(&'static str),
-    ProxyTrace,
-}
-
-fn route(action: &str, query: &FormValues) -> Option<(Method, String, ActionReport)> {
-    use ActionReport::{ActorAnswer, Events, ProxyTrace, Schedules, Sentence};
-    let (method, path, report) = match action {
-        "drain" => (Method::POST, "drain", Sentence("The drain has begun.")),
-        "call" => (Method::POST, "actor/call", ActorAnswer),
-        "set-value" => (Method::PUT, "actor/state", Sentence("The value is saved.")),
-        "delete-value" => (Method::DELETE, "actor/state", Sentence("The value is deleted.")),
-        "delete-actor" => (Method::DELETE, "actor", Sentence("The actor is deleted.")),
-        "fire" => (Method::POST, "reminders/fire", Schedules("Fired")),
-        "delete-reminder" => (Method::DELETE, "reminders", Schedules("Deleted")),
-        "redeliver" => (Method::POST, "topics/redeliver", Events("Events that are queued for delivery")),
-        "discard-parked" => (Method::DELETE, "topics/parked", Events("Deleted events")),
-        "purge-topic" => (Method::DELETE, "topics/events", Events("Deleted events")),
-        "remove-group" => (Method::DELETE, "topics/group", Sentence("The group is removed.")),
-        "set-item" => (Method::PUT, "configuration/items", Sentence("The item is saved.")),
-        "delete-item" => (Method::DELETE, "configuration/items", Sentence("The item is deleted.")),
-        "set-kie" => (Method::PUT, "kie/items", Sentence("The item is saved.")),
-        "delete-kie" => (Method::DELETE, "kie/items", Sentence("The item is deleted.")),
-        "trace" => return Some((Method::GET, format!("proxies/{}/trace", escaped(query.get("proxy"))), ProxyTrace)),
-        _ => return None,
-    };
-    Some((method, path.to_owned(), report))
-}
 
 /// The script takes this element out of the page, and shows it where the user is.
 #[derive(Template)]
@@ -80,86 +49,124 @@ impl ActionOutcome {
 /// unless the user lacks the right.
 pub async fn run(visit: &PageVisit, mut form: FormValues) -> (StatusCode, ConsolePage) {
     let action = visit.path.strip_prefix("/do/").unwrap_or_default();
-    let Some((method, path, report)) = route(action, &visit.query) else {
-        return (StatusCode::NOT_FOUND, pages::not_found());
-    };
-    // Without the script, a browser sends each line break as CR LF.
-    let body = form.0.remove("body").unwrap_or_default().replace("\r\n", "\n");
-    form.0.extend(visit.query.0.clone());
-    let outcome = match report {
-        ActionReport::Schedules(verb) => change_schedules(visit, method, &path, form, verb).await,
-        ActionReport::Sentence(_) | ActionReport::ActorAnswer | ActionReport::Events(_) | ActionReport::ProxyTrace => {
-            let target = url(&path, &form.pairs());
-            let answer = visit.send(method, target, body, ACTION_TIME).await;
-            match answer.and_then(|answer| reported(report, &answer)) {
-                Ok(saved) if action == "set-item" => Ok(store_warning(visit, &form).await.unwrap_or(saved)),
-                outcome => outcome,
-            }
+    for (name, value) in &visit.query.0 {
+        if !value.is_empty() || !form.0.contains_key(name) {
+            form.0.insert(name.clone(), value.clone());
         }
-    };
-    let (status, outcome) = match outcome {
-        Ok(outcome) => (StatusCode::OK, outcome),
+    }
+    let (status, outcome) = match perform(visit, action, form).await {
+        Ok(Some(outcome)) => (StatusCode::OK, outcome),
+        Ok(None) => return (StatusCode::NOT_FOUND, pages::not_found()),
         Err(refusal) => {
-            let status = if visit.may_change() || action == "trace" { StatusCode::OK } else { refusal.status };
+            let status = if visit.may_change() || action == TraceProxy::NAME { StatusCode::OK } else { refusal.status };
             (status, ActionOutcome::failed("That has failed.", plain(words::sentence(&refusal.message))))
         }
     };
     (status, ConsolePage::new("outcome", "", "Result").still().with(markup(&outcome)))
 }
 
-/// The outcome for an item that was saved in a store that no running app defines.
-async fn store_warning(visit: &PageVisit, form: &FormValues) -> Option<ActionOutcome> {
-    let known = visit.get::<SettingStores>("configuration/stores".to_owned()).await.ok()?;
-    let warning = known.warning(form.get("namespace"), form.get("store"))?;
-    Some(ActionOutcome { is_ok: true, body: notice(Tone::Warn, "The item is saved.", plain(warning)) })
+/// `None`: there is no such action.
+async fn perform(visit: &PageVisit, action: &str, mut form: FormValues) -> ApiResult<Option<ActionOutcome>> {
+    // Without the script, a browser sends each line break as CR LF.
+    let body = form.0.remove("body").unwrap_or_default().replace("\r\n", "\n");
+    Ok(Some(match action {
+        DrainNode::NAME => confirmed::<DrainNode>(visit, form, (), "The drain has begun.").await?,
+        SetActorValue::NAME => {
+            confirmed::<SetActorValue>(visit, form, RawJson(body.into()), "The value is saved.").await?
+        }
+        DeleteActorValue::NAME => confirmed::<DeleteActorValue>(visit, form, (), "The value is deleted.").await?,
+        DeleteActor::NAME => confirmed::<DeleteActor>(visit, form, (), "The actor is deleted.").await?,
+        RemoveConsumerGroup::NAME => confirmed::<RemoveConsumerGroup>(visit, form, (), "The group is removed.").await?,
+        DeleteSetting::NAME => confirmed::<DeleteSetting>(visit, form, (), "The item is deleted.").await?,
+        SetKieValue::NAME => confirmed::<SetKieValue>(visit, form, body, "The item is saved.").await?,
+        DeleteKieValue::NAME => confirmed::<DeleteKieValue>(visit, form, (), "The item is deleted.").await?,
+        SetSetting::NAME => set_item(visit, request(form)?, body).await?,
+        CallActor::NAME => actor_answer(&visit.send(request::<CallActor>(form)?, body.into()).await?),
+        FireReminders::NAME => {
+            let first: FireReminders = request(form)?;
+            change_schedules(visit, "Fired", move |after| FireReminders { after, ..first.clone() }).await?
+        }
+        DeleteReminders::NAME => {
+            let first: DeleteReminders = request(form)?;
+            change_schedules(visit, "Deleted", move |after| DeleteReminders { after, ..first.clone() }).await?
+        }
+        RedeliverParked::NAME => {
+            events("Events that are queued for delivery", visit.ask(request::<RedeliverParked>(form)?).await?)
+        }
+        DiscardParked::NAME => events("Deleted events", visit.ask(request::<DiscardParked>(form)?).await?),
+        PurgeTopic::NAME => events("Deleted events", visit.ask(request::<PurgeTopic>(form)?).await?),
+        TraceProxy::NAME => {
+            let trace = visit.ask(request::<TraceProxy>(form)?).await?;
+            ActionOutcome { is_ok: true, body: proxies::trace(&trace) }
+        }
+        _ => return Ok(None),
+    }))
 }
 
-fn reported(report: ActionReport, answer: &[u8]) -> ApiResult<ActionOutcome> {
-    Ok(match report {
-        ActionReport::Sentence(text) | ActionReport::Schedules(text) => ActionOutcome::done(text, Markup::default()),
-        ActionReport::ActorAnswer => {
-            let answer: MethodAnswer = decoded(answer)?;
-            let took = words::duration(answer.duration_ms);
-            let body = match answer.body.as_str() {
-                "" => inline("dim", "The answer has no body."),
-                body => code(&words::pretty(body)),
-            };
-            let body = body.note(if answer.is_partial { "The answer is cut, or is no text." } else { "" });
-            ActionOutcome::done(&format!("Status {}, after {took}", answer.status), body)
-        }
-        ActionReport::Events(what) => {
-            let TopicChange { done } = decoded(answer)?;
-            ActionOutcome::done(&format!("{what}: {}.", words::count(done)), Markup::default())
-        }
-        ActionReport::ProxyTrace => {
-            ActionOutcome { is_ok: true, body: proxies::trace(&decoded::<ProxyTraceAnswer>(answer)?) }
-        }
-    })
+fn request<R: ConsoleAction>(mut form: FormValues) -> Result<R, InvalidParameter> {
+    form.0.retain(|name, value| !value.is_empty() || !R::OPTIONAL.contains(&name.as_str()));
+    from_fields(&form.0)
 }
 
-async fn change_schedules(
+/// Runs an action whose outcome is one fixed sentence.
+async fn confirmed<R: ConsoleAction>(
     visit: &PageVisit,
-    method: Method,
-    path: &str,
-    mut parameters: FormValues,
-    verb: &str,
+    form: FormValues,
+    body: R::Body,
+    sentence: &str,
 ) -> ApiResult<ActionOutcome> {
-    let (mut done, mut failed, mut failures, mut has_more) = (0, 0, Vec::new(), true);
+    visit.send(request::<R>(form)?, body).await?;
+    Ok(ActionOutcome::done(sentence, Markup::default()))
+}
+
+/// The outcome has a warning if no running app defines the store.
+async fn set_item(visit: &PageVisit, item: SetSetting, value: String) -> ApiResult<ActionOutcome> {
+    visit.send(item.clone(), value).await?;
+    let known = visit.ask(ListSettingStores::default()).await.ok();
+    let warning =
+        known.and_then(|known| known.warning(&item.namespace.unwrap_or_default(), &item.store.unwrap_or_default()));
+    let tone = if warning.is_some() { Tone::Warn } else { Tone::Good };
+    Ok(ActionOutcome { is_ok: true, body: notice(tone, "The item is saved.", warning.map(plain).unwrap_or_default()) })
+}
+
+fn actor_answer(answer: &MethodAnswer) -> ActionOutcome {
+    let took = words::duration(answer.duration_ms);
+    let body = match answer.body.as_str() {
+        "" => inline("dim", "The answer has no body."),
+        body => code(&words::pretty(body)),
+    };
+    let body = body.note(if answer.is_partial { "The answer is cut, or is no text." } else { "" });
+    ActionOutcome::done(&format!("Status {}, after {took}", answer.status), body)
+}
+
+fn events(what: &str, change: TopicChange) -> ActionOutcome {
+    ActionOutcome::done(&format!("{what}: {}.", words::count(change.done)), Markup::default())
+}
+
+/// `page_after` makes the request for the page behind a cursor.
+async fn change_schedules<R: ConsoleAction<Body = (), Response = ScheduleChanges>>(
+    visit: &PageVisit,
+    verb: &str,
+    page_after: impl Fn(Option<String>) -> R,
+) -> ApiResult<ActionOutcome> {
+    let mut done = 0;
+    let mut failed = 0;
+    let mut failures = Vec::new();
+    let mut next = None;
     for _ in 0..MAX_PAGES {
-        let target = url(path, &parameters.pairs());
-        let page: ScheduleChanges = decoded(&visit.send(method.clone(), target, String::new(), ACTION_TIME).await?)?;
+        let page = visit.ask(page_after(next)).await?;
         done += page.done;
         failed += page.failed.len();
         failures.extend(page.failed);
         failures.truncate(FAILURES_SHOWN);
-        let Some(next) = page.next else {
-            has_more = false;
+        next = page.next;
+        if next.is_none() {
             break;
-        };
-        parameters.0.insert("after".to_owned(), next);
+        }
     }
     let title = format!("{verb}: {}.", words::count(done));
-    let rest = if has_more { "There are more. The command \"callboard reminders\" handles all of them." } else { "" };
+    let rest =
+        if next.is_some() { "There are more. The command \"callboard reminders\" handles all of them." } else { "" };
     let details = failures.iter().map(|why| inline("item", why)).collect::<Markup>().note(rest);
     Ok(match failed {
         0 => ActionOutcome::done(&title, details),

@@ -6,6 +6,7 @@
 //! guard     which requests are refused because another site may have sent them
 //! visit     one request of a user, and its requests to the cluster API
 //! pages     one function for each page: it asks the cluster API, and arranges the answers
+//! forms     the fields of a form, and the request that it stands for
 //! actions   the POSTs below /do/
 //! view      the parts of a page. Only the templates write HTML, and they escape every text
 //! drawings  charts, the ring and the map of calls, as SVG
@@ -24,12 +25,13 @@
 //! | `#connection[data-state]` | `live`, `paused` or `offline`; `#offline` is the banner |
 //! | `section#ID` | a panel; `pages` lists them. `tr[data-key]` is a row, `.empty` an empty list |
 //! | `[data-tone]` | `good`, `warn`, `bad` or `plain`, on badges, rows and notices |
-//! | `form[data-action]` | an action, by its name in `actions`; `#confirm-yes` confirms it |
+//! | `form[data-action]` | an action, by its name in `forms`; `#confirm-yes` confirms it |
 //! | `.outcome[data-ok]` | its result, in the `output` of the form or in `#toasts` |
 //! | `#search`, `#login input` | the search for actors; the field for a token |
 
 mod actions;
 mod drawings;
+mod forms;
 mod guard;
 mod pages;
 mod server;

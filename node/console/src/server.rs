@@ -4,7 +4,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use askama::Template;
+use callboard_admin::client::AdminClient;
 use callboard_admin::cluster::{ConsoleEntry, ConsoleRole};
+use callboard_admin::requests::GetConsole;
 use callboard_http::body::Body;
 use callboard_http::error::{json, no_content, text};
 use callboard_http::server::{RequestHandler, ServedAnswer};
@@ -13,10 +15,11 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
 
+use crate::forms::FormValues;
 use crate::guard::OriginGuard;
 use crate::pages::{self, NavigationLink, SECTIONS};
 use crate::view::{ConsolePage, markup};
-use crate::visit::{ConsoleBackend, FormValues, PageVisit};
+use crate::visit::{ACTION_TIME, ConsoleBackend, PageVisit, READ_TIME};
 use crate::{actions, words};
 
 /// The largest form.
@@ -96,6 +99,7 @@ impl ConsoleServer {
             backend: self.backend.clone(),
             client: self.client,
             credentials: given.collect(),
+            time_limit: READ_TIME,
             path: head.uri.path().to_owned(),
             query: FormValues::parse(head.uri.query().unwrap_or_default())?,
             page_token: self.guard.page_token().to_owned(),
@@ -121,10 +125,11 @@ impl ConsoleServer {
                 None => text(StatusCode::UNAUTHORIZED, "this token or link is not valid"),
             };
         }
-        match visit.get::<ConsoleEntry>("console".to_owned()).await {
+        match visit.ask(GetConsole::default()).await {
             Ok(entry) => visit.entry = entry,
             Err(refusal) => return text(refusal.status, words::sentence(&refusal.message)),
         }
+        visit.time_limit = ACTION_TIME;
         let (status, page) = actions::run(&visit, form).await;
         framed(status, &visit, &page)
     }
@@ -137,7 +142,7 @@ async fn show(mut visit: PageVisit, headers: &HeaderMap) -> Response<Body> {
     if visit.path == "/favicon.ico" {
         return no_content();
     }
-    match visit.get::<ConsoleEntry>("console".to_owned()).await {
+    match visit.ask(GetConsole::default()).await {
         Ok(entry) => visit.entry = entry,
         Err(refusal) if refusal.status == StatusCode::UNAUTHORIZED || refusal.status == StatusCode::FORBIDDEN => {
             // For a browser this is no error: it comes here before each page, and its script goes on.

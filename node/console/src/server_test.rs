@@ -1,5 +1,9 @@
 //! Tests of whole pages, with a cluster API whose every text is a script tag.
 
+use std::collections::BTreeSet;
+use std::sync::LazyLock;
+
+use callboard_admin::{AdminRoute, BASE_PATH, OPENAPI};
 use serde_json::{Value, json as value};
 
 use super::*;
@@ -7,7 +11,9 @@ use crate::visit::{BackendAnswer, escaped};
 
 const HOSTILE: &str = "\"'></textarea><script>alert(1)</script>";
 
-/// Accepts the tokens `operator` and `reader`.
+static DESCRIPTION: LazyLock<Value> = LazyLock::new(|| serde_json::from_str(OPENAPI).unwrap());
+
+/// Accepts the tokens `operator` and `reader`. It checks no parameter, so only the console can refuse one.
 struct HostileBackend;
 
 impl ConsoleBackend for HostileBackend {
@@ -16,7 +22,7 @@ impl ConsoleBackend for HostileBackend {
         let response = match role {
             None => text(StatusCode::UNAUTHORIZED, "no token"),
             Some("reader") if request.method() != Method::GET => text(StatusCode::FORBIDDEN, "only a reader"),
-            Some(role) => json(answer(request.uri().path(), role).to_string()),
+            Some(role) => json(answer(&request, role).to_string()),
         };
         Box::pin(std::future::ready(response))
     }
@@ -26,33 +32,47 @@ impl ConsoleBackend for HostileBackend {
     }
 }
 
-/// One row has the fields of all kinds of rows.
-fn answer(path: &str, role: &str) -> Value {
-    let mut row = value!({
-        "figures": { "calls": 1 }, "types": [HOSTILE], "paths": [HOSTILE], "partition": 0, "version": HOSTILE,
-        "ageMs": 1, "waits": false, "waiting": 0, "waiters": [], "lastTurnMs": 1,
-    });
-    let texts = "id name node namespace type actorType actorId method owner host key value from to trace reason error \
-                 serviceId store period pubsub topic group event";
-    for field in texts.split_whitespace() {
-        row[field] = HOSTILE.into();
+fn answer(request: &Request<Body>, role: &str) -> Value {
+    let segments: Vec<&str> = request.uri().path().strip_prefix(BASE_PATH).unwrap().split('/').collect();
+    let route = AdminRoute::find(request.method(), &segments).unwrap();
+    let operation =
+        &DESCRIPTION["paths"][format!("{BASE_PATH}{}", route.path())][route.method().as_str().to_lowercase()];
+    let mut answer = example(&operation["responses"]["200"]["content"]["application/json"]["schema"]);
+    if route == AdminRoute::GetConsole {
+        answer["role"] = role.into();
+    } else if route == AdminRoute::ListTopics {
+        // Only such a group has the button that removes it.
+        answer["topics"][0]["groups"][0]["subscribers"] = value!(0);
+    } else if route == AdminRoute::ListNodes {
+        // A drain needs a second node.
+        let mut other = answer["nodes"][0].clone();
+        other["id"] = value!("other");
+        answer["nodes"].as_array_mut().unwrap().push(other);
     }
-    row["groups"] = value!([{ "group": HOSTILE, "parked": 1 }]);
-    let rows = value!([row]);
-    let none = value!([]);
-    match path.trim_start_matches("/cluster/v1/") {
-        "console" => value!({ "role": role, "node": HOSTILE, "cluster": HOSTILE }),
-        "status" => value!({ "problems": [{ "what": HOSTILE, "advice": HOSTILE, "since": HOSTILE }] }),
-        "nodes" => value!({ "nodes": [{ "id": HOSTILE, "name": HOSTILE, "app": { "id": HOSTILE } }] }),
-        "calls" => value!({ "turns": rows, "cycles": none, "running": 1, "waiting": 0, "silent": [HOSTILE] }),
-        "activations" => value!({ "actors": rows, "active": 1, "silent": none }),
-        "activation" => value!({ "partition": 0, "running": rows, "waiting": none, "timers": rows, "silent": none }),
-        _ => value!({
-            "actors": rows, "state": rows, "reminders": rows, "rows": rows, "types": rows, "methods": rows,
-            "edges": rows, "turns": rows, "calls": rows, "steps": rows, "services": rows, "items": rows,
-            "versions": rows, "proxies": rows, "stores": rows, "body": HOSTILE, "topics": rows, "events": rows,
-            "content": HOSTILE,
-        }),
+    answer
+}
+
+/// A value with all fields of a schema, and one row in each list.
+fn example(schema: &Value) -> Value {
+    if let Some(reference) = schema["$ref"].as_str() {
+        return example(DESCRIPTION.pointer(&reference[1..]).unwrap());
+    }
+    if let Some(choices) = schema["oneOf"].as_array() {
+        return choices.iter().map(example).rfind(|choice| !choice.is_null()).unwrap();
+    }
+    if let Some(parts) = schema["allOf"].as_array() {
+        return Value::Object(parts.iter().flat_map(|part| example(part).as_object().unwrap().clone()).collect());
+    }
+    match schema["type"].as_str().or(schema["type"][0].as_str()) {
+        Some("string") => schema["enum"][0].as_str().unwrap_or(HOSTILE).into(),
+        Some("integer" | "number") => value!(1),
+        Some("boolean") => value!(false),
+        Some("array") => Value::Array(vec![example(&schema["items"])]),
+        Some("object") => {
+            let fields = schema["properties"].as_object().into_iter().flatten();
+            Value::Object(fields.map(|(name, field)| (name.clone(), example(field))).collect())
+        }
+        _ => Value::Null,
     }
 }
 
@@ -113,4 +133,64 @@ async fn a_change_needs_a_post_the_page_token_and_the_right() {
     }
     let (_, page) = ask(&console, "GET", "/actor?type=a&id=b", "reader", String::new()).await;
     assert!(!page.contains("/do/"), "{page}");
+}
+
+/// Sends a form as an operator, and returns the page with its outcome.
+async fn submit(console: &ConsoleServer, target: &str, fields: &str) -> String {
+    ask(console, "POST", target, "operator", format!("page-token={}&{fields}", console.guard.page_token())).await.1
+}
+
+#[tokio::test]
+async fn each_form_of_the_pages_is_a_valid_request() {
+    let console = console();
+    let mut actions = BTreeSet::new();
+    for path in [
+        "/cluster/drain?node=*",
+        "/actor?type=*&id=*",
+        "/reminders?type=*&app=&namespace=",
+        "/reminders?view=dropped&app=*",
+        "/topic?pubsub=*&topic=*",
+        "/topic?pubsub=*&topic=*&group=*",
+        "/configuration",
+        "/item?key=*&labels=*",
+        "/item?key=*&labels=*&store=*",
+        "/proxy?name=*",
+    ] {
+        let (_, page) = ask(&console, "GET", &path.replace('*', &escaped(HOSTILE)), "operator", String::new()).await;
+        for form in page.split(" action=\"/do/").skip(1) {
+            let target = form.split_once('"').unwrap().0.replace("&#38;", "&");
+            let action = target.split_once('?').unwrap().0;
+            let fields = match action {
+                "call" => "method=add",
+                "set-item" => "key=a&store=&namespace=",
+                "set-kie" => "key=a&labels=&domain=&project=",
+                _ => "",
+            };
+            let outcome = submit(&console, &format!("/do/{target}"), fields).await;
+            assert!(outcome.contains("data-ok") && !outcome.contains("That has failed"), "{target}: {outcome}");
+            assert!(!outcome.contains("<script>"), "{target}: {outcome}");
+            actions.insert(action.to_owned());
+        }
+    }
+    assert_eq!(actions.len(), 16, "{actions:?}");
+}
+
+#[tokio::test]
+async fn an_empty_or_unknown_field_stops_an_action() {
+    let console = console();
+    for (target, field, why) in [
+        ("/do/drain?wait=0", "node=", "Node is empty"),
+        ("/do/delete-reminder?type=a", "id=", "Id is empty"),
+        ("/do/fire?type=a&id=b", "name=", "Name is empty"),
+        ("/do/discard-parked?pubsub=a&topic=b&group=c", "event=", "Event is empty"),
+        ("/do/delete-value?type=a&id=b&key=c", "etag=", "Etag is empty"),
+        ("/do/purge-topic?pubsub=a&topic=b", "group=c", "Group is not one of the parameters"),
+        ("/do/delete-actor?type=a", "id=%FF", "valid"),
+    ] {
+        let in_form = submit(&console, target, field).await;
+        let in_query = submit(&console, &format!("{target}&{field}"), "").await;
+        for page in [in_form, in_query] {
+            assert!(page.contains(why) && !page.contains("data-ok=\"true\""), "{target} {field}: {page}");
+        }
+    }
 }

@@ -1,26 +1,28 @@
 //! One request of a user, and the requests to the cluster API that it causes.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use callboard_admin::client::{AdminCallError, AdminClient};
 use callboard_admin::cluster::{ConsoleEntry, ConsoleRole};
+use callboard_admin::parameters::InvalidParameter;
+use callboard_admin::{AdminRight, EncodedRequest};
 use callboard_base::clock;
 use callboard_http::body::Body;
-use callboard_http::escaping::query_unescape;
-use http::{HeaderMap, Method, Request, Response, StatusCode};
+use http::{HeaderMap, Request, Response, StatusCode};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use serde::de::DeserializeOwned;
-use serde_json::Value;
 
+use crate::forms::{ConsoleAction, FormValues};
 use crate::view::{ActionForm, Markup, Tone, explained, inline, link, notice};
 use crate::words;
 
 /// How long a page waits for one answer.
-const READ_TIME: Duration = Duration::from_secs(5);
+pub const READ_TIME: Duration = Duration::from_secs(5);
+/// How long an action waits: longer than a call of an actor may wait and run by default.
+pub const ACTION_TIME: Duration = Duration::from_secs(120);
 /// The largest answer of the cluster API.
 const MAX_ANSWER: u64 = 64 << 20;
 /// All but the unreserved characters of RFC 3986.
@@ -56,34 +58,24 @@ impl ApiRefusal {
     }
 }
 
-pub type ApiResult<T> = Result<T, ApiRefusal>;
-
-/// The decoded fields of a query or a form.
-#[derive(Debug, Default)]
-pub struct FormValues(pub BTreeMap<String, String>);
-
-impl FormValues {
-    /// `None`: an escape is not valid.
-    pub fn parse(text: &str) -> Option<Self> {
-        let mut values = BTreeMap::new();
-        for pair in text.split('&').filter(|pair| !pair.is_empty()) {
-            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            values.insert(query_unescape(name).ok()?.into_owned(), query_unescape(value).ok()?.into_owned());
+impl From<AdminCallError> for ApiRefusal {
+    fn from(error: AdminCallError) -> Self {
+        match error {
+            AdminCallError::Refused(refusal) => Self { status: refusal.status, message: refusal.message },
+            other @ (AdminCallError::Unwritable(_) | AdminCallError::Unreadable(_)) => Self::unavailable(other),
         }
-        Some(Self(values))
-    }
-
-    /// Empty if the field is missing.
-    pub fn get(&self, name: &str) -> &str {
-        self.0.get(name).map_or("", String::as_str)
-    }
-
-    pub fn pairs(&self) -> Vec<(&str, &str)> {
-        self.0.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect()
     }
 }
 
-/// A path with a query. Parameters without a value are left out.
+impl From<InvalidParameter> for ApiRefusal {
+    fn from(error: InvalidParameter) -> Self {
+        Self { status: StatusCode::BAD_REQUEST, message: error.to_string() }
+    }
+}
+
+pub type ApiResult<T> = Result<T, ApiRefusal>;
+
+/// The address of a page. Parameters without a value are left out.
 pub fn url(path: &str, parameters: &[(&str, &str)]) -> String {
     let given = parameters.iter().filter(|(_, value)| !value.is_empty());
     let query: Vec<String> = given.map(|(name, value)| format!("{}={}", escaped(name), escaped(value))).collect();
@@ -99,6 +91,8 @@ pub struct PageVisit {
     pub client: IpAddr,
     /// The headers with the user's token or session.
     pub credentials: HeaderMap,
+    /// For each request to the cluster API.
+    pub time_limit: Duration,
     pub path: String,
     pub query: FormValues,
     pub page_token: String,
@@ -106,37 +100,34 @@ pub struct PageVisit {
     pub entry: ConsoleEntry,
 }
 
-impl PageVisit {
-    /// `target`: the path below `/cluster/v1/`, with its query.
-    pub async fn get<T: DeserializeOwned>(&self, target: String) -> ApiResult<T> {
-        decoded(&self.send(Method::GET, target, String::new(), READ_TIME).await?)
-    }
+impl AdminClient for PageVisit {
+    type Error = ApiRefusal;
 
-    pub async fn send(&self, method: Method, target: String, body: String, limit: Duration) -> ApiResult<Bytes> {
-        let mut request = Request::new(Body::full(body));
-        *request.uri_mut() = format!("/cluster/v1/{target}").parse::<http::Uri>().map_err(ApiRefusal::unavailable)?;
-        *request.method_mut() = method;
+    async fn exchange(&self, encoded: EncodedRequest) -> ApiResult<Response<Bytes>> {
+        let mut request = Request::new(Body::full(encoded.body));
+        *request.uri_mut() = encoded.target.parse::<http::Uri>().map_err(ApiRefusal::unavailable)?;
+        *request.method_mut() = encoded.method;
         *request.headers_mut() = self.credentials.clone();
+        let limit = self.time_limit;
         let late = |_| ApiRefusal::unavailable(format!("the cluster has not answered within {} s", limit.as_secs()));
         let response = tokio::time::timeout(limit, self.backend.send(self.client, request)).await.map_err(late)?;
-        let status = response.status();
-        let body = response.into_body().collect(MAX_ANSWER).await.map_err(ApiRefusal::unavailable)?;
-        if status.is_success() {
-            return Ok(body);
-        }
-        let error: Value = serde_json::from_slice(&body).unwrap_or_default();
-        let message = error["message"].as_str().map_or_else(|| String::from_utf8_lossy(&body).into(), str::to_owned);
-        Err(ApiRefusal { status, message })
+        let (head, body) = response.into_parts();
+        let body = body.collect(MAX_ANSWER).await.map_err(ApiRefusal::unavailable)?;
+        Ok(Response::from_parts(head, body))
     }
+}
 
+impl PageVisit {
     pub fn may_change(&self) -> bool {
         self.entry.role != Some(ConsoleRole::Reader)
     }
 
-    /// The form of an action on `target`. A reader does not see it.
-    pub fn form(&self, action: &'static str, target: &[(&str, &str)], button: &str) -> ActionForm {
-        let form = ActionForm::post(action, url(&format!("/do/{action}"), target), &self.page_token, button);
-        form.only_if(self.may_change())
+    /// The form that sends `request`. Its fields fill the parameters that are empty or missing. A user without the right
+    /// of the route does not see it.
+    pub fn form<R: ConsoleAction>(&self, request: &R, button: &str) -> ActionForm {
+        let query = serde_urlencoded::to_string(request).expect("a request has only texts, numbers and flags");
+        let form = ActionForm::post(R::NAME, format!("/do/{}?{query}", R::NAME), &self.page_token, button);
+        form.only_if(self.may_change() || R::ROUTE.right() != AdminRight::Change)
     }
 
     /// The links below one page of a list. `cursor`: the parameter of this page that says where the list begins.
@@ -151,10 +142,6 @@ impl PageVisit {
         let next = next.map(|next| link("button", "Next page", at(next)));
         first.into_iter().chain(next).collect::<Markup>().within("pager")
     }
-}
-
-pub fn decoded<T: DeserializeOwned>(body: &[u8]) -> ApiResult<T> {
-    serde_json::from_slice(body).map_err(|error| ApiRefusal::unavailable(format!("the answer is not valid: {error}")))
 }
 
 /// A time of the cluster API as the distance from now. The exact time is its tooltip.

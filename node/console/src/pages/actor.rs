@@ -1,43 +1,67 @@
 //! One actor: where it lives, what it does, and what it has stored. Looking at it does not activate it.
 
 use callboard_admin::calls::{LiveActor, LiveTimer};
+use callboard_admin::client::AdminClient;
 use callboard_admin::data::StoredActor;
+use callboard_admin::parameters::PageLimit;
+use callboard_admin::requests::{
+    CallActor, DeleteActor, DeleteActorValue, GetActivation, GetActor, ListTurns, SetActorValue,
+};
 use callboard_admin::stats::LastTurns;
 use futures_util::future::join3;
 
 use super::calls::cycle_badge;
 use super::parts::{CELL_TEXT, PAGE_ROWS, shown, silence, type_url, unusual};
 use super::reminders;
+use crate::forms::non_empty;
 use crate::view::{ConsolePage, DataTable, Markup, Tone, badge, code, dash, facts, inline, link, panel, plain};
 use crate::visit::{PageVisit, moment, url};
 use crate::words;
 
-/// The parameters that name an actor in the cluster API.
-type ActorParameters<'a> = [(&'a str, &'a str); 3];
+/// The names of the actor that a page is about.
+struct ShownActor {
+    namespace: Option<String>,
+    actor_type: String,
+    id: String,
+}
+
+/// A request about a [`ShownActor`], with its other fields.
+macro_rules! about {
+    ($actor:ident, $request:ident { $($rest:tt)* }) => {
+        $request {
+            namespace: $actor.namespace.clone(),
+            actor_type: $actor.actor_type.clone(),
+            id: $actor.id.clone(),
+            $($rest)*
+        }
+    };
+}
 
 pub async fn page(visit: &PageVisit) -> ConsolePage {
-    let (actor_type, id) = (visit.query.get("type"), visit.query.get("id"));
-    let mut namespace = visit.query.get("namespace").to_owned();
-    if namespace.is_empty() {
-        let target = url("actor", &[("type", actor_type), ("id", id), ("limit", "1")]);
-        namespace = visit.get::<StoredActor>(target).await.map(|stored| stored.namespace).unwrap_or_default();
+    let actor_type = visit.query.get("type");
+    let id = visit.query.get("id");
+    let mut actor =
+        ShownActor { namespace: visit.query.given("namespace"), actor_type: actor_type.to_owned(), id: id.to_owned() };
+    if actor.namespace.is_none() {
+        let stored = visit.ask(about!(actor, GetActor { limit: PageLimit(1), after: None })).await;
+        actor.namespace = stored.ok().and_then(|stored| non_empty(&stored.namespace));
     }
-    let actor: ActorParameters<'_> = [("namespace", namespace.as_str()), ("type", actor_type), ("id", id)];
-    let stored = url("actor", &[&actor[..], &[("limit", PAGE_ROWS), ("after", visit.query.get("after"))][..]].concat());
     let (stored, live, turns) = join3(
-        visit.get::<StoredActor>(stored),
-        visit.get::<LiveActor>(url("activation", &actor)),
-        visit.get::<LastTurns>(url("turns", &actor)),
+        visit.ask(about!(actor, GetActor { limit: PAGE_ROWS, after: visit.query.given("after") })),
+        visit.ask(about!(actor, GetActivation {})),
+        visit.ask(about!(actor, ListTurns {})),
     )
     .await;
 
+    let namespace = actor.namespace.as_deref().unwrap_or_default();
     let name = format!("{actor_type}/{id}");
     let question = format!("Delete {name}, with all its state and reminders? This cannot be undone.");
-    let delete = visit.form("delete-actor", &actor, "Delete actor").danger().confirm(question).done();
-    let call = visit.form("call", &actor, "Call").field("method", "Method", "", "name").required();
+    let delete = visit.form(&about!(actor, DeleteActor {}), "Delete actor").danger().confirm(question).done();
+    let call = visit.form(&about!(actor, CallActor { method: String::new() }), "Call");
+    let call = call.field("method", "Method", "", "name").required();
     let call = call.text_area("Body", "", "{}").primary().with_output().done();
-    let siblings = link("", format!("All actors of the type {actor_type}"), type_url(&namespace, actor_type));
-    let page = ConsolePage { lead: siblings.note(unusual(&namespace)), ..ConsolePage::new("actor", "/actors", name) };
+    let siblings = link("", format!("All actors of the type {actor_type}"), type_url(namespace, actor_type));
+    let page = ConsolePage { lead: siblings.note(unusual(namespace)), ..ConsolePage::new("actor", "/actors", name) };
     let of_live = |show: fn(&LiveActor) -> Markup| live.as_ref().map(show).unwrap_or_default();
     let turns_panel = panel("turns", "Last turns").class(if call.is_empty() { "panel" } else { "panel two-thirds" });
     page.tools(delete)
@@ -80,12 +104,13 @@ fn mailbox(live: &LiveActor) -> Markup {
     table.unless_empty()
 }
 
-fn state(visit: &PageVisit, actor: &ActorParameters<'_>, stored: &StoredActor) -> Markup {
+fn state(visit: &PageVisit, actor: &ShownActor, stored: &StoredActor) -> Markup {
     let mut table = DataTable::new(&["Key", "*Value", ">Size", ">Expires", ">"]);
     for line in &stored.state {
-        let target = [&actor[..], &[("key", line.key.as_str()), ("etag", line.etag.as_str())][..]].concat();
+        let set = about!(actor, SetActorValue { key: line.key.clone(), etag: Some(line.etag.clone()) });
+        let delete = about!(actor, DeleteActorValue { key: line.key.clone(), etag: Some(line.etag.clone()) });
         let text = words::pretty(&line.value);
-        let edit = visit.form("set-value", &target, "Save").text_area("New value, as JSON", &text, "");
+        let edit = visit.form(&set, "Save").text_area("New value, as JSON", &text, "");
         let edit = edit.primary().only_if(!line.is_partial).done().behind("Edit");
         let question = format!("Delete the value {}?", words::shortened(&line.key, CELL_TEXT));
         let cells = [
@@ -93,7 +118,7 @@ fn state(visit: &PageVisit, actor: &ActorParameters<'_>, stored: &StoredActor) -
             code(&text).note(if line.is_partial { "This value is cut, or is no text." } else { "" }).and(edit),
             plain(words::size(line.size)),
             line.expires_at.as_deref().map_or_else(|| inline("dim", "never"), moment),
-            visit.form("delete-value", &target, "Delete").danger().confirm(question).done(),
+            visit.form(&delete, "Delete").danger().confirm(question).done(),
         ];
         table.row(&line.key, Tone::Plain, cells);
     }

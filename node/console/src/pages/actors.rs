@@ -3,13 +3,16 @@
 use std::collections::BTreeSet;
 
 use callboard_admin::calls::ActivationPage;
-use callboard_admin::cluster::NodesAnswer;
+use callboard_admin::client::AdminClient;
 use callboard_admin::data::StoredActorPage;
+use callboard_admin::parameters::PageLimit;
+use callboard_admin::requests::{GetStats, ListActivations, ListActors, ListNodes};
 use callboard_admin::stats::ClusterStats;
 use futures_util::future::join4;
 
 use super::parts::{CELL_TEXT, actor_link, row_key, shown, silence, unusual};
 use super::traffic;
+use crate::forms::non_empty;
 use crate::view::{ActionForm, ConsolePage, DataTable, Markup, Tone, badge, dash, inline, link, panel, plain};
 use crate::visit::{PageVisit, url};
 use crate::words;
@@ -17,26 +20,32 @@ use crate::words;
 /// How many types and methods the page lists.
 const RANKED: usize = 50;
 /// The rows of one page of stored or active actors.
-const ACTOR_ROWS: &str = "20";
+const ACTOR_ROWS: PageLimit = PageLimit(20);
 /// Jobs are stored like actors, with a type that begins so.
 const JOB_TYPES: &str = "dapr.internal.job.";
 
 pub async fn page(visit: &PageVisit) -> ConsolePage {
     let query = &visit.query;
-    let (namespace, actor_type, prefix) = (query.get("namespace"), query.get("type"), query.get("q"));
-    let list = |route: &str, more: &[(&str, &str)]| {
-        url(route, &[&[("namespace", namespace), ("type", actor_type)][..], more].concat())
+    let namespace = query.get("namespace");
+    let actor_type = query.get("type");
+    let prefix = query.get("q");
+    let stored = ListActors {
+        namespace: non_empty(namespace),
+        actor_type: non_empty(actor_type),
+        prefix: non_empty(prefix),
+        limit: ACTOR_ROWS,
+        after: query.given("after"),
     };
-    let rows = |cursor: &str| [("prefix", prefix), ("limit", ACTOR_ROWS), ("after", query.get(cursor))];
-    let (stored, active) = (list("actors", &rows("after")), list("activations", &rows("active-after")));
-    let stats = list("stats", &[]);
-    let (stored, active, stats, nodes) = join4(
-        visit.get::<StoredActorPage>(stored),
-        visit.get::<ActivationPage>(active),
-        visit.get::<ClusterStats>(stats),
-        visit.get::<NodesAnswer>("nodes".to_owned()),
-    )
-    .await;
+    let active = ListActivations {
+        namespace: non_empty(namespace),
+        actor_type: non_empty(actor_type),
+        prefix: non_empty(prefix),
+        limit: ACTOR_ROWS,
+        after: query.given("active-after"),
+    };
+    let stats = GetStats { namespace: non_empty(namespace), actor_type: non_empty(actor_type), ..GetStats::default() };
+    let (stored, active, stats, nodes) =
+        join4(visit.ask(stored), visit.ask(active), visit.ask(stats), visit.ask(ListNodes::default())).await;
     let all_nodes = nodes.iter().flat_map(|answer| &answer.nodes);
     let hosted: BTreeSet<&str> = all_nodes.flat_map(|node| &node.types).map(String::as_str).collect();
 

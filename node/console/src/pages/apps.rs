@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use callboard_admin::client::AdminClient;
 use callboard_admin::cluster::{ListedNode, NodesAnswer};
+use callboard_admin::requests::{GetStats, ListNodes};
 use callboard_admin::stats::{CallEdge, ClusterStats};
 use futures_util::future::join;
 
@@ -21,8 +23,7 @@ const RED_FROM_ONE_IN: u64 = 100;
 const NAMES: usize = 12;
 
 pub async fn page(visit: &PageVisit) -> ConsolePage {
-    let (nodes, stats) =
-        join(visit.get::<NodesAnswer>("nodes".to_owned()), visit.get::<ClusterStats>("stats".to_owned())).await;
+    let (nodes, stats) = join(visit.ask(ListNodes::default()), visit.ask(GetStats::default())).await;
     let hint = match &stats {
         Ok(stats) if stats.edges.len() > ARROWS => format!("the {ARROWS} busiest connections of the last minute"),
         Ok(_) | Err(_) => "in the last minute".to_owned(),

@@ -1,6 +1,8 @@
 //! The turns that run at this moment, the calls behind them, and deadlocks.
 
 use callboard_admin::calls::{CallCycle, CallSummary, CycleCertainty, RunningCalls, RunningTurn};
+use callboard_admin::client::AdminClient;
+use callboard_admin::requests::ListCalls;
 
 use super::parts::{CELL_TEXT, actor_link, row_key, shown, silence};
 use crate::view::{ConsolePage, DataTable, Markup, Tone, badge, dash, inline, link, notice, panel, plain};
@@ -11,7 +13,7 @@ use crate::words;
 const WAITERS: usize = 3;
 
 pub async fn page(visit: &PageVisit) -> ConsolePage {
-    let calls = visit.get::<RunningCalls>("calls".to_owned()).await;
+    let calls = visit.ask(ListCalls::default()).await;
     let of_calls = |show: fn(&RunningCalls) -> Markup| calls.as_ref().map(show).unwrap_or_default();
     let hint = calls.as_ref().map(|calls| format!("{} running, {} waiting", calls.running, calls.waiting));
     let turns = panel("turns", "Turns").hint(hint.unwrap_or_default());

@@ -2,10 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use callboard_admin::client::AdminClient;
 use callboard_admin::cluster::{
-    ListedCopy, ListedGroup, ListedNode, ListedNodeDisk, ListedNodeRole, ListedNodeState, MovesAnswer, NodeMention,
-    NodesAnswer, PartitionsAnswer,
+    ListedCopy, ListedGroup, ListedNode, ListedNodeDisk, ListedNodeRole, ListedNodeState, MovedSeat, MovesAnswer,
+    PartitionsAnswer,
 };
+use callboard_admin::parameters::{NodeParameter, WaitSeconds};
+use callboard_admin::requests::{DrainNode, ListMoves, ListNodes, ListPartitions};
 use futures_util::future::join3;
 
 use super::parts::{CELL_TEXT, shown};
@@ -56,12 +59,8 @@ pub fn app_cell(node: &ListedNode) -> Markup {
 }
 
 pub async fn page(visit: &PageVisit) -> ConsolePage {
-    let (nodes, groups, moves) = join3(
-        visit.get::<NodesAnswer>("nodes?sizes=true".to_owned()),
-        visit.get::<PartitionsAnswer>("partitions".to_owned()),
-        visit.get::<MovesAnswer>("moves".to_owned()),
-    )
-    .await;
+    let (nodes, groups, moves) =
+        join3(visit.ask(ListNodes { sizes: true }), visit.ask(ListPartitions {}), visit.ask(ListMoves {})).await;
     let colours = NodeColours::of(nodes.as_ref().map(|answer| answer.nodes.as_slice()).unwrap_or_default());
     let ring_panel = panel("ring", "Ring").class("panel third").hint("owners outside, copies inside");
     let nodes_panel = panel("nodes", "Nodes").class("panel two-thirds");
@@ -167,7 +166,7 @@ fn disk_cell(disk: ListedNodeDisk) -> Markup {
 }
 
 fn move_table(moves: &MovesAnswer, colours: &NodeColours) -> Markup {
-    let side = |nodes: Option<&[NodeMention]>| match nodes {
+    let side = |nodes: Option<&[MovedSeat]>| match nodes {
         None | Some([]) => dash(),
         Some(nodes) => nodes.iter().map(|node| colours.named(&node.id, &node.name)).collect::<Markup>().within("chips"),
     };
@@ -183,7 +182,7 @@ fn move_table(moves: &MovesAnswer, colours: &NodeColours) -> Markup {
 fn group_table(groups: &PartitionsAnswer, colours: &NodeColours) -> Markup {
     let mut table = DataTable::new(&["Partition", "Owner", "*Copies", ">Lag", ">Entries", ">Epoch", "State"]);
     let with_owner = groups.partitions.iter().map(|group| (group, &group.owner));
-    let with_leader = groups.meta.iter().chain(&groups.registry).map(|group| (group, &group.leader));
+    let with_leader = std::iter::once(&groups.meta).chain(&groups.registry).map(|group| (group, &group.leader));
     for (group, owner) in with_owner.chain(with_leader) {
         let conditions: Vec<CopyCondition> = group.replicas.iter().map(|copy| CopyCondition::of(group, copy)).collect();
         let mut copies: Vec<_> = group.replicas.iter().zip(&conditions).collect();
@@ -220,20 +219,21 @@ fn group_table(groups: &PartitionsAnswer, colours: &NodeColours) -> Markup {
 
 /// The confirmation of a drain.
 pub async fn drain_page(visit: &PageVisit) -> ConsolePage {
-    let nodes = visit.get::<NodesAnswer>("nodes".to_owned()).await;
+    let nodes = visit.ask(ListNodes::default()).await;
     let id = visit.query.get("node");
     let nodes: &[ListedNode] = match &nodes {
         Ok(answer) => &answer.nodes,
         Err(refusal) => return ConsolePage::new("drain", "/cluster", "Drain").with(refusal.notice()),
     };
-    let Some(node) = nodes.iter().find(|node| node.id == id) else {
+    let found = nodes.iter().find(|node| node.id == id);
+    let Some((node, id)) = found.zip(NodeParameter::try_from(id.to_owned()).ok()) else {
         return ConsolePage::new("drain", "/cluster", "Drain").lead("The cluster has no node with this id.");
     };
     let back = link("button", "Back to the cluster", "/cluster".to_owned());
     let body = match drain_plan(node, nodes) {
         Ok(steps) => {
             let steps: Markup = steps.iter().map(|step| inline("item", step)).collect();
-            let form = visit.form("drain", &[("node", id), ("wait", "0")], &format!("Drain {}", node.name));
+            let form = visit.form(&DrainNode { node: Some(id), wait: WaitSeconds(0) }, &format!("Drain {}", node.name));
             notice(Tone::Warn, "This will happen:", steps.and(form.primary().done().and(back).within("chips")))
         }
         Err(why) => notice(Tone::Plain, &why, back.within("chips")),

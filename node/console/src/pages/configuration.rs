@@ -1,12 +1,20 @@
 //! The configuration items of Dapr's API and of kie, and the history of one item.
 
-use callboard_admin::data::{SettingHistory, SettingLine, SettingPage, SettingStores};
+use callboard_admin::client::AdminClient;
+use callboard_admin::data::{SettingHistory, SettingLine, SettingPage};
+use callboard_admin::requests::{
+    DeleteKieValue, DeleteSetting, GetKieHistory, GetSettingHistory, ListKieValues, ListSettingStores, ListSettings,
+    SetKieValue, SetSetting,
+};
 use futures_util::future::{join, join3};
 use http::StatusCode;
 
 use super::parts::{CELL_TEXT, PAGE_ROWS, row_key, shown, unusual};
-use crate::view::{ConsolePage, DataTable, Markup, Tone, badge, code, dash, empty, inline, link, panel, plain};
-use crate::visit::{PageVisit, moment, url};
+use crate::forms::non_empty;
+use crate::view::{
+    ActionForm, ConsolePage, DataTable, Markup, Tone, badge, code, dash, empty, inline, link, panel, plain,
+};
+use crate::visit::{ApiResult, PageVisit, moment, url};
 use crate::words;
 
 /// The parameters that name an item. Those of the other API are empty.
@@ -17,11 +25,10 @@ fn names(item: &SettingLine) -> [&str; 6] {
 }
 
 pub async fn list_page(visit: &PageVisit) -> ConsolePage {
-    let list = |route: &str, cursor: &str| url(route, &[("limit", PAGE_ROWS), ("after", visit.query.get(cursor))]);
     let (stores, items, kie) = join3(
-        visit.get::<SettingStores>("configuration/stores".to_owned()),
-        visit.get::<SettingPage>(list("configuration/items", "after")),
-        visit.get::<SettingPage>(list("kie/items", "kie-after")),
+        visit.ask(ListSettingStores::default()),
+        visit.ask(ListSettings { limit: PAGE_ROWS, after: visit.query.given("after"), ..Default::default() }),
+        visit.ask(ListKieValues { limit: PAGE_ROWS, after: visit.query.given("kie-after"), ..Default::default() }),
     )
     .await;
     let store = stores.as_ref().ok().and_then(|stores| stores.stores.first());
@@ -32,7 +39,7 @@ pub async fn list_page(visit: &PageVisit) -> ConsolePage {
     let items =
         shown(&items, |page| item_table(page).or_empty(title, hint).and(visit.pager("after", page.next.as_deref())));
     let add = store.map(|store| {
-        let form = visit.form("set-item", &[], "Save").field("key", "Key", "", "").required();
+        let form = visit.form(&SetSetting::default(), "Save").field("key", "Key", "", "").required();
         let form = form.field("store", "Store", &store.name, "").field("namespace", "Namespace", &store.namespace, "");
         form.text_area("Value", "", "").primary().done().behind("Add an item").within("padded")
     });
@@ -45,7 +52,7 @@ pub async fn list_page(visit: &PageVisit) -> ConsolePage {
             table.and(visit.pager("kie-after", page.next.as_deref()))
         }),
     };
-    let add_kie = visit.form("set-kie", &[], "Save").field("key", "Key", "", "").required();
+    let add_kie = visit.form(&SetKieValue::default(), "Save").field("key", "Key", "", "").required();
     let add_kie = add_kie.field("labels", "Labels", "", "app=shop,environment=test");
     let add_kie = add_kie.field("domain", "Domain", "", "default").field("project", "Project", "", "default");
     let add_kie = add_kie.text_area("Value", "", "").primary().done().behind("Add an item").within("padded");
@@ -81,17 +88,44 @@ fn item_table(page: &SettingPage) -> DataTable {
     table
 }
 
+/// The answers and the forms for one item, of either API.
+struct ShownItem {
+    items: ApiResult<SettingPage>,
+    history: ApiResult<SettingHistory>,
+    save: ActionForm,
+    delete: ActionForm,
+}
+
+async fn store_item(visit: &PageVisit, key: &str) -> ShownItem {
+    let namespace = || visit.query.given("namespace");
+    let store = || visit.query.given("store");
+    let items = ListSettings { namespace: namespace(), store: store(), key: non_empty(key), ..Default::default() };
+    let history = GetSettingHistory { namespace: namespace(), store: store(), key: key.to_owned() };
+    let save = SetSetting { namespace: namespace(), store: store(), key: key.to_owned() };
+    let delete = DeleteSetting { namespace: namespace(), store: store(), key: key.to_owned() };
+    let (items, history) = join(visit.ask(items), visit.ask(history)).await;
+    ShownItem { items, history, save: visit.form(&save, "Save"), delete: visit.form(&delete, "Delete item") }
+}
+
+async fn kie_item(visit: &PageVisit, key: &str) -> ShownItem {
+    let domain = || visit.query.given("domain");
+    let project = || visit.query.given("project");
+    let labels = || visit.query.given("labels");
+    let items = ListKieValues { domain: domain(), project: project(), key: non_empty(key), ..Default::default() };
+    let history = GetKieHistory { domain: domain(), project: project(), labels: labels(), key: key.to_owned() };
+    let save = SetKieValue { domain: domain(), project: project(), labels: labels(), key: key.to_owned() };
+    let delete = DeleteKieValue { domain: domain(), project: project(), labels: labels(), key: key.to_owned() };
+    let (items, history) = join(visit.ask(items), visit.ask(history)).await;
+    ShownItem { items, history, save: visit.form(&save, "Save"), delete: visit.form(&delete, "Delete item") }
+}
+
 pub async fn page(visit: &PageVisit) -> ConsolePage {
-    let (key, labels) = (visit.query.get("key"), visit.query.get("labels"));
-    let target = NAMES.map(|name| (name, visit.query.get(name)));
-    let (routes, set, delete) = match visit.query.get("store") {
-        "" => ("kie", "set-kie", "delete-kie"),
-        _ => ("configuration", "set-item", "delete-item"),
-    };
-    let (items, history) = (url(&format!("{routes}/items"), &target), url(&format!("{routes}/history"), &target));
-    let (items, history) = join(visit.get::<SettingPage>(items), visit.get::<SettingHistory>(history)).await;
+    let key = visit.query.get("key");
+    let labels = visit.query.get("labels");
+    let ShownItem { items, history, save, delete } =
+        if visit.query.get("store").is_empty() { kie_item(visit, key).await } else { store_item(visit, key).await };
     let item = items.iter().flat_map(|page| &page.items).find(|item| item.key == key && item.labels == labels);
-    let editor = |text: &str| visit.form(set, &target, "Save").text_area("New value", text, "").primary();
+    let editor = |text: &str| save.text_area("New value", text, "").primary();
     let value = shown(&items, |_| match item {
         Some(item) => {
             let value = code(&item.value).note(if item.is_partial { "This value is cut, or is hidden." } else { "" });
@@ -99,7 +133,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         }
         None => empty("This item has no value", "").and(editor("").done().behind("Set a value").within("padded")),
     });
-    let delete = visit.form(delete, &target, "Delete item").danger().confirm(format!("Delete the item {key}?"));
+    let delete = delete.danger().confirm(format!("Delete the item {key}?"));
     let page = ConsolePage::new("item", "/configuration", key);
     ConsolePage { lead: item.map(|item| plain("An item in").and(scope(item))).unwrap_or_default(), ..page }
         .tools(delete.only_if(item.is_some()).done())

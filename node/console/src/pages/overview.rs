@@ -1,7 +1,10 @@
 //! The first page: whether all is well, in one sentence, and what to do if not.
 
 use callboard_admin::calls::RunningCalls;
-use callboard_admin::cluster::{ListedNode, ListedNodeState, ListedProblem, NodesAnswer, StatusAnswer};
+use callboard_admin::client::AdminClient;
+use callboard_admin::cluster::{ListedNode, ListedNodeState, ListedProblem, StatusAnswer};
+use callboard_admin::parameters::PageLimit;
+use callboard_admin::requests::{GetStats, GetStatus, ListCalls, ListNodes};
 use callboard_admin::stats::{CallFigures, ClusterStats};
 use callboard_base::clock;
 use callboard_base::problems::ProblemKind;
@@ -31,10 +34,10 @@ const HEADLINES: [(ProblemKind, &str, &str); 7] = [
 
 pub async fn page(visit: &PageVisit) -> ConsolePage {
     let (status, nodes, stats, calls) = join4(
-        visit.get::<StatusAnswer>("status".to_owned()),
-        visit.get::<NodesAnswer>("nodes".to_owned()),
-        visit.get::<ClusterStats>("stats".to_owned()),
-        visit.get::<RunningCalls>("calls?limit=1".to_owned()),
+        visit.ask(GetStatus {}),
+        visit.ask(ListNodes::default()),
+        visit.ask(GetStats::default()),
+        visit.ask(ListCalls { limit: PageLimit(1), ..ListCalls::default() }),
     )
     .await;
     let listed: &[ListedNode] = nodes.as_ref().map(|answer| answer.nodes.as_slice()).unwrap_or_default();
@@ -148,7 +151,7 @@ mod tests {
 
     #[test]
     fn all_is_well_only_with_an_empty_list() {
-        let nodes = NodeTally { storage: 3, up: 3, leaving: 0, down: 0 };
+        let nodes = NodeTally { storage: 3, up: 3, ..NodeTally::default() };
         let mut status = StatusAnswer { nodes, may_fail: 1, ..StatusAnswer::default() };
         assert!(verdict(&status).to_string().contains("All is well: 3 nodes are up, and 1 may fail."));
         for (kind, headline) in [("of-a-later-version", "needs attention"), ("deadlock", "A deadlock blocks calls.")] {

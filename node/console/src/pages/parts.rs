@@ -1,11 +1,13 @@
 //! The small parts that many pages have.
 
+use callboard_admin::parameters::PageLimit;
+
 use crate::view::{Markup, Tone, link, notice, plain};
 use crate::visit::{ApiRefusal, ApiResult, url};
 use crate::words;
 
 /// The rows of one page of a list.
-pub const PAGE_ROWS: &str = "50";
+pub const PAGE_ROWS: PageLimit = PageLimit(50);
 /// How many characters of a name or a value a table shows.
 pub const CELL_TEXT: usize = 120;
 

@@ -1,17 +1,17 @@
 //! The API proxies that this node serves, and the trace of one request.
 
+use callboard_admin::client::AdminClient;
 use callboard_admin::cluster::{ProxiesAnswer, ProxyTraceAnswer, ProxyTraceVariable};
+use callboard_admin::requests::{ListProxies, TraceProxy};
 
 use super::parts::{row_key, shown};
 use crate::drawings::bar;
-use crate::view::{
-    ActionForm, ConsolePage, DataTable, Markup, Tone, badge, code, dash, inline, link, notice, panel, plain,
-};
+use crate::view::{ConsolePage, DataTable, Markup, Tone, badge, code, dash, inline, link, notice, panel, plain};
 use crate::visit::{PageVisit, url};
 use crate::words;
 
 pub async fn list_page(visit: &PageVisit) -> ConsolePage {
-    let served = visit.get::<ProxiesAnswer>("proxies".to_owned()).await;
+    let served = visit.ask(ListProxies {}).await;
     let lead = match &served {
         Ok(ProxiesAnswer { port: Some(port), environment, .. }) => {
             format!("What this node serves on port {port}, in the environment {environment}.")
@@ -46,9 +46,8 @@ fn proxy_table(served: &ProxiesAnswer) -> Markup {
 
 pub fn page(visit: &PageVisit) -> ConsolePage {
     let name = visit.query.get("name");
-    // A trace changes nothing, so a reader has this form, too.
-    let target = url("/do/trace", &[("proxy", name), ("wait", "30")]);
-    let form = ActionForm::post("trace", target, &visit.page_token, "Trace the next request").primary().with_output();
+    let request = TraceProxy { name: name.to_owned(), wait: Some(30) };
+    let form = visit.form(&request, "Trace the next request").primary().with_output();
     let hint = "press the button, then send a request to this node within 30 seconds";
     ConsolePage::new("proxy", "/proxies", name)
         .lead("What each step of the proxy reads, writes and decides. The values of secrets are hidden.")

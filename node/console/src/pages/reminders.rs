@@ -1,26 +1,47 @@
 //! Reminders and jobs: what fires next, and what was dropped and why.
 
-use callboard_admin::data::{DroppedPage, ScheduleLine, SchedulePage, StoredActor};
+use callboard_admin::client::AdminClient;
+use callboard_admin::data::{DroppedPage, ScheduleLine, StoredActor};
+use callboard_admin::requests::{DeleteReminders, FireReminders, ListDroppedFirings, ListFirings, ListJobs};
 
 use super::parts::{CELL_TEXT, PAGE_ROWS, actor_link, row_key, shown, unusual};
+use crate::forms::non_empty;
 use crate::view::{ActionForm, ConsolePage, DataTable, Markup, Tone, dash, inline, link, panel, plain, tabs};
 use crate::visit::{PageVisit, moment, url};
 use crate::words;
 
 pub async fn page(visit: &PageVisit) -> ConsolePage {
     let query = &visit.query;
-    let (view, actor_type, app) = (query.get("view"), query.get("type"), query.get("app"));
-    let chosen = [("namespace", query.get("namespace")), ("type", actor_type), ("app", app)];
-    let listed = [&chosen[..], &[("limit", PAGE_ROWS), ("after", query.get("after"))][..]].concat();
+    let view = query.get("view");
+    let actor_type = query.get("type");
+    let app = query.get("app");
+    let namespace = query.given("namespace");
+    let after = query.given("after");
     let list = if view == "dropped" {
-        let dropped = visit.get::<DroppedPage>(url("firings/dropped", &listed)).await;
+        let request = ListDroppedFirings {
+            namespace,
+            actor_type: non_empty(actor_type),
+            app: non_empty(app),
+            limit: PAGE_ROWS,
+            after,
+            ..Default::default()
+        };
+        let dropped = visit.ask(request).await;
         panel("dropped", "Dropped firings").body(shown(&dropped, |dropped| dropped_table(visit, dropped)))
     } else {
-        let (route, title, none) = match view {
-            "jobs" => ("jobs", "Jobs", "No jobs"),
-            _ => ("firings", "Next firings", "Nothing is scheduled"),
+        let (next, title, none) = if view == "jobs" {
+            (visit.ask(ListJobs { namespace, app: non_empty(app), limit: PAGE_ROWS, after }).await, "Jobs", "No jobs")
+        } else {
+            let request = ListFirings {
+                namespace,
+                actor_type: non_empty(actor_type),
+                app: non_empty(app),
+                limit: PAGE_ROWS,
+                after,
+                ..Default::default()
+            };
+            (visit.ask(request).await, "Next firings", "Nothing is scheduled")
         };
-        let next = visit.get::<SchedulePage>(url(route, &listed)).await;
         let hint = "Actors register reminders, and apps schedule jobs. Both outlive restarts.";
         panel("schedule", title).body(shown(&next, |next| {
             let (none, hint) =
@@ -30,7 +51,8 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
     };
     let tab = |(label, other): (&'static str, &str)| {
         let actor_type = if other == "jobs" { "" } else { actor_type };
-        (label, url("/reminders", &[("view", other), chosen[0], ("type", actor_type), ("app", app)]), other == view)
+        let chosen = [("view", other), ("namespace", query.get("namespace")), ("type", actor_type), ("app", app)];
+        (label, url("/reminders", &chosen), other == view)
     };
     let kept = vec![("view", view.to_owned()), ("namespace", query.get("namespace").to_owned())];
     let mut filter = ActionForm::filter("/reminders", kept, "Filter");
@@ -41,24 +63,31 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
     ConsolePage::new("reminders", "/reminders", "Reminders and jobs")
         .lead("What fires next, and what was dropped. \"Fire now\" adds a firing, and does not change the schedule.")
         .tools(tabs([("Next", ""), ("Jobs", "jobs"), ("Dropped", "dropped")].map(tab)))
-        .with(panel("filter", "").body(filter.and(actions_on_all(visit, &chosen))))
+        .with(panel("filter", "").body(filter.and(actions_on_all(visit))))
         .with(list)
 }
 
 /// The buttons for all reminders of the chosen type, or all jobs of the chosen app.
-fn actions_on_all(visit: &PageVisit, chosen: &[(&str, &str)]) -> Markup {
+fn actions_on_all(visit: &PageVisit) -> Markup {
     let what = match (visit.query.get("type"), visit.query.get("app")) {
         ("", "") => return Markup::default(),
         (actor_type, "") => format!("reminders of the type {actor_type}"),
         ("", app) => format!("jobs of the app {app}"),
         _ => return Markup::default(),
     };
-    let buttons = if visit.query.get("view") == "dropped" {
-        let fire = visit.form("fire", &[chosen, &[("dropped", "true")][..]].concat(), "Fire all again");
+    let chosen = FireReminders {
+        namespace: visit.query.given("namespace"),
+        actor_type: visit.query.given("type"),
+        app: visit.query.given("app"),
+        dropped: visit.query.get("view") == "dropped",
+        ..Default::default()
+    };
+    let buttons = if chosen.dropped {
+        let fire = visit.form(&chosen, "Fire all again");
         fire.confirm(format!("Fire all dropped firings of the {what} again?")).done()
     } else {
-        let fire = visit.form("fire", chosen, "Fire all").confirm(format!("Fire all {what} now?"));
-        let delete = visit.form("delete-reminder", chosen, "Delete all").danger();
+        let fire = visit.form(&chosen, "Fire all").confirm(format!("Fire all {what} now?"));
+        let delete = visit.form(&deletion(chosen), "Delete all").danger();
         fire.done().and(delete.confirm(format!("Delete all {what}? This cannot be undone.")).done())
     };
     buttons.within("pager")
@@ -74,19 +103,28 @@ pub fn period(period: &str) -> Markup {
     if period.is_empty() { inline("dim", "once") } else { inline("mono", period) }
 }
 
-/// The parameters that name one reminder or job.
-type ReminderParameters<'a> = [(&'a str, &'a str); 4];
-
-fn parameters<'a>(namespace: &'a str, actor_type: &'a str, id: &'a str, name: &'a str) -> ReminderParameters<'a> {
-    [("namespace", namespace), ("type", actor_type), ("id", id), ("name", name)]
+/// The request that fires one reminder or job.
+fn firing(namespace: &str, actor_type: &str, id: &str, name: &str) -> FireReminders {
+    FireReminders {
+        namespace: non_empty(namespace),
+        actor_type: Some(actor_type.to_owned()),
+        id: Some(id.to_owned()),
+        name: Some(name.to_owned()),
+        ..Default::default()
+    }
 }
 
-/// An address leaves out empty parameters, and a missing one means "all". So a row with an empty name has no buttons.
-fn names_one(target: &ReminderParameters<'_>) -> bool {
-    target[1..].iter().all(|(_, value)| !value.is_empty())
+/// The request that deletes the same reminders or jobs.
+fn deletion(FireReminders { namespace, actor_type, app, id, name, .. }: FireReminders) -> DeleteReminders {
+    DeleteReminders { namespace, actor_type, app, id, name, after: None }
 }
 
-fn owner(&[(_, namespace), (_, actor_type), (_, id), _]: &ReminderParameters<'_>, app: Option<&str>) -> Markup {
+/// An action refuses an empty parameter. So a row with an empty name has no buttons.
+fn names_one(target: &FireReminders) -> bool {
+    [&target.actor_type, &target.id, &target.name].iter().all(|name| name.as_deref() != Some(""))
+}
+
+fn owner(namespace: &str, actor_type: &str, id: &str, app: Option<&str>) -> Markup {
     match app {
         Some(app) => inline("nowrap", format!("app {app}")).note(unusual(namespace)),
         None => actor_link(namespace, actor_type, id),
@@ -96,27 +134,27 @@ fn owner(&[(_, namespace), (_, actor_type), (_, id), _]: &ReminderParameters<'_>
 fn schedule_table(visit: &PageVisit, rows: &[ScheduleLine]) -> DataTable {
     let mut table = DataTable::new(&["Name", "Belongs to", "Next firing", "Period", ">Firing no.", ">Dropped", ">"]);
     for row in rows {
-        let target = parameters(&row.namespace, &row.actor_type, &row.id, &row.name);
+        let target = firing(&row.namespace, &row.actor_type, &row.id, &row.name);
         let name = words::shortened(&row.name, CELL_TEXT);
-        let fire = visit.form("fire", &target, "Fire now").only_if(names_one(&target));
-        let delete = visit.form("delete-reminder", &target, "Delete").danger().only_if(names_one(&target));
+        let fire = visit.form(&target, "Fire now").only_if(names_one(&target));
+        let delete = visit.form(&deletion(target.clone()), "Delete").danger().only_if(names_one(&target));
         let delete = delete.confirm(format!("Delete {name}? It will not fire again."));
         let missed = match row.missed_firings.as_str() {
-            "" | "all" => String::new(),
+            "all" => String::new(),
             other => format!("missed firings: {other}"),
         };
         let ends = row.expires_at.as_deref().map(|at| inline("dim", "ends").and(moment(at)).within("note"));
         let of_all = row.repeats.map(|repeats| format!(" of {}", words::count(repeats))).unwrap_or_default();
         let cells = [
             inline("mono", &name),
-            owner(&target, row.app.as_deref()),
+            owner(&row.namespace, &row.actor_type, &row.id, row.app.as_deref()),
             moment(&row.due).and(ends.unwrap_or_default()),
             period(&row.period).note(missed),
             plain(format!("{}{of_all}", words::count(row.occurrence))),
             if row.dropped == 0 { dash() } else { inline("bad", words::count(row.dropped)) },
             fire.done().and(delete.done()),
         ];
-        table.row(row_key(&target.map(|(_, value)| value)), Tone::Plain, cells);
+        table.row(row_key(&[&row.namespace, &row.actor_type, &row.id, &row.name]), Tone::Plain, cells);
     }
     table
 }
@@ -124,18 +162,17 @@ fn schedule_table(visit: &PageVisit, rows: &[ScheduleLine]) -> DataTable {
 fn dropped_table(visit: &PageVisit, dropped: &DroppedPage) -> Markup {
     let mut table = DataTable::new(&["Name", "Belongs to", "*Why", ">Firing no.", ">Dropped", ">"]);
     for row in &dropped.rows {
-        let target = parameters(&row.namespace, &row.actor_type, &row.id, &row.name);
-        let occurrence = row.occurrence.to_string();
-        let firing = [&target[..], &[("dropped", "true"), ("occurrence", occurrence.as_str())][..]].concat();
+        let target = firing(&row.namespace, &row.actor_type, &row.id, &row.name);
+        let target = FireReminders { dropped: true, occurrence: Some(row.occurrence), ..target };
         let cells = [
             inline("mono", words::shortened(&row.name, CELL_TEXT)),
-            owner(&target, row.app.as_deref()),
+            owner(&row.namespace, &row.actor_type, &row.id, row.app.as_deref()),
             plain(&row.reason),
             plain(words::count(row.occurrence)),
             moment(&row.dropped_at),
-            visit.form("fire", &firing, "Fire again").only_if(names_one(&target)).done(),
+            visit.form(&target, "Fire again").only_if(names_one(&target)).done(),
         ];
-        let key = row_key(&[&row.namespace, &row.actor_type, &row.id, &row.name, &occurrence]);
+        let key = row_key(&[&row.namespace, &row.actor_type, &row.id, &row.name, &row.occurrence.to_string()]);
         table.row(key, Tone::Plain, cells);
     }
     let table = table.or_empty("No firing was dropped", "A firing is dropped when its app has failed it too often.");

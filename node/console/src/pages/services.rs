@@ -1,6 +1,9 @@
 //! The services of the registry, their instances, and the methods that the catalogue derives from their contracts.
 
-use callboard_admin::cluster::{InstancesAnswer, MethodsAnswer, RegisteredService, ServicesAnswer};
+use callboard_admin::client::AdminClient;
+use callboard_admin::cluster::{InstancesAnswer, MethodsAnswer, RegisteredService, ServiceLabel, ServicesAnswer};
+use callboard_admin::parameters::PageLimit;
+use callboard_admin::requests::{ListInstances, ListMethods, ListServices};
 use futures_util::future::join3;
 
 use super::parts::{CELL_TEXT, PAGE_ROWS, row_key, shown};
@@ -9,8 +12,8 @@ use crate::visit::{PageVisit, url};
 use crate::words;
 
 pub async fn list_page(visit: &PageVisit) -> ConsolePage {
-    let target = url("services", &[("limit", PAGE_ROWS), ("after", visit.query.get("after"))]);
-    let services = visit.get::<ServicesAnswer>(target).await;
+    let request = ListServices { limit: PAGE_ROWS, after: visit.query.given("after"), ..ListServices::default() };
+    let services = visit.ask(request).await;
     ConsolePage::new("services", "/services", "Services")
         .lead("What has registered with the service registry, in all tenants.")
         .with(panel("services", "").body(shown(&services, |answer| service_table(visit, answer))))
@@ -18,7 +21,8 @@ pub async fn list_page(visit: &PageVisit) -> ConsolePage {
 
 fn service_table(visit: &PageVisit, answer: &ServicesAnswer) -> Markup {
     let mut table = DataTable::new(&["Service", "Version", "Instances", "Application", "Environment", "Tenant"]);
-    for service in &answer.services {
+    for row in &answer.services {
+        let service = &row.service;
         let names = [
             ("domain", service.domain.as_str()),
             ("project", service.project.as_str()),
@@ -27,7 +31,7 @@ fn service_table(visit: &PageVisit, answer: &ServicesAnswer) -> Markup {
         let cells = [
             link("strong", &service.name, url("/service", &names)),
             inline("mono", &service.version),
-            instances_up(service),
+            instances_up(row),
             plain(&service.application),
             or_dash(&service.environment),
             inline("dim", tenant(service)),
@@ -45,7 +49,7 @@ fn instances_up(service: &RegisteredService) -> Markup {
     }
 }
 
-fn tenant(service: &RegisteredService) -> String {
+fn tenant(service: &ServiceLabel) -> String {
     format!("{}/{}", service.domain, service.project)
 }
 
@@ -55,29 +59,41 @@ fn or_dash(text: &str) -> Markup {
 
 pub async fn page(visit: &PageVisit) -> ConsolePage {
     let query = &visit.query;
-    let list = |route: &str, limit: &str, cursor: &str| {
-        let tenant = ["domain", "project"].map(|name| (name, query.get(name)));
-        let rows = [("service", query.get("id")), ("limit", limit), ("after", query.get(cursor))];
-        url(route, &[&tenant[..], &rows[..]].concat())
+    let services = ListServices {
+        domain: query.given("domain"),
+        project: query.given("project"),
+        service: query.given("id"),
+        limit: PageLimit(1),
+        after: None,
     };
-    let (services, instances, methods) = join3(
-        visit.get::<ServicesAnswer>(list("services", "1", "")),
-        visit.get::<InstancesAnswer>(list("instances", PAGE_ROWS, "after")),
-        visit.get::<MethodsAnswer>(list("methods", "20", "methods-after")),
-    )
-    .await;
-    let service = match services.as_ref().map(|answer| answer.services.first()) {
-        Ok(Some(service)) => service,
+    let instances = ListInstances {
+        domain: query.given("domain"),
+        project: query.given("project"),
+        service: query.given("id"),
+        limit: PAGE_ROWS,
+        after: query.given("after"),
+    };
+    let methods = ListMethods {
+        domain: query.given("domain"),
+        project: query.given("project"),
+        service: query.given("id"),
+        limit: PageLimit(20),
+        after: query.given("methods-after"),
+    };
+    let (services, instances, methods) = join3(visit.ask(services), visit.ask(instances), visit.ask(methods)).await;
+    let row = match services.as_ref().map(|answer| answer.services.first()) {
+        Ok(Some(row)) => row,
         Ok(None) => return ConsolePage::new("service", "/services", "Service").lead("There is no such service."),
         Err(refusal) => return ConsolePage::new("service", "/services", "Service").with(refusal.notice()),
     };
+    let service = &row.service;
     let summary = facts(vec![
-        ("Instances", instances_up(service)),
+        ("Instances", instances_up(row)),
         ("Version", plain(&service.version)),
         ("Application", plain(&service.application)),
         ("Environment", or_dash(&service.environment)),
         ("Tenant", plain(tenant(service))),
-        ("Registered by", or_dash(&service.registered_by)),
+        ("Registered by", or_dash(&row.registered_by)),
     ]);
     ConsolePage::new("service", "/services", &service.name)
         .lead(format!("Service {}", service.service_id))

@@ -1,30 +1,55 @@
 //! Pub/sub: topics with the lag of their groups, the events of one topic, and one event.
 
-use callboard_admin::topics::{ConsumerGroupLine, EventContent, EventPage, TopicLine, TopicList};
+use callboard_admin::client::AdminClient;
+use callboard_admin::requests::{
+    DiscardParked, GetEvent, ListEvents, ListParked, ListTopics, PurgeTopic, RedeliverParked, RemoveConsumerGroup,
+};
+use callboard_admin::topics::{ConsumerGroupLine, EventContent, EventPage, TopicLine};
 
 use super::parts::{CELL_TEXT, PAGE_ROWS, row_key, shown, unusual};
+use crate::forms::non_empty;
 use crate::view::{ConsolePage, DataTable, Markup, Tone, badge, code, dash, facts, inline, link, panel, plain};
 use crate::visit::{PageVisit, moment, url};
 use crate::words;
 
-/// The parameters that name a topic.
-type TopicParameters<'a> = [(&'a str, &'a str); 3];
-
-/// An address leaves out empty parameters.
-fn target<'a>(topic: &TopicParameters<'a>, group: &'a str, event: &'a str) -> Vec<(&'a str, &'a str)> {
-    [&topic[..], &[("group", group), ("event", event)][..]].concat()
+/// The names of the topic that a page or a row is about.
+struct ShownTopic<'a> {
+    namespace: &'a str,
+    pubsub: &'a str,
+    name: &'a str,
 }
 
-fn asked_topic(visit: &PageVisit) -> TopicParameters<'_> {
-    ["namespace", "pubsub", "topic"].map(|name| (name, visit.query.get(name)))
+impl<'a> ShownTopic<'a> {
+    fn asked(visit: &'a PageVisit) -> Self {
+        let query = &visit.query;
+        Self { namespace: query.get("namespace"), pubsub: query.get("pubsub"), name: query.get("topic") }
+    }
+
+    fn of(line: &'a TopicLine) -> Self {
+        Self { namespace: &line.namespace, pubsub: &line.pubsub, name: &line.topic }
+    }
+
+    /// The address of a page about it. `group` and `event` may be empty.
+    fn url(&self, page: &str, group: &str, event: &str) -> String {
+        let Self { namespace, pubsub, name } = *self;
+        url(page, &[("namespace", namespace), ("pubsub", pubsub), ("topic", name), ("group", group), ("event", event)])
+    }
 }
 
-fn parameters(line: &TopicLine) -> TopicParameters<'_> {
-    [("namespace", line.namespace.as_str()), ("pubsub", line.pubsub.as_str()), ("topic", line.topic.as_str())]
+/// A request about a [`ShownTopic`], with its other fields.
+macro_rules! about {
+    ($topic:ident, $request:ident { $($rest:tt)* }) => {
+        $request {
+            namespace: non_empty($topic.namespace),
+            pubsub: $topic.pubsub.to_owned(),
+            topic: $topic.name.to_owned(),
+            $($rest)*
+        }
+    };
 }
 
 pub async fn list_page(visit: &PageVisit) -> ConsolePage {
-    let list = visit.get::<TopicList>("topics".to_owned()).await;
+    let list = visit.ask(ListTopics::default()).await;
     let lead = if list.as_ref().is_ok_and(|list| list.is_partial) {
         "There are too many topics to list all. Some are missing here, and sums may be too low."
     } else {
@@ -38,8 +63,8 @@ fn topic_table(topics: &[TopicLine]) -> Markup {
     let mut table =
         DataTable::new(&["*Topic", ">Kept", "Group", "Subscribers", ">Lag", "Oldest waiting", ">Retrying", ">Parked"]);
     for line in topics {
-        let topic = parameters(line);
-        let name = link("mono", words::shortened(&line.topic, CELL_TEXT), url("/topic", &topic));
+        let topic = ShownTopic::of(line);
+        let name = link("mono", words::shortened(&line.topic, CELL_TEXT), topic.url("/topic", "", ""));
         let name = name.note(format!("{} {}", line.pubsub, unusual(&line.namespace)).trim_end());
         let own = [name, plain(words::count(line.events)).note(words::size(line.bytes))];
         let key = |group: &str| row_key(&[&line.namespace, &line.pubsub, &line.topic, group]);
@@ -54,8 +79,8 @@ fn topic_table(topics: &[TopicLine]) -> Markup {
     table.or_empty("No topics", "A topic exists from its first event or subscription on.")
 }
 
-fn group_cells<'a>(topic: &TopicParameters<'a>, group: &'a ConsumerGroupLine) -> [Markup; 6] {
-    let parked = url("/topic", &target(topic, &group.group, ""));
+fn group_cells(topic: &ShownTopic<'_>, group: &ConsumerGroupLine) -> [Markup; 6] {
+    let parked = topic.url("/topic", &group.group, "");
     [
         inline("mono", words::shortened(&group.group, CELL_TEXT)),
         if group.subscribers == 0 { badge(Tone::Warn, "none") } else { plain(words::count(group.subscribers)) },
@@ -68,18 +93,26 @@ fn group_cells<'a>(topic: &TopicParameters<'a>, group: &'a ConsumerGroupLine) ->
 
 /// With `group`, it lists the parked events of that group. Otherwise it lists the events that are kept.
 pub async fn page(visit: &PageVisit) -> ConsolePage {
-    let (topic, group, name) = (asked_topic(visit), visit.query.get("group"), visit.query.get("topic"));
-    let mut listed = target(&topic, group, "");
-    listed.extend([("limit", PAGE_ROWS), ("after", visit.query.get("after"))]);
-    let route = if group.is_empty() { "topics/events" } else { "topics/parked" };
-    let list = visit.get::<TopicList>(url("topics", &topic)).await;
-    let events = visit.get::<EventPage>(url(route, &listed)).await;
+    let topic = ShownTopic::asked(visit);
+    let name = topic.name;
+    let group = visit.query.get("group");
+    let after = visit.query.given("after");
+    let list =
+        ListTopics { namespace: non_empty(topic.namespace), pubsub: non_empty(topic.pubsub), topic: non_empty(name) };
+    let list = visit.ask(list).await;
+    let events = if group.is_empty() {
+        visit.ask(about!(topic, ListEvents { limit: PAGE_ROWS, after })).await
+    } else {
+        visit.ask(about!(topic, ListParked { group: group.to_owned(), limit: PAGE_ROWS, after })).await
+    };
     let events_panel = if group.is_empty() {
-        let purge = visit.form("purge-topic", &topic, "Purge").danger();
+        let purge = visit.form(&about!(topic, PurgeTopic {}), "Purge").danger();
         let purge = purge.confirm(format!("Delete all events of {name}? No group will get them."));
         panel("events", "Kept events").tools(purge.done())
     } else {
-        panel("parked", "Parked events").hint(format!("of the group {group}")).tools(actions(visit, &topic, group, ""))
+        panel("parked", "Parked events")
+            .hint(format!("of the group {group}"))
+            .tools(actions(visit, &topic, group, None))
     };
     let groups: Markup = shown(&list, |list| list.topics.iter().map(|line| group_table(visit, line)).collect());
     ConsolePage::new("topic", "/topics", words::shortened(name, CELL_TEXT))
@@ -90,9 +123,9 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
 
 fn group_table(visit: &PageVisit, line: &TopicLine) -> Markup {
     let mut table = DataTable::new(&["*Group", "Subscribers", ">Lag", "Oldest waiting", ">Retrying", ">Parked", ">"]);
-    let topic = parameters(line);
+    let topic = ShownTopic::of(line);
     for group in &line.groups {
-        let remove = visit.form("remove-group", &target(&topic, &group.group, ""), "Remove").danger();
+        let remove = visit.form(&about!(topic, RemoveConsumerGroup { group: group.group.clone() }), "Remove").danger();
         let question = format!("Remove {}? It loses its waiting and parked events.", group.group);
         let remove = remove.confirm(question).only_if(group.subscribers == 0).done();
         table.row(&group.group, Tone::Plain, group_cells(&topic, group).into_iter().chain([remove]));
@@ -104,31 +137,32 @@ fn group_table(visit: &PageVisit, line: &TopicLine) -> Markup {
     table.or_empty("No group yet", "The topic keeps its events until an app subscribes.").note(dropped)
 }
 
-/// The buttons for one parked event, or for all of the group if `event` is empty.
-fn actions<'a>(visit: &PageVisit, topic: &TopicParameters<'a>, group: &'a str, event: &'a str) -> Markup {
+/// The buttons for one parked event, or for all of the group if there is no `event`.
+fn actions(visit: &PageVisit, topic: &ShownTopic<'_>, group: &str, event: Option<&str>) -> Markup {
     let (again, delete, what) = match event {
-        "" => ("Deliver all again", "Delete all", format!("all parked events of {group}")),
-        _ => ("Deliver again", "Delete", format!("the event {event}")),
+        None => ("Deliver all again", "Delete all", format!("all parked events of {group}")),
+        Some(event) => ("Deliver again", "Delete", format!("the event {event}")),
     };
-    let chosen = target(topic, group, event);
-    let delete = visit.form("discard-parked", &chosen, delete).danger();
+    let redeliver = about!(topic, RedeliverParked { group: group.to_owned(), event: event.map(str::to_owned) });
+    let discard = about!(topic, DiscardParked { group: group.to_owned(), event: event.map(str::to_owned) });
+    let delete = visit.form(&discard, delete).danger();
     let delete = delete.confirm(format!("Delete {what}? This cannot be undone."));
-    visit.form("redeliver", &chosen, again).done().and(delete.done())
+    visit.form(&redeliver, again).done().and(delete.done())
 }
 
-fn event_table<'a>(visit: &PageVisit, topic: &TopicParameters<'a>, group: &'a str, page: &'a EventPage) -> Markup {
+fn event_table(visit: &PageVisit, topic: &ShownTopic<'_>, group: &str, page: &EventPage) -> Markup {
     let columns = ["Event", "Published", "Key", ">Size", ">Attempts", "*Why", ">"];
     // A table leaves out the cells that have no column.
     let mut table = DataTable::new(if group.is_empty() { &columns[..4] } else { &columns[..] });
     for line in &page.events {
         let cells = [
-            link("mono", &line.event, url("/event", &target(topic, group, &line.event))),
+            link("mono", &line.event, topic.url("/event", group, &line.event)),
             moment(&line.published_at),
             line.key.as_deref().map_or_else(dash, |key| inline("mono", words::shortened(key, CELL_TEXT))),
             plain(words::size(line.size)),
             plain(words::count(line.attempts)),
             plain(&line.reason),
-            actions(visit, topic, group, &line.event),
+            actions(visit, topic, group, Some(&line.event)),
         ];
         table.row(&line.event, Tone::Plain, cells);
     }
@@ -136,11 +170,13 @@ fn event_table<'a>(visit: &PageVisit, topic: &TopicParameters<'a>, group: &'a st
 }
 
 pub async fn event_page(visit: &PageVisit) -> ConsolePage {
-    let (topic, group, name) = (asked_topic(visit), visit.query.get("group"), visit.query.get("event"));
-    let event = visit.get::<EventContent>(url("topics/event", &target(&topic, group, name))).await;
-    let back = link("button", "To the topic", url("/topic", &target(&topic, group, "")));
+    let topic = ShownTopic::asked(visit);
+    let group = visit.query.get("group");
+    let name = visit.query.get("event");
+    let event = visit.ask(about!(topic, GetEvent { group: non_empty(group), event: name.to_owned() })).await;
+    let back = link("button", "To the topic", topic.url("/topic", group, ""));
     let is_parked = !group.is_empty() && !name.is_empty() && event.is_ok();
-    let tools = if is_parked { back.and(actions(visit, &topic, group, name)) } else { back };
+    let tools = if is_parked { back.and(actions(visit, &topic, group, Some(name))) } else { back };
     ConsolePage::new("event", "/topics", format!("Event {}", words::shortened(name, CELL_TEXT)))
         .lead(format!("Of the topic {}.", visit.query.get("topic")))
         .tools(tools)

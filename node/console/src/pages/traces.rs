@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use callboard_admin::client::AdminClient;
 use callboard_admin::cluster::{ListedNodeRole, NodesAnswer};
+use callboard_admin::parameters::NotableKind;
+use callboard_admin::requests::{GetTrace, ListNodes, ListTraces};
 use callboard_admin::stats::{NotableCalls, Waterfall, WaterfallStep};
 use futures_util::future::join;
 use http::StatusCode;
@@ -11,7 +14,7 @@ use super::cluster::COLOURS;
 use super::parts::{CELL_TEXT, shown, silence, unusual};
 use crate::drawings::bar;
 use crate::view::{ConsolePage, DataTable, Markup, Tone, badge, empty, facts, inline, link, panel, plain, tabs};
-use crate::visit::{PageVisit, escaped, moment, url};
+use crate::visit::{PageVisit, moment, url};
 use crate::words;
 
 /// Deeper steps are not indented further.
@@ -23,8 +26,12 @@ const ERROR_PREAMBLE: &str = "error invoke actor method: error from actor servic
 
 pub async fn list_page(visit: &PageVisit) -> ConsolePage {
     let only = visit.query.get("only");
-    let target = url("traces", &[("only", only)]);
-    let calls = visit.get::<NotableCalls>(target).await;
+    let kind = match only {
+        "failed" => Some(NotableKind::Failed),
+        "slow" => Some(NotableKind::Slow),
+        _ => None,
+    };
+    let calls = visit.ask(ListTraces { only: kind, ..ListTraces::default() }).await;
     let views = [("All", ""), ("Failed", "failed"), ("Slow", "slow")];
     let slow = calls.as_ref().map(|calls| format!(" A call is slow from {}.", words::duration(calls.slow_ms as f64)));
     ConsolePage::new("traces", "/traces", "Slow and failed calls")
@@ -52,8 +59,8 @@ fn call_table(calls: &NotableCalls) -> Markup {
 /// It is not fetched again, so it stays when the nodes forget the trace.
 pub async fn page(visit: &PageVisit) -> ConsolePage {
     let id = visit.query.get("id");
-    let trace = visit.get::<Waterfall>(format!("traces/{}", escaped(id)));
-    let (trace, nodes) = join(trace, visit.get::<NodesAnswer>("nodes".to_owned())).await;
+    let trace = visit.ask(GetTrace { trace: id.to_owned() });
+    let (trace, nodes) = join(trace, visit.ask(ListNodes::default())).await;
     let first = trace.as_ref().ok().and_then(|trace| trace.steps.first());
     let title = first.map_or("Trace", |step| step.name.as_str());
     let page = ConsolePage::new("trace", "/traces", title).lead(format!("Trace {id}")).still();

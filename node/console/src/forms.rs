@@ -1,0 +1,70 @@
+//! The fields of queries and forms, and the requests of the cluster API that a form can stand for.
+
+use std::collections::BTreeMap;
+
+use callboard_admin::parameters::has_valid_escapes;
+use callboard_admin::{AdminRequest, requests};
+
+/// The decoded fields of a query or a form.
+#[derive(Debug, Default)]
+pub struct FormValues(pub BTreeMap<String, String>);
+
+impl FormValues {
+    /// `None`: an escape is not valid.
+    pub fn parse(text: &str) -> Option<Self> {
+        has_valid_escapes(text).then(|| Self(form_urlencoded::parse(text.as_bytes()).into_owned().collect()))
+    }
+
+    /// Empty if the field is missing.
+    pub fn get(&self, name: &str) -> &str {
+        self.0.get(name).map_or("", String::as_str)
+    }
+
+    /// `None` if the field is missing or empty.
+    pub fn given(&self, name: &str) -> Option<String> {
+        non_empty(self.get(name))
+    }
+
+    pub fn pairs(&self) -> Vec<(&str, &str)> {
+        self.0.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect()
+    }
+}
+
+pub fn non_empty(text: &str) -> Option<String> {
+    (!text.is_empty()).then(|| text.to_owned())
+}
+
+/// A request that a form sends to `/do/NAME`.
+pub trait ConsoleAction: AdminRequest {
+    const NAME: &'static str;
+    /// The fields that a user may leave empty. Each has one default, and never means "all".
+    const OPTIONAL: &'static [&'static str];
+}
+
+macro_rules! actions {
+    ($($request:ident: $name:literal $(, optional $($field:literal)+)?;)*) => {$(
+        impl ConsoleAction for requests::$request {
+            const NAME: &'static str = $name;
+            const OPTIONAL: &'static [&'static str] = &[$($($field),+)?];
+        }
+    )*};
+}
+
+actions! {
+    DrainNode: "drain";
+    CallActor: "call";
+    SetActorValue: "set-value";
+    DeleteActorValue: "delete-value";
+    DeleteActor: "delete-actor";
+    FireReminders: "fire";
+    DeleteReminders: "delete-reminder";
+    RedeliverParked: "redeliver";
+    DiscardParked: "discard-parked";
+    PurgeTopic: "purge-topic";
+    RemoveConsumerGroup: "remove-group";
+    SetSetting: "set-item", optional "namespace" "store";
+    DeleteSetting: "delete-item";
+    SetKieValue: "set-kie", optional "domain" "project" "labels";
+    DeleteKieValue: "delete-kie";
+    TraceProxy: "trace";
+}
