@@ -86,7 +86,7 @@ sdk-all: export CALLBOARD_INCREMENTS := 10000
 sdk-all: DATABASES := aiosmtpd redis postgresql etcd jq
 conversations: binaries
 	@.ci/packages python3-venv nodejs java curl chromium $(DATABASES)
-	@variables=$$(.ci/sdk); $(if $(filter-out kubernetes::,$(PAIRS)),,variables+=" CALLBOARD_KUBERNETES=$$(.ci/conda $(KUBERNETES))";) \
+	@variables=$$(.ci/sdk $(PAIRS)); $(if $(filter-out kubernetes::,$(PAIRS)),,variables+=" CALLBOARD_KUBERNETES=$$(.ci/conda $(KUBERNETES))";) \
 		env $$variables .ci/test -p callboard-tests --test sdk -- --ignored --test-threads=3 $(PAIRS)
 
 mutants: tools ## takes out each rule that makes this safe: a test must go red (MUTANT=name tries one)

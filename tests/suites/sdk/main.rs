@@ -20,6 +20,7 @@ mod kubernetes;
 mod mail;
 mod moving;
 mod oauth;
+mod openapi;
 mod orphans;
 mod readme;
 mod registry;
