@@ -13,8 +13,8 @@ use serde_json::json;
 
 use crate::stage::CAT;
 
-/// Commit e9944487 has written this backup. It was then edited into the form of commit 4729c71b: its event has no
-/// revision, its ETags are log indexes, and its manifest has no timeline.
+/// A build of commit 4729c71b has written this backup. Its event has no revision, its ETags are log indexes, and its
+/// manifest has no timeline.
 const BACKUP: &str = "tests/suites/conformance/own/early_backup";
 
 /// All files and folders below `folder`, with the bytes of each file.
