@@ -16,6 +16,7 @@ use callboard_ingress_core::routing::{PathConflict, ProxyTable, compile_route};
 use super::bundle::{BundleSource, kind_name};
 use super::certificates::HostCertificates;
 use super::environment::LoadedEnvironment;
+pub use super::environment::USUAL_ENVIRONMENT;
 use super::sources::WantedDeployments;
 use super::store::ClusterOrganization;
 
@@ -341,7 +342,6 @@ mod tests {
     use callboard_ingress_core::routing::plain_route;
 
     use super::*;
-    use crate::environment::USUAL_ENVIRONMENT;
 
     fn bundle(kind: BundleKind, file: &str, text: &'static str) -> BundleSource {
         let mut files = BundleFiles::new(kind);

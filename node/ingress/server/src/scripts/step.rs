@@ -67,7 +67,7 @@ pub struct RequestRealm {
 }
 
 impl RequestRealm {
-    pub fn new(process: Rc<ScriptProcess>, outside: Arc<dyn ScriptRequest>, runtime: Handle) -> Rc<Self> {
+    pub(super) fn new(process: Rc<ScriptProcess>, outside: Arc<dyn ScriptRequest>, runtime: Handle) -> Rc<Self> {
         let (sender, answers) = mpsc::channel(MAX_CALLS as usize);
         Rc::new(Self {
             process,
