@@ -42,7 +42,7 @@ fn without_flags_a_node_uses_the_loopback_address_and_preferred_ports() {
     assert!(config.app.is_none());
     assert_eq!(config.ports.http, PortChoice::preferred(3500));
     assert_eq!(config.ports.metrics, Some(PortChoice::preferred(9090)));
-    assert_eq!(config.http.listen, config::loopback());
+    assert_eq!(config.http.listen, callboard_config::loopback());
     assert_eq!((config.http.max_body, config.http.read_buffer), (4 << 20, 4 << 10));
     assert!(config.http.h2c && config.sync_log);
     assert_eq!((config.bootstrap.partitions, config.bootstrap.replicas), (16, 3));
@@ -58,7 +58,7 @@ fn dapr_uses_free_ports_unless_they_are_given() {
     let launch = launch_as(ProgramName::Dapr, &[("dapr-grpc-port", "50001")], &home());
     let (ports, any) = (&launch.config.ports, PortChoice::preferred(0));
     assert_eq!((ports.http, ports.grpc, ports.peer, ports.metrics), (any, PortChoice::fixed(50_001), any, Some(any)));
-    assert_eq!(launch.config.http.listen, config::loopback());
+    assert_eq!(launch.config.http.listen, callboard_config::loopback());
 }
 
 #[test]
@@ -70,7 +70,7 @@ fn daprd_has_fixed_ports_on_all_interfaces_and_requires_an_app_id() {
     assert_eq!(ports.metrics, Some(PortChoice::fixed(9090)));
     assert!(!ports.peer.explicit && DAPRD_PEER_PORTS.contains(&ports.peer.number));
     assert_eq!(ports.peer, launch_as(ProgramName::Daprd, &[("app-id", "shop")], &home()).config.ports.peer);
-    assert_eq!(launch.config.http.listen, config::all_interfaces());
+    assert_eq!(launch.config.http.listen, callboard_config::all_interfaces());
     assert_eq!(launch.log.output, logging::LogOutput::Stdout);
     let error = resolve(GivenFlags::default(), &home(), ProgramName::Daprd, None).unwrap_err();
     assert!(error.to_string().contains("--app-id"), "{error}");
@@ -161,7 +161,7 @@ fn addresses_are_unique_and_a_wildcard_replaces_its_family() {
     let listen = |list: &str| launch(&[("dapr-listen-addresses", list)]).config.http.listen;
     let ip = |text: &str| text.parse::<IpAddr>().unwrap();
     assert_eq!(listen("[::1],127.0.0.1,::1"), [ip("::1"), ip("127.0.0.1")]);
-    assert_eq!(listen("localhost"), config::loopback());
+    assert_eq!(listen("localhost"), callboard_config::loopback());
     assert_eq!(listen("0.0.0.0,127.0.0.1,::1"), [ip("0.0.0.0"), ip("::1")]);
     let config = launch(&[("dapr-listen-addresses", "127.0.0.1"), ("metrics-listen-address", "0.0.0.0")]).config;
     assert_eq!(config.peer_listen, [ip("127.0.0.1")]);
@@ -412,10 +412,10 @@ fn encrypted_links_need_a_token_or_three_files_and_errors_never_show_the_token()
 
 #[test]
 fn the_peer_port_is_open_to_other_machines_only_if_the_user_names_one() {
-    let all = config::all_interfaces();
+    let all = callboard_config::all_interfaces();
     let listen = |pairs: &[(&'static str, &str)]| launch(pairs).config.peer_listen;
     for here in [&[][..], &[("join", "127.0.0.1:7,localhost:8,[::1]:9")], &[("advertise", "localhost")]] {
-        assert_eq!(listen(here), config::loopback(), "{here:?}");
+        assert_eq!(listen(here), callboard_config::loopback(), "{here:?}");
     }
     for elsewhere in [&[("join", "127.0.0.1:7,board:8")][..], &[("join", "10.0.0.1")], &[("advertise", "board-0")]] {
         assert_eq!(listen(elsewhere), all, "{elsewhere:?}");
@@ -426,7 +426,7 @@ fn the_peer_port_is_open_to_other_machines_only_if_the_user_names_one() {
     // The APIs of `daprd` are on all interfaces, but its peer port is on the loopback address until other nodes are
     // named.
     let daprd = launch_as(ProgramName::Daprd, &[("app-id", "a")], &home()).config;
-    assert_eq!((daprd.http.listen, daprd.peer_listen), (all, config::loopback()));
+    assert_eq!((daprd.http.listen, daprd.peer_listen), (all, callboard_config::loopback()));
 }
 
 #[test]
@@ -462,7 +462,7 @@ fn all_settings_of_the_registry_are_read() {
     let tls = registry.tls.as_ref().unwrap();
     assert_eq!((tls.chain.to_str(), tls.key.to_str()), (Some("chain.pem"), Some("key.pem")));
     assert_eq!(registry.app_port, Some(PortChoice::fixed(9000)));
-    let config::RegistryScope { domain, project, application, environment } = &registry.scope;
+    let callboard_config::RegistryScope { domain, project, application, environment } = &registry.scope;
     let scope = [domain, project, application, environment].map(String::as_str);
     assert_eq!(scope, ["d", "p", "shop", "production"]);
     let quotas = &registry.quotas;
