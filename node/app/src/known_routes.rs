@@ -7,7 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use callboard_app::callback_routes::{CallbackRoutes, RouteSet};
+use crate::callback_routes::{CallbackRoutes, RouteSet};
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_os::small_files::{read_line, write_line};
 use tokio::sync::watch;
