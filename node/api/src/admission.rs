@@ -14,13 +14,14 @@ use callboard_http::server::{OpenCount, OpenCounter};
 use callboard_machine::meta::OperatorSecret;
 use callboard_resources::api::{ApiProtocol, EndpointGroup};
 use callboard_resources::{LiveResources, ResourcePart};
-use callboard_telemetry::metrics::{Label, Metrics, computed};
+use callboard_telemetry::metrics::{Metrics, computed};
 use callboard_telemetry::traces::spec::ApiLoggingSpec;
 use http::HeaderMap;
 use http::header::USER_AGENT;
 use prometheus::proto::MetricType::GAUGE;
 use tokio::sync::watch;
 
+use crate::metrics::{ApiMetrics, Label};
 use crate::rights::AcceptedTokens;
 
 /// The `Retry-After` of a refused request.
@@ -31,7 +32,7 @@ pub struct RequestAdmission {
     pub(crate) tokens: AcceptedTokens,
     /// The flag for the log of API calls. It counts more than the Configuration.
     logs_calls: Option<bool>,
-    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) metrics: Arc<ApiMetrics>,
     calls: Arc<OpenCounter>,
     others: Arc<OpenCounter>,
     /// Requests to the registry may wait for minutes until a configuration value changes.
@@ -54,6 +55,7 @@ impl RequestAdmission {
         });
         let (tokens, logs_calls) =
             (AcceptedTokens { of_app: config.api_token.clone(), of_operators }, config.api_logging);
+        let metrics = Arc::new(ApiMetrics::register(&config.metrics, metrics));
         Self { tokens, logs_calls, metrics, calls, others, registry, resources }
     }
 
@@ -97,7 +99,6 @@ impl RequestAdmission {
             | Label::Health
             | Label::Shutdown
             | Label::Admin
-            | Label::Ingress
             | Label::Refused => &self.others,
             Label::Registry => &self.registry,
         }
@@ -142,7 +143,7 @@ fn group(label: Label) -> Option<EndpointGroup> {
         Label::Publish => ("publish", "v1"),
         Label::Metadata => ("metadata", "v1"),
         Label::Shutdown => ("shutdown", "v1"),
-        Label::Health | Label::Admin | Label::Registry | Label::Ingress | Label::Refused => return None,
+        Label::Health | Label::Admin | Label::Registry | Label::Refused => return None,
     };
     Some(EndpointGroup { name, version })
 }

@@ -18,13 +18,13 @@ use callboard_pubsub_server::broker::Broker;
 use callboard_pubsub_server::subscriber::Subscriber;
 use callboard_registry_server::ServiceRegistry;
 use callboard_resources::LiveResources;
-use callboard_telemetry::metrics::components::ComponentCalls;
-use callboard_telemetry::metrics::publishes::PublishCounts;
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
 use super::http::console::LoginTickets;
 use super::operations::configuration::ConfigurationSubscriptions;
+use crate::metrics::components::ComponentCalls;
+use crate::metrics::publishes::PublishCounts;
 
 /// The building blocks that run on every node, also on that of the shared store.
 pub struct BuildingBlocks {

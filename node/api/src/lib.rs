@@ -11,6 +11,7 @@
 //! large_requests  handlers of large bodies begin in the compute pool
 //! statistics, configuration_stores  what the cluster API asks all nodes, and their answers
 //! context      the parts of the node that the operations use
+//! metrics      counts answers, operations on stores, and publishes
 //! ```
 //!
 //! While the node joins its cluster, [`startup_responder`] answers. Then the binary makes a [`NodeContext`], and from it
@@ -29,6 +30,7 @@ pub mod fuzzing;
 mod grpc;
 mod http;
 mod large_requests;
+mod metrics;
 pub mod node_metrics;
 mod operations;
 mod rights;

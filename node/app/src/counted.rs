@@ -9,13 +9,14 @@ use callboard_engine::Instant;
 use callboard_http::body::Body;
 use callboard_http::grpc::{Code, status};
 use callboard_http::observed::ReadFrame;
-use callboard_telemetry::metrics::calls::{AppCalls, HttpCall};
+use callboard_telemetry::metrics::calls::HttpCall;
 use callboard_telemetry::traces::span::Span;
 use http::{Method, Request, Response, StatusCode, Uri};
 
 use super::answer::AppAnswer;
 use super::grpc::{HEALTH_CHECK, ON_INVOKE};
 use super::{AppChannelInner, Error};
+use crate::metrics::AppCalls;
 
 /// A request over HTTP. As in Dapr, it has the status 500 if there is no answer.
 pub(super) struct SentRequest<'a> {

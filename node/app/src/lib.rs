@@ -26,6 +26,7 @@ mod grpc;
 pub mod jobs;
 pub mod known_routes;
 mod limits;
+pub mod metrics;
 pub mod path;
 mod shares;
 mod supervise;
@@ -54,7 +55,6 @@ use callboard_http::server::{OpenCount, OpenCounter};
 use callboard_http::{internal_headers, tunnel};
 use callboard_resources::middleware::{PipelineRun, through};
 use callboard_resources::{LiveResources, ResourcePart};
-use callboard_telemetry::metrics::calls::AppCalls;
 use callboard_telemetry::stats::CallStats;
 use callboard_types::ErrorClass;
 use counted::SentRequest;
@@ -69,6 +69,8 @@ use parking_lot::Mutex;
 use shares::{AppShares, user_of_callback, user_of_invocation};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use transport::AppTransport;
+
+use crate::metrics::AppCalls;
 
 /// The header with the API token in requests to the node, and with the app token in requests to the app.
 pub const API_TOKEN: HeaderName = HeaderName::from_static("dapr-api-token");

@@ -9,6 +9,7 @@
 //!     files      bindings.localstorage
 //!   attempts   applies the user's resiliency policies, in both directions
 //!   call       a request, its answer, and its failure
+//!   metrics    counts events and calls
 //! ```
 //!
 //! The node makes its [`OutputBindings`], and calls [`start_ticks`]. `callboard-resources` reads the settings.
@@ -21,6 +22,7 @@ mod call;
 mod cron;
 mod files;
 mod mail;
+mod metrics;
 mod output;
 mod smtp;
 mod strays;
@@ -28,4 +30,5 @@ mod web;
 
 pub use call::{BindingAnswer, BindingFailure, BindingRequest};
 pub use cron::start_ticks;
+pub use metrics::BindingMetrics;
 pub use output::OutputBindings;

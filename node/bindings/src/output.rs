@@ -8,12 +8,12 @@ use std::time::Duration;
 use callboard_base::clock;
 use callboard_invoke::ServiceInvoker;
 use callboard_resources::{BINDING_TYPES, BindingTarget, LiveResources, Resources};
-use callboard_telemetry::metrics::bindings::BindingMetrics;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::sync::Semaphore;
 
 use crate::call::{BindingAnswer, BindingFailure, BindingRequest, BindingResult};
+use crate::metrics::BindingMetrics;
 use crate::{attempts, files, mail, smtp, web};
 
 /// The longest time of an attempt, unless the binding has `responseTimeout`.

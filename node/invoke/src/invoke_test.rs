@@ -3,9 +3,9 @@
 use std::io::Write;
 
 use callboard_app::ChannelLimits;
+use callboard_app::metrics::AppCalls;
 use callboard_config::AppConfig;
 use callboard_resources::{ResourceReader, Resources};
-use callboard_telemetry::metrics::calls::AppCalls;
 use callboard_tests::app::{App, Reply};
 use callboard_tests::tls::Authority;
 use parking_lot::Mutex;

@@ -18,7 +18,6 @@ use callboard_http::tunnel::{ClientTunnel, TunnelEntry};
 use callboard_http::{internal_headers, tunnel};
 use callboard_resources::executor::CallFailure;
 use callboard_resources::{HttpEndpoint, LiveResources, ResourcePart};
-use callboard_telemetry::metrics::invocations::{CallKind, InvocationCalls};
 use callboard_telemetry::stats::{CallWatch, status_of};
 use http::header::HeaderValue;
 use http::{HeaderMap, Method, Request, Response, StatusCode};
@@ -37,6 +36,7 @@ use super::services::{CalledInstance, ServiceDirectory};
 use super::shares::CallShares;
 use super::target::{self, RequestedTarget};
 use super::{headers, identity};
+use crate::metrics::{CallKind, InvocationCalls};
 
 /// Invokes services; clones share it.
 #[derive(Clone)]

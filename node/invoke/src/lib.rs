@@ -14,6 +14,7 @@
 //!     services     services of the registry that no node serves; `ejection` says when calls avoid one
 //!     external     URLs outside the cluster
 //!   shares       limits the calls of the API for each callee
+//!   metrics      counts calls between nodes, and the decisions of access control
 //!   endpoint     serves clients that found this node's app in the registry
 //!     contract     lets the registry ask the app for its contract, and answers Java Chassis 3
 //! ```
@@ -37,6 +38,7 @@ pub mod identity;
 mod invoker;
 mod local;
 pub mod method;
+pub mod metrics;
 mod proxy;
 pub mod remote;
 mod repeat;

@@ -12,7 +12,6 @@ use callboard_http::grpc::headers::write_trace;
 use callboard_http::internal_headers;
 use callboard_resources::middleware::{PipelineRun, through};
 use callboard_resources::{LiveResources, ResourcePart};
-use callboard_telemetry::metrics::invocations::InvocationCalls;
 use callboard_telemetry::stats::status_of;
 use callboard_telemetry::traces::span;
 use callboard_telemetry::traces::span::Span;
@@ -24,6 +23,7 @@ use super::failure::LocalError;
 use super::headers::{self, CallParties};
 use super::request::CallOrigin;
 use super::{access, identity};
+use crate::metrics::InvocationCalls;
 
 /// The app of this node: its name, its channel, and who may call it.
 pub struct LocalApp {

@@ -12,7 +12,6 @@ use callboard_http::grpc::{Code, GrpcStatus};
 use callboard_http::internal_headers;
 use callboard_resources::ResourcePart;
 use callboard_resources::executor::{AttemptOutcome, CallFailure};
-use callboard_telemetry::metrics::invocations::CallKind;
 use callboard_telemetry::stats::status_of;
 use http::header::{HOST, HeaderName};
 use http::{Request, Response, Version};
@@ -24,6 +23,7 @@ use super::resolver::CalleeLocation;
 use super::search::StartTimeout;
 use super::target::APP_ID;
 use super::{ServiceInvoker, method};
+use crate::metrics::CallKind;
 
 const CALLEE: HeaderName = HeaderName::from_static("dapr-callee-app-id");
 pub(super) const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");

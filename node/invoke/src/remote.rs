@@ -30,7 +30,6 @@ use callboard_http::client::net::{DialError, ServerAddress, TlsTarget};
 use callboard_http::{internal_headers, tunnel};
 use callboard_network::mtls::{SecuredLinks, TlsMaterial};
 use callboard_network::peer::{AddressDirectory, HEADERS, INVOKE_PATH, NodeLinks, PeerReach, PeerRequests};
-use callboard_telemetry::metrics::invocations::CallKind;
 use callboard_telemetry::traces::span;
 use callboard_telemetry::traces::span::Span;
 use callboard_types::{ClusterId, NodeId};
@@ -45,6 +44,7 @@ use super::ejection::CALLEE_EJECTION;
 use super::headers::{CALLER_APP_ID, CallerMachine, forwarded_by};
 use super::local::access_of;
 use super::{ServiceInvoker, identity};
+use crate::metrics::CallKind;
 
 /// Calls with the same key go to the same instance.
 pub(crate) const HASH_KEY: HeaderName = HeaderName::from_static("callboard-hash-key");

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_app::call::AppCall;
+use callboard_app::metrics::AppCalls;
 use callboard_app::{AppChannel, ChannelLimits};
 use callboard_base::clock::{self, OwnClock};
 use callboard_base::shares::PermitShares;
@@ -29,7 +30,6 @@ use callboard_os::app_dir::FolderAge;
 use callboard_os::disk_room::DiskRoom;
 use callboard_raft::{ApplyObserver, Groups, GroupsConfig, NoPeers, PartitionReplica};
 use callboard_storage::MemoryDisk;
-use callboard_telemetry::metrics::calls::AppCalls;
 use callboard_tests::app::{App, Reply};
 use callboard_types::{ActorKey, ClusterId, NodeId, PartitionId};
 use futures_util::future::BoxFuture;

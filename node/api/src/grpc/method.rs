@@ -3,8 +3,7 @@
 //! Methods of the Dapr service that this runtime does not have are known, too, so that the error can name the missing
 //! part.
 
-use callboard_telemetry::metrics::Label;
-
+use crate::metrics::Label;
 use crate::operations::unsupported::UnsupportedApi;
 
 const SERVICE: &str = "/dapr.proto.runtime.v1.Dapr/";

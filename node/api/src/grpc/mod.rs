@@ -57,7 +57,6 @@ use callboard_http::trace_context;
 use callboard_http::trace_context::InvalidTraceHeaders;
 use callboard_invoke::ServiceInvoker;
 use callboard_resources::api::ApiProtocol;
-use callboard_telemetry::metrics::{Label, Metrics};
 use callboard_telemetry::traces::export;
 use callboard_telemetry::traces::span::Span;
 use http::header::{CONTENT_TYPE, HeaderValue};
@@ -76,6 +75,7 @@ use super::large_requests::begin_in_pool;
 use super::operations::locks::LockRequestKind;
 use super::operations::{self, ShutdownKind};
 use super::rights::{AccessDenied, RouteRight};
+use crate::metrics::{ApiMetrics, Label};
 
 /// The gRPC API of a node; clones share it.
 #[derive(Clone)]
@@ -148,7 +148,7 @@ impl RequestHandler for GrpcApi {
 
 /// A call of this API. It counts when this is dropped: when its answer has ended, or when the caller has left.
 struct CalledRpc {
-    metrics: Arc<Metrics>,
+    metrics: Arc<ApiMetrics>,
     label: Label,
     uri: Uri,
     started: Instant,

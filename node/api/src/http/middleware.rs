@@ -26,7 +26,6 @@ use callboard_invoke::target::{self, RequestedTarget};
 use callboard_resources::api::ApiProtocol;
 use callboard_resources::middleware::PipelineRun;
 use callboard_telemetry::metrics::calls::HttpCall;
-use callboard_telemetry::metrics::{Label, Metrics};
 use callboard_telemetry::traces::export;
 use callboard_telemetry::traces::span::Span;
 use http::request::Parts;
@@ -37,6 +36,7 @@ use super::cors::{CorsPolicy, CorsVerdict};
 use super::route::{self, ActorRoute, ApiRoute, LockRoute, RouteError};
 use super::{admin, console, pipeline, spans};
 use crate::admission::{ApiLog, RequestAdmission, overloaded};
+use crate::metrics::{ApiMetrics, Label};
 use crate::rights::{AccessDenied, RouteRight, claimed_user};
 
 pub(super) struct ApiMiddleware {
@@ -260,7 +260,7 @@ impl ApiExchange {
 /// A request with the head of its answer. It counts when this is dropped: when the answer has ended, or when the client
 /// has left.
 struct AnsweredRequest {
-    metrics: Arc<Metrics>,
+    metrics: Arc<ApiMetrics>,
     label: Label,
     method: Method,
     uri: Uri,

@@ -20,7 +20,6 @@ use callboard_http::server::{RequestHandler, ServedAnswer};
 use callboard_http::sites::{LinkUse, SiteRules};
 use callboard_registry_core::{ErrorCode, RegistryRequest, refusal};
 use callboard_registry_server::ServiceRegistry;
-use callboard_telemetry::metrics::Label;
 use http::header::UPGRADE;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
@@ -28,6 +27,7 @@ use hyper::body::Incoming;
 use super::cors::CorsPolicy;
 use super::middleware::ApiMiddleware;
 use crate::admission::{RequestAdmission, overloaded};
+use crate::metrics::Label;
 
 /// A larger answer is compressed on a blocking thread, because that takes more than a few milliseconds.
 const MAX_PACKED_IN_PLACE: usize = 256 << 10;
@@ -84,14 +84,14 @@ impl RequestHandler for RegistryApi {
         let response = match (&slot, self.sites.refusal(self.client, &head, LinkUse::Allowed)) {
             (None, _) => overloaded().into_response(),
             (Some(_), Some(refusal)) => text(StatusCode::FORBIDDEN, refusal),
-            (Some(_), None) if head.uri.path() == "/metrics" => self.admission.metrics.page(),
+            (Some(_), None) if head.uri.path() == "/metrics" => self.admission.metrics.all.page(),
             (Some(_), None) => {
                 let handle = |request| handle(&self.registry, self.audience, self.client, request);
                 CorsPolicy::answer(self.cors.as_deref(), Request::from_parts(head, body), handle).await
             }
         };
         let took = clock::monotonic().saturating_since(started);
-        self.admission.metrics.answered_registry(response.status(), took);
+        self.admission.metrics.registry.record(response.status(), took);
         response.map(|body| ServedAnswer { body, slot })
     }
 

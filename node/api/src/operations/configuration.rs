@@ -22,7 +22,6 @@ use callboard_http::grpc::detail::ErrorDetail;
 use callboard_machine::limits;
 use callboard_proto::dapr::common::ConfigurationItem;
 use callboard_resources::StateComponent;
-use callboard_telemetry::metrics::components::ComponentKind;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Method, Request};
 use parking_lot::Mutex;
@@ -31,6 +30,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::state::{self, BulkItem, FoundValue, RequestMetadata};
 use crate::context::{NodeContext, NodePhase};
+use crate::metrics::components::ComponentKind;
 
 /// The pause between two comparisons of a subscription's items.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -3,9 +3,9 @@
 use callboard_base::clock;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_resources::{Resources, SecretTexts};
-use callboard_telemetry::metrics::components::ComponentKind;
 
 use crate::context::NodeContext;
+use crate::metrics::components::ComponentKind;
 
 /// The values of one secret, by key.
 ///

@@ -12,10 +12,10 @@ use callboard_proto::dapr::runtime::{
     SubscribeActorEventsRequestDeactivateResponseAlpha1 as Deactivated,
     SubscribeActorEventsRequestInvokeResponseAlpha1 as Invoked,
 };
-use callboard_telemetry::metrics::calls::AppCalls;
 use http::Method;
 
 use super::*;
+use crate::metrics::AppCalls;
 use crate::{AppView, ChannelLimits};
 
 fn channel(tasks: &Tasks) -> AppChannel {

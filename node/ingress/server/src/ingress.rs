@@ -13,7 +13,7 @@ use callboard_ingress_core::variable::context::FlowClock;
 use callboard_invoke::ServiceInvoker;
 use callboard_os::own_files::OwnFiles;
 use callboard_registry_server::ServiceRegistry;
-use callboard_telemetry::metrics::Metrics;
+use callboard_telemetry::metrics::{Metrics, PortAnswers};
 use callboard_types::ClusterId;
 use futures_util::future::BoxFuture;
 use http::header::HeaderValue;
@@ -83,6 +83,7 @@ pub struct Ingress {
     /// Flows that run after the answer.
     pub(crate) after_answers: BackgroundWork,
     pub(crate) syslog: SyslogQueues,
+    pub(crate) answers: PortAnswers,
 }
 
 impl Ingress {
@@ -104,6 +105,7 @@ impl Ingress {
             detached: BackgroundWork::new("callout", &failures),
             after_answers: BackgroundWork::new("post-client-flow", &failures),
             syslog: SyslogQueues::new(&failures),
+            answers: PortAnswers::register(&context.metrics, "ingress"),
             context,
         });
         ingress.deployments.clone().start()?;

@@ -64,7 +64,7 @@ impl RequestHandler for IngressServer {
             None => overloaded("too many requests are in progress"),
         };
         let took = clock::monotonic().saturating_since(started);
-        self.ingress.context.metrics.answered_ingress(response.status(), took);
+        self.ingress.answers.record(response.status(), took);
         if let Some(request) = line {
             let (status, client) = (response.status().as_u16(), self.client.ip());
             tracing::debug!(target: "access", %client, request, status, ms = took.as_millis() as u64);

@@ -12,6 +12,7 @@ use callboard_actors::owner::host_client::HostClient;
 use callboard_actors::owner::{OwnerContext, OwnerServices, StoreHandover};
 use callboard_actors::{ActorGossip, Actors, PartitionOwners};
 use callboard_api::BuildingBlocks;
+use callboard_app::metrics::AppCalls;
 use callboard_app::{AppChannel, ChannelLimits, known_routes};
 use callboard_backup::capture::ClusterSource;
 use callboard_backup::continuous_backup::ContinuousBackup;
@@ -31,7 +32,6 @@ use callboard_pubsub_server::subscriber_sync::{PublishedOffers, SubscriberSync};
 use callboard_registry_core::cluster::EngineCluster;
 use callboard_registry_core::{RegistrySettings, SidecarCaller};
 use callboard_registry_server::{RegistryContext, type_claims};
-use callboard_telemetry::metrics::calls::AppCalls;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 

@@ -10,7 +10,7 @@ use http::{Method, StatusCode};
 use prometheus::core::Collector;
 use prometheus::proto::MetricType::COUNTER;
 use prometheus::proto::{Counter, Metric, MetricFamily};
-use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounterVec, Opts};
+use prometheus::{Histogram, HistogramOpts, HistogramVec};
 
 use super::path_labels::{BoundedLabel, LabelEvidence, OTHER, PathLabels};
 use super::spec::MetricsSpec;
@@ -88,7 +88,7 @@ const SENT: HttpNames = HttpNames {
 };
 
 /// Calls over HTTP, seen from one side.
-pub(crate) struct HttpCalls {
+pub struct HttpCalls {
     names: &'static HttpNames,
     latency: HistogramVec,
     asked: HistogramVec,
@@ -101,6 +101,11 @@ impl HttpCalls {
     /// Requests to this node.
     pub fn answered(spec: &MetricsSpec) -> Self {
         Self::new(spec, &ANSWERED)
+    }
+
+    /// Requests of this node to its app.
+    pub fn sent(spec: &MetricsSpec) -> Self {
+        Self::new(spec, &SENT)
     }
 
     fn new(spec: &MetricsSpec, names: &'static HttpNames) -> Self {
@@ -128,6 +133,7 @@ impl HttpCalls {
         register_counts(metrics, &self.latency, self.names.counts);
     }
 
+    /// Counts one call.
     pub fn record(&self, call: &HttpCall<'_>) {
         let verb = if self.shows_verbs { verb(call.method) } else { "" };
         // Many servers answer a CORS preflight for every path.
@@ -140,88 +146,8 @@ impl HttpCalls {
     }
 }
 
-/// The requests of a node to its app.
-pub struct AppCalls {
-    calls: HttpCalls,
-    grpc: GrpcCalls,
-    probes: HistogramVec,
-    grpc_probes: HistogramVec,
-    jobs: HistogramVec,
-    /// Jobs that have succeeded, and those that have not.
-    job_results: [IntCounterVec; 2],
-}
-
-impl Default for AppCalls {
-    fn default() -> Self {
-        Self::new(&MetricsSpec::default())
-    }
-}
-
-impl AppCalls {
-    /// Empty metrics, with the buckets and labels of `spec`. The page shows them after [`AppCalls::register`].
-    pub fn new(spec: &MetricsSpec) -> Self {
-        let probes = latencies(spec, "dapr_http_healthprobes_roundtrip_latency", &["status"]);
-        let grpc_probes = latencies(spec, "dapr_grpc_io_healthprobes_roundtrip_latency", &["grpc_client_status"]);
-        let jobs = latencies(spec, "dapr_component_job_latencies", &["operation", "success"]);
-        let results =
-            |name, help| IntCounterVec::new(Opts::new(name, help), &["operation"]).expect("the names are valid");
-        let job_results = [
-            results("dapr_component_job_success_count", "Jobs that the app has run."),
-            results("dapr_component_job_failure_count", "Jobs that the app has refused, or not answered."),
-        ];
-        let (calls, grpc) = (HttpCalls::new(spec, &SENT), GrpcCalls::sent(spec));
-        Self { calls, grpc, probes, grpc_probes, jobs, job_results }
-    }
-
-    /// Adds them to the page.
-    pub fn register(&self, metrics: &Metrics) {
-        self.calls.register(metrics);
-        self.grpc.register(metrics);
-        metrics.register(Ok(self.jobs.clone()));
-        for results in &self.job_results {
-            metrics.register(Ok(results.clone()));
-        }
-        for (probes, count, help) in [
-            (&self.probes, "dapr_http_healthprobes_completed_count", "Health checks over HTTP."),
-            (&self.grpc_probes, "dapr_grpc_io_healthprobes_completed_count", "Health checks over gRPC."),
-        ] {
-            metrics.register(Ok(probes.clone()));
-            register_counts(metrics, probes, &[(count, help)]);
-        }
-    }
-
-    /// Counts a call over HTTP.
-    pub fn record(&self, call: &HttpCall<'_>) {
-        self.calls.record(call);
-    }
-
-    /// Counts a call over gRPC. `method` is its path. `lengths` are those of the request and of the answer in bytes, and
-    /// `None` if the call streams.
-    pub fn record_grpc(&self, method: &str, status: grpc::Code, lengths: Option<[u64; 2]>, took: Duration) {
-        self.grpc.record(method, status, lengths, took);
-    }
-
-    /// Counts a job. `is_success`: the app has run it.
-    pub fn ran_job(&self, is_success: bool, took: Duration) {
-        const OPERATION: &str = "job_trigger_op";
-        let (success, results) = if is_success { ("true", 0) } else { ("false", 1) };
-        self.jobs.with_label_values(&[OPERATION, success]).observe(milliseconds(took));
-        self.job_results[results].with_label_values(&[OPERATION]).inc();
-    }
-
-    /// Counts a health check.
-    pub fn probed(&self, status: StatusCode, took: Duration) {
-        self.probes.with_label_values(&[status.as_str()]).observe(milliseconds(took));
-    }
-
-    /// Counts a health check over gRPC. It is not among the other calls.
-    pub fn probed_grpc(&self, status: grpc::Code, took: Duration) {
-        self.grpc_probes.with_label_values(&[status_name(status)]).observe(milliseconds(took));
-    }
-}
-
 /// Calls over gRPC, seen from one side.
-pub(crate) struct GrpcCalls {
+pub struct GrpcCalls {
     latency: HistogramVec,
     /// Lengths of requests, and of answers.
     lengths: [HistogramVec; 2],
@@ -243,7 +169,7 @@ impl GrpcCalls {
     }
 
     /// Calls of this node to its app.
-    fn sent(spec: &MetricsSpec) -> Self {
+    pub fn sent(spec: &MetricsSpec) -> Self {
         let labels = ["grpc_client_method", "grpc_client_status"];
         Self {
             latency: latencies(spec, "dapr_grpc_io_client_roundtrip_latency", &labels),
@@ -279,7 +205,8 @@ fn message_lengths(name: &str, label: &str) -> HistogramVec {
     HistogramVec::new(lengths, &[label]).expect("the names are valid, and the bounds rise")
 }
 
-pub(super) fn latencies(spec: &MetricsSpec, name: &str, labels: &[&str]) -> HistogramVec {
+/// A histogram of milliseconds, with the buckets of `spec` or those of Dapr.
+pub fn latencies(spec: &MetricsSpec, name: &str, labels: &[&str]) -> HistogramVec {
     let mut bounds = spec.latency_distribution_buckets.clone().unwrap_or_default();
     bounds.retain(|bound| bound.is_finite());
     bounds.sort_by(f64::total_cmp);
@@ -292,7 +219,7 @@ pub(super) fn latencies(spec: &MetricsSpec, name: &str, labels: &[&str]) -> Hist
 }
 
 /// Adds counters of what the histogram has recorded.
-pub(super) fn register_counts(metrics: &Metrics, latency: &HistogramVec, counts: &[(&'static str, &'static str)]) {
+pub fn register_counts(metrics: &Metrics, latency: &HistogramVec, counts: &[(&'static str, &'static str)]) {
     let (latency, counts) = (latency.clone(), counts.to_vec());
     metrics.compute(move || {
         let recorded = latency.collect();
@@ -312,7 +239,8 @@ fn counted(recorded: &[MetricFamily], name: &str, help: &str) -> MetricFamily {
     family
 }
 
-pub(super) fn milliseconds(took: Duration) -> f64 {
+/// A time in the unit of [`latencies`].
+pub fn milliseconds(took: Duration) -> f64 {
     took.as_secs_f64() * 1e3
 }
 
@@ -333,7 +261,7 @@ fn verb(method: &Method) -> &str {
 }
 
 /// The name of a status in Go's gRPC package.
-const fn status_name(status: grpc::Code) -> &'static str {
+pub const fn status_name(status: grpc::Code) -> &'static str {
     match status {
         grpc::Code::Ok => "OK",
         grpc::Code::Cancelled => "Canceled",
@@ -357,26 +285,31 @@ const fn status_name(status: grpc::Code) -> &'static str {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
+
+    fn server(spec: &MetricsSpec) -> (Arc<Metrics>, HttpCalls, GrpcCalls) {
+        let metrics = Metrics::new("shop", spec);
+        let over_http = HttpCalls::answered(spec);
+        let over_grpc = GrpcCalls::answered(spec);
+        over_http.register(&metrics);
+        over_grpc.register(&metrics);
+        (metrics, over_http, over_grpc)
+    }
 
     #[test]
     fn a_call_is_counted_and_measured_under_daprs_names() {
         let buckets = Some(vec![50.0, 5.0, 5.0, f64::NAN]);
         let spec = MetricsSpec { latency_distribution_buckets: buckets, ..MetricsSpec::default() };
-        let metrics = Metrics::new("shop", &spec);
+        let (metrics, over_http, over_grpc) = server(&spec);
         let (method, path) = (&Method::from_bytes(b"BREW").unwrap(), "/v1.0/invoke/shop/method/tea");
         let (status, took) = (StatusCode::IM_A_TEAPOT, Duration::from_millis(20));
         let call = HttpCall { method, path, status, asked: 10, answered: 2_000, took };
-        metrics.http.record(&call);
-        metrics.http.record(&HttpCall { method: &Method::GET, ..call });
-        metrics.http.record(&HttpCall { method: &Method::GET, ..call });
-        metrics.grpc.record("/dapr.proto.runtime.v1.Dapr/GetState", grpc::Code::Ok, Some([10, 2_000]), took);
-        let app = AppCalls::new(&MetricsSpec::default());
-        app.register(&metrics);
-        app.probed(StatusCode::OK, took);
-        app.probed_grpc(grpc::Code::Unavailable, took);
-        app.record(&call);
-        app.record_grpc("/dapr.proto.runtime.v1.AppCallback/OnInvoke", grpc::Code::NotFound, Some([7, 0]), took);
+        over_http.record(&call);
+        over_http.record(&HttpCall { method: &Method::GET, ..call });
+        over_http.record(&HttpCall { method: &Method::GET, ..call });
+        over_grpc.record("/dapr.proto.runtime.v1.Dapr/GetState", grpc::Code::Ok, Some([10, 2_000]), took);
         let text = metrics.render();
         let labels = |method| format!("method=\"{method}\",path=\"{path}\",status=\"418\"");
         for line in [
@@ -392,16 +325,6 @@ mod tests {
             "dapr_grpc_io_server_sent_bytes_per_rpc_sum{grpc_server_method=\"/dapr.proto.runtime.v1.Dapr/GetState\",\
              app_id=\"shop\"} 2000"
                 .to_owned(),
-            "dapr_grpc_io_client_sent_bytes_per_rpc_sum{\
-             grpc_client_method=\"/dapr.proto.runtime.v1.AppCallback/OnInvoke\",app_id=\"shop\"} 7"
-                .to_owned(),
-            "dapr_grpc_io_client_completed_rpcs{grpc_client_method=\"/dapr.proto.runtime.v1.AppCallback/OnInvoke\",\
-             grpc_client_status=\"NotFound\",app_id=\"shop\"} 1"
-                .to_owned(),
-            "dapr_http_healthprobes_completed_count{status=\"200\",app_id=\"shop\"} 1".to_owned(),
-            "dapr_grpc_io_healthprobes_completed_count{grpc_client_status=\"Unavailable\",app_id=\"shop\"} 1"
-                .to_owned(),
-            format!("dapr_http_client_sent_bytes_sum{{method=\"_\",path=\"{path}\",app_id=\"shop\"}} 10"),
         ] {
             assert!(text.lines().any(|other| other == line), "{line}\n{text}");
         }
@@ -409,11 +332,11 @@ mod tests {
 
     #[test]
     fn invented_paths_and_methods_leave_the_labels_to_real_ones() {
-        let metrics = Metrics::new("shop", &MetricsSpec::default());
+        let (metrics, over_http, over_grpc) = server(&MetricsSpec::default());
         let record = |path: &str, status: StatusCode, code: grpc::Code| {
             let took = Duration::ZERO;
-            metrics.http.record(&HttpCall { method: &Method::GET, path, status, asked: 0, answered: 0, took });
-            metrics.grpc.record(path, code, None, took);
+            over_http.record(&HttpCall { method: &Method::GET, path, status, asked: 0, answered: 0, took });
+            over_grpc.record(path, code, None, took);
         };
         record(&"/long".repeat(1_000), StatusCode::OK, grpc::Code::Ok);
         (0..1_000).for_each(|n| record(&format!("/junk{n}"), StatusCode::NOT_FOUND, grpc::Code::Unimplemented));

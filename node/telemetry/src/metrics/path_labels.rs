@@ -66,12 +66,15 @@ impl PathLabels {
 
 /// Whether a call has shown that the value of a label names something real.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum LabelEvidence {
+pub enum LabelEvidence {
+    /// A call with this value has succeeded.
     Confirmed,
+    /// A caller may have invented the value.
     Unconfirmed,
 }
 
 impl LabelEvidence {
+    /// The evidence of a call that has succeeded or failed.
     pub const fn of_success(is_success: bool) -> Self {
         if is_success { Self::Confirmed } else { Self::Unconfirmed }
     }
@@ -79,7 +82,7 @@ impl LabelEvidence {
 
 /// A label whose values callers choose.
 #[derive(Default)]
-pub(super) struct BoundedLabel {
+pub struct BoundedLabel {
     confirmed: LabelValues,
     unconfirmed: LabelValues,
     rules: Vec<LabelRewrite>,
@@ -91,7 +94,7 @@ impl BoundedLabel {
         Self { rules: rules_for(spec, metric, label), ..Self::default() }
     }
 
-    /// The value itself. If there are too many, it is what the user's rules make of the value, or else [`OTHER`].
+    /// The value itself. If there are too many, it is what the user's rules make of the value, or else `_`.
     pub fn bound<'a>(&self, value: Cow<'a, str>, evidence: LabelEvidence) -> Cow<'a, str> {
         let (own, other, limit) = match evidence {
             LabelEvidence::Confirmed => (&self.confirmed, &self.unconfirmed, MAX_VALUES),

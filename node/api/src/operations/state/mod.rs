@@ -20,7 +20,6 @@ use callboard_machine::partition::StateValue;
 use callboard_proto::dapr::common::StateItem;
 use callboard_proto::dapr::runtime::TransactionalStateOperation;
 use callboard_resources::StateComponent;
-use callboard_telemetry::metrics::components::ComponentKind;
 use callboard_types::ActorKey;
 use changes::{StateChange, StateChanges};
 use errors::StoreOperation;
@@ -32,6 +31,7 @@ pub use outbox::StateValueForm;
 use super::actors::state::expiry;
 use crate::context::NodeContext;
 use crate::large_requests::hold_copies;
+use crate::metrics::components::ComponentKind;
 
 /// The metadata of a request.
 pub type RequestMetadata = HashMap<String, String>;

@@ -23,13 +23,13 @@ use callboard_pubsub_core::shard::outcome::{DeliveryOutcome, default_pause, retr
 use callboard_pubsub_core::subscription::TopicSubscription;
 use callboard_resources::LiveResources;
 use callboard_resources::executor::RepeatableCall;
-use callboard_telemetry::metrics::deliveries::DeliveryCounts;
 use callboard_telemetry::traces::repeated::RepeatedLine;
 use callboard_types::TopicKey;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
 use super::calls::{EventCall, PendingEvent, RoutedEvent};
+use super::metrics::DeliveryCounts;
 use super::streams::TopicStream;
 use crate::dropped::{self, DropCause};
 

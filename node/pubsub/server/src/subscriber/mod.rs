@@ -8,6 +8,7 @@
 //!   handler    one attempt: expiry, route, policies, and what follows from the app's answer
 //!   calls      the request to an app over HTTP or gRPC, to a stream, or to an actor
 //!   streams    matches the answers of a stream with its events
+//!   metrics    counts the deliveries
 //! ```
 //!
 //! This side stores nothing. An event for which it has no subscription, or no healthy app, is given back.
@@ -16,6 +17,7 @@ mod asking;
 mod calls;
 mod handler;
 mod local;
+mod metrics;
 mod running;
 mod streams;
 
@@ -38,12 +40,12 @@ use callboard_pubsub_core::shard::directory::SubscriberOffer;
 use callboard_pubsub_core::shard::outcome::{DeliveryOutcome, DeliveryRequest};
 use callboard_pubsub_core::subscription::{TopicSubscription, winners};
 use callboard_resources::{LiveResources, Resources};
-use callboard_telemetry::metrics::deliveries::DeliveryCounts;
 use callboard_types::covers;
 use calls::PendingEvent;
 use futures_util::future::BoxFuture;
 use handler::{SubscriberParts, TopicHandler};
 use local::LocalQueue;
+pub use metrics::DeliveryCounts;
 use parking_lot::Mutex;
 use running::{DeliveryClaim, RunningDeliveries};
 use streams::{StreamEnds, TopicStream};

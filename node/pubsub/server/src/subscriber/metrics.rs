@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
+use callboard_telemetry::metrics::Metrics;
+use callboard_telemetry::metrics::calls::{latencies, milliseconds, register_counts};
+use callboard_telemetry::metrics::spec::MetricsSpec;
 use prometheus::{HistogramVec, IntCounterVec, Opts};
-
-use super::Metrics;
-use super::calls::{latencies, milliseconds, register_counts};
-use super::spec::MetricsSpec;
 
 /// The number and the latency of deliveries, by component, topic and result.
 pub struct DeliveryCounts {

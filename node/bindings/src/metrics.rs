@@ -2,11 +2,10 @@
 
 use callboard_base::clock;
 use callboard_engine::Instant;
+use callboard_telemetry::metrics::Metrics;
+use callboard_telemetry::metrics::calls::{latencies, milliseconds, register_counts};
+use callboard_telemetry::metrics::spec::MetricsSpec;
 use prometheus::HistogramVec;
-
-use super::Metrics;
-use super::calls::{latencies, milliseconds, register_counts};
-use super::spec::MetricsSpec;
 
 /// The number and the latency of events and calls, by binding. Clones share them.
 #[derive(Clone)]

@@ -3,12 +3,10 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
+use callboard_telemetry::metrics::calls::{latencies, milliseconds, register_counts};
+use callboard_telemetry::metrics::spec::MetricsSpec;
+use callboard_telemetry::metrics::{BoundedLabel, LabelEvidence, Metrics};
 use prometheus::{HistogramVec, IntCounterVec, Opts};
-
-use super::Metrics;
-use super::calls::{latencies, milliseconds, register_counts};
-use super::path_labels::{BoundedLabel, LabelEvidence};
-use super::spec::MetricsSpec;
 
 /// The number and the latency of publishes, by component, topic and result.
 pub struct PublishCounts {

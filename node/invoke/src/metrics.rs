@@ -4,13 +4,11 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use callboard_engine::policy::access::CallerIdentity;
+use callboard_telemetry::metrics::calls::{latencies, milliseconds};
+use callboard_telemetry::metrics::spec::MetricsSpec;
+use callboard_telemetry::metrics::{BoundedLabel, LabelEvidence, Metrics};
 use http::StatusCode;
 use prometheus::{HistogramVec, IntCounterVec, Opts};
-
-use super::Metrics;
-use super::calls::{latencies, milliseconds};
-use super::path_labels::{BoundedLabel, LabelEvidence};
-use super::spec::MetricsSpec;
 
 /// How requests and answers are passed on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,0 +1,198 @@
+//! What the API counts: its answers, operations on stores, and publishes.
+
+pub mod components;
+pub mod publishes;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use callboard_http::error::ApiCode;
+use callboard_http::grpc;
+use callboard_telemetry::metrics::calls::{GrpcCalls, HttpCall, HttpCalls};
+use callboard_telemetry::metrics::spec::MetricsSpec;
+use callboard_telemetry::metrics::{Metrics, PortAnswers};
+use prometheus::{IntCounterVec, Opts};
+
+/// Which part of the API answered, over HTTP or gRPC.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Label {
+    /// A call of another app, or of an external endpoint.
+    Invoke,
+    /// A call of an actor's method.
+    ActorMethod,
+    /// A read or a transaction of an actor's state.
+    ActorState,
+    /// A reminder is set, read or deleted.
+    ActorReminder,
+    /// A timer is set or deleted.
+    ActorTimer,
+    /// An actor is deleted.
+    ActorDelete,
+    /// An app hosts actors over a stream.
+    ActorEvents,
+    /// An app gets the events of a topic over a stream.
+    TopicEvents,
+    /// General state: `/v1.0/state`.
+    State,
+    /// A read of a secret store.
+    Secrets,
+    /// A read of a configuration store, or a subscription to it.
+    Configuration,
+    /// A lock is taken or released.
+    Lock,
+    /// A job is scheduled, read or deleted.
+    Jobs,
+    /// A call of an output binding.
+    Bindings,
+    /// Events are published.
+    Publish,
+    /// The description of the node: `/v1.0/metadata`.
+    Metadata,
+    /// A probe of the node's health.
+    Health,
+    /// A request to end the node.
+    Shutdown,
+    /// The cluster API: `/cluster/v1`.
+    Admin,
+    /// The service registry.
+    Registry,
+    /// Refused before it was routed.
+    Refused,
+}
+
+impl Label {
+    /// Whether apps use this part of the API for their work.
+    const fn is_of_apps(self) -> bool {
+        match self {
+            Label::Invoke
+            | Label::ActorMethod
+            | Label::ActorState
+            | Label::ActorReminder
+            | Label::ActorTimer
+            | Label::ActorDelete
+            | Label::State
+            | Label::Secrets
+            | Label::Configuration
+            | Label::Lock
+            | Label::Publish
+            | Label::Bindings
+            | Label::Jobs => true,
+            Label::ActorEvents
+            | Label::TopicEvents
+            | Label::Metadata
+            | Label::Health
+            | Label::Shutdown
+            | Label::Admin
+            | Label::Registry
+            | Label::Refused => false,
+        }
+    }
+}
+
+/// The answers of the API.
+pub struct ApiMetrics {
+    /// The metrics of the whole node.
+    pub all: Arc<Metrics>,
+    /// Answers of the registry's own ports.
+    pub registry: PortAnswers,
+    http: HttpCalls,
+    grpc: GrpcCalls,
+    errors: IntCounterVec,
+    /// See [`served`](Self::served).
+    served: AtomicU64,
+}
+
+impl ApiMetrics {
+    /// Adds empty metrics to the page.
+    pub fn register(spec: &MetricsSpec, all: Arc<Metrics>) -> Self {
+        let http = HttpCalls::answered(spec);
+        let grpc = GrpcCalls::answered(spec);
+        http.register(&all);
+        grpc.register(&all);
+        let errors = Opts::new("dapr_error_code_total", "Error answers of the API, by code.");
+        let errors = all.register(IntCounterVec::new(errors, &["category", "error_code"]));
+        let registry = PortAnswers::register(&all, "registry");
+        Self { all, registry, http, grpc, errors, served: AtomicU64::new(0) }
+    }
+
+    /// Counts one answer of the HTTP API.
+    pub fn answered(&self, label: Label, call: &HttpCall<'_>, code: Option<ApiCode>) {
+        self.http.record(call);
+        self.failed(code);
+        self.serves(label, call.status.as_u16() < 400);
+    }
+
+    /// Counts one answer of the gRPC API. For `method` and `lengths` see [`GrpcCalls::record`].
+    pub fn answered_grpc(
+        &self,
+        label: Label,
+        method: &str,
+        status: grpc::Code,
+        code: Option<ApiCode>,
+        lengths: Option<[u64; 2]>,
+        took: Duration,
+    ) {
+        self.grpc.record(method, status, lengths, took);
+        self.failed(code);
+        self.serves(label, !matches!(status, grpc::Code::Cancelled | grpc::Code::Internal | grpc::Code::Unavailable));
+    }
+
+    /// The number of answered requests of apps to this node. Answers that report a failure of the node or of a callee
+    /// do not count, because callers may keep asking a node that stops.
+    pub fn served(&self) -> u64 {
+        self.served.load(Ordering::Relaxed)
+    }
+
+    fn serves(&self, label: Label, is_served: bool) {
+        if is_served && label.is_of_apps() {
+            self.served.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    fn failed(&self, code: Option<ApiCode>) {
+        if let Some(code) = code {
+            self.errors.with_label_values(&[code.category(), code.as_str()]).inc();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http::{Method, StatusCode};
+
+    use super::*;
+
+    #[test]
+    fn errors_and_answers_to_apps_are_counted() {
+        let spec = MetricsSpec::default();
+        let metrics = ApiMetrics::register(&spec, Metrics::new("shop", &spec));
+        let call = |status| HttpCall {
+            method: &Method::GET,
+            path: "/v1.0/state/mystore/k",
+            status,
+            asked: 0,
+            answered: 0,
+            took: Duration::from_micros(100),
+        };
+        metrics.answered(Label::State, &call(StatusCode::OK), None);
+        metrics.answered(Label::State, &call(StatusCode::BAD_REQUEST), Some(ApiCode::StateStoreNotFound));
+        metrics.answered(Label::Health, &call(StatusCode::NO_CONTENT), None);
+        let path = "/dapr.proto.runtime.v1.Dapr/GetState";
+        metrics.answered_grpc(
+            Label::State,
+            path,
+            grpc::Code::NotFound,
+            Some(ApiCode::StateStoreNotFound),
+            None,
+            Duration::ZERO,
+        );
+        metrics.answered_grpc(Label::State, path, grpc::Code::Unavailable, None, None, Duration::ZERO);
+        assert_eq!(metrics.served(), 2);
+        let text = metrics.all.render();
+        let counted =
+            "dapr_error_code_total{category=\"state\",error_code=\"ERR_STATE_STORE_NOT_FOUND\",app_id=\"shop\"} 2";
+        assert!(text.lines().any(|line| line == counted), "{text}");
+        assert!(text.contains("process_start_time_seconds{app_id=\"shop\"} "), "{text}");
+    }
+}
