@@ -15,16 +15,18 @@ use callboard_engine::Instant;
 use callboard_engine::actor::fence::{
     DeleteAnswer, DispatchHeader, DispatchVerdict, RemovalProgress, SessionId, TurnPass,
 };
+use callboard_engine::actor::handlers::TurnContext;
 use callboard_engine::actor::mailbox::ReentrancyId;
 use callboard_http::internal_headers;
-use callboard_telemetry::stats::{method_of, status_of};
+use callboard_http::trace_context::SpanContext;
+use callboard_telemetry::stats::{AppWatch, CallStats, method_of, status_of};
 use callboard_telemetry::traces::span;
 use callboard_telemetry::traces::span::Span;
 use callboard_types::{ActorKey, FencingToken};
 use http::Response;
 
 use super::actor_host::{ActorHost, report_failure, silent_or_gone};
-use super::handlers::HandlerCommits;
+use super::handlers::{HandlerCommits, context_of};
 use super::instances::HostedInstances;
 use crate::counters::Callback;
 use crate::protocol::host_error::Error;
@@ -175,11 +177,7 @@ impl InFlightTurn {
         permitted: impl Fn() -> bool + Send + Sync,
     ) -> Result<Response<Bytes>, Error> {
         let instances = &self.instances;
-        let name = || format!("CallActor/{}/{}", self.actor.actor_type, method_of(call.uri.path()));
-        let mut span = Span::child(&mut call.headers, span::SpanKind::Server, name);
-        span.set_attribute("url.path", call.uri.path());
-        let chain = call.headers.get(REENTRANCY_ID).and_then(|chain| chain.to_str().ok());
-        let watch = instances.app.stats().turn(&self.actor, call.uri.path(), chain, &call.headers);
+        let record = DispatchRecord::begin(instances.app.stats(), &self.actor, &mut call);
         // For a reminder, an app that has ended differs from an app that does not answer: only the second uses up an
         // attempt. The end of the app is noticed a moment after its connections break, so remember how the app was
         // before.
@@ -195,7 +193,7 @@ impl InFlightTurn {
             permits && may_send()
         };
         let commits = if self.is_gated { HandlerCommits::AtTurnEnd } else { HandlerCommits::EachWrite };
-        let handler = instances.handlers.begin(&self.actor, &call.headers, commits);
+        let handler = instances.handlers.begin(&self.actor, record.context, commits);
         let asked = tokio::time::timeout(instances.turn_limit, instances.app.call_if(call.into_request(), &gate)).await;
         let answer = asked.unwrap_or_else(|_elapsed| {
             Err(AppError::TimedOut(format!("no answer within {} s", instances.turn_limit.as_secs())))
@@ -205,8 +203,7 @@ impl InFlightTurn {
         } else {
             handler.end(&answer);
         }
-        span.set_outcome(&answer);
-        watch.end(status_of(&answer));
+        record.end(&answer);
         self.finished(match &answer {
             Err(
                 AppError::NotInitialized
@@ -267,5 +264,31 @@ impl InFlightTurn {
 impl Drop for InFlightTurn {
     fn drop(&mut self) {
         self.release_pass(RequestDelivery::Perhaps);
+    }
+}
+
+/// The record of one request at its host, for the trace and the statistics.
+struct DispatchRecord {
+    /// What the app sends back with the writes of this turn.
+    context: TurnContext,
+    watch: AppWatch,
+    span: Span,
+}
+
+impl DispatchRecord {
+    /// If the trace is recorded, the headers of `call` then name the new span.
+    fn begin(stats: &CallStats, actor: &ActorKey, call: &mut AppCall) -> Self {
+        let path = call.uri.path();
+        let name = || format!("CallActor/{}/{}", actor.actor_type, method_of(path));
+        let mut span = Span::child(&mut call.headers, span::SpanKind::Server, name);
+        span.set_attribute("url.path", path);
+        let sent = SpanContext::of(&call.headers);
+        let chain = call.headers.get(REENTRANCY_ID).and_then(|chain| chain.to_str().ok());
+        Self { context: context_of(sent, &call.headers), watch: stats.turn(actor, path, chain, sent), span }
+    }
+
+    fn end(mut self, answer: &Result<Response<Bytes>, AppError>) {
+        self.span.set_outcome(answer);
+        self.watch.end(status_of(answer));
     }
 }

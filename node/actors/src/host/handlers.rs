@@ -61,11 +61,11 @@ impl AppHandlers {
         Self { list, file: left.file, view: app.watch(), app, orphan_timeout }
     }
 
-    /// Lists the handler of a request with these headers. It is in the file when this returns.
-    pub(super) fn begin(&self, actor: &ActorKey, headers: &HeaderMap, commits: HandlerCommits) -> RunningHandler<'_> {
+    /// Lists the handler of a request with this context. It is in the file when this returns.
+    pub(super) fn begin(&self, actor: &ActorKey, context: TurnContext, commits: HandlerCommits) -> RunningHandler<'_> {
         let handler = AppHandler {
             actor: ActorDigest::of(actor),
-            context: context_of(SpanContext::of(headers), headers),
+            context,
             is_gated: commits == HandlerCommits::AtTurnEnd,
             is_repeated: false,
             state: HandlerState::Running,

@@ -19,7 +19,7 @@ use callboard_base::clock;
 use callboard_base::shares::PermitShares;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_engine::actor::fence::{CloseVerdict, DeleteAnswer, InstanceRemoval};
-use callboard_http::trace_context::mark_turn;
+use callboard_http::trace_context::{SpanContext, mark_turn};
 use callboard_telemetry::traces::repeated::RepeatedLine;
 use callboard_types::{ActorKey, FencingToken};
 use futures_util::future::join_all;
@@ -29,7 +29,7 @@ use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Method, Request, Response};
 use tokio::sync::oneshot;
 
-use super::handlers::HandlerCommits;
+use super::handlers::{HandlerCommits, context_of};
 use super::instances::{HostTable, HostedInstances};
 use crate::counters::HostCounters;
 
@@ -182,7 +182,8 @@ impl InstanceRemover {
     /// Sends the `DELETE`, even to an app whose health checks fail: the instance must not outlive its activation.
     async fn delete(&self, actor: &ActorKey) -> Result<Response<Bytes>, AppError> {
         let request = delete_request(actor);
-        let handler = self.instances.handlers.begin(actor, request.headers(), HandlerCommits::EachWrite);
+        let context = context_of(SpanContext::of(request.headers()), request.headers());
+        let handler = self.instances.handlers.begin(actor, context, HandlerCommits::EachWrite);
         let asked = tokio::time::timeout(DELETE_LIMIT, self.instances.app.call_regardless(request)).await;
         let late = |_elapsed| Err(AppError::TimedOut(format!("no answer within {} s", DELETE_LIMIT.as_secs())));
         let answer = asked.unwrap_or_else(late);

@@ -94,8 +94,10 @@ impl CallTracker {
         actor: &ActorKey,
         kind: TurnKind,
         turn: Option<Arc<ActorTurn>>,
+        arrived: (Instant, Timestamp),
     ) -> TrackedCall {
-        let (arrived, stage, hash) = (clock::both(), CallStage::Passing, hash_of(actor));
+        let stage = CallStage::Passing;
+        let hash = hash_of(actor);
         let actor = actor.clone();
         let record = CallRecord { actor, kind, turn, arrived, stage, since: arrived.0, is_logged: false, cycle: None };
         let mut table = self.table.lock();

@@ -13,6 +13,8 @@
 //!   maintenance       OwnerMaintenance   deactivates idle actors and starts due reminders
 //!   reminder_firing   ReminderRunner     fires one occurrence, and commits its outcome
 //!   turn              TurnRunner         runs one turn at its host
+//!   turn_record       TurnRecord         tells the tracker, the statistics and the trace what a call does
+//!   turn_gate         TurnGate           tells the caller of a turn whether its writes may commit
 //!   turn_commits      TurnCommits        holds the writes of a turn, commits them at its end, releases its answer
 //!   turn_events                          checks the event that a turn handles, and those that it publishes
 //!   turn_keys                            checks the idempotency key of a call, and gives a repetition its answer
@@ -69,7 +71,9 @@ mod takeover;
 mod turn;
 mod turn_commits;
 mod turn_events;
+mod turn_gate;
 mod turn_keys;
+mod turn_record;
 mod writes;
 
 pub(crate) use call_tracker::SlowCalls;

@@ -7,8 +7,6 @@ use std::time::Duration;
 use callboard_base::clock;
 use callboard_engine::reminder::{ReminderPlan, StoredSchedule};
 use callboard_machine::partition::{ActorOp, CommandRejection, ReminderSpec};
-use callboard_telemetry::traces::span;
-use callboard_telemetry::traces::span::Span;
 use callboard_types::{ActorKey, NodeId, SHARDS_NAMESPACE, Timestamp};
 
 use super::context::OwnerContext;
@@ -21,7 +19,7 @@ use super::turn::TurnRunner;
 use super::writes::{COMMITTED_WITHIN, OwnerWrites, StateWrite};
 use crate::protocol::load::{BatchOutcome, PartitionLoad};
 use crate::protocol::owner_error::Error;
-use crate::protocol::{ActorRequest, ActorResponse, ActorTurn};
+use crate::protocol::{ActorRequest, ActorResponse};
 
 /// How long a last save waits for the end of the actor's activation. The app has already answered its `DELETE`.
 const ENDS_WITHIN: Duration = Duration::from_secs(1);
@@ -69,12 +67,7 @@ impl OwnerRequests {
             return Err(CommandRejection::Restoring.into());
         }
         match request {
-            ActorRequest::Turn(turn) => {
-                let (turn, mut span) = traced(turn);
-                let answer = self.turns.run(turn).await;
-                span.set_outcome(&answer);
-                answer.map(ActorResponse::Response)
-            }
+            ActorRequest::Turn(turn) => self.turns.run(turn.clone()).await.map(ActorResponse::Response),
             ActorRequest::Commit { author, ops, now } => {
                 self.commit_ops(actor, StateWrite { author: *author, ops: ops.clone(), now: *now }).await
             }
@@ -240,18 +233,6 @@ fn expiring_later(mut write: StateWrite, lead: Duration) -> StateWrite {
         }
     }
     write
-}
-
-/// The call with a trace span for its turn. The span begins when the call asks for the turn, and ends with the app's
-/// answer.
-fn traced(turn: &Arc<ActorTurn>) -> (Arc<ActorTurn>, Span) {
-    if !span::is_recorded(&turn.call.headers) {
-        return (turn.clone(), Span::none());
-    }
-    let mut turn = ActorTurn::clone(turn);
-    let mut span = Span::turn(&mut turn.call.headers, || format!("Turn/{}", turn.actor.actor_type));
-    span.set_attribute("callboard.actor", &turn.actor);
-    (Arc::new(turn), span)
 }
 
 #[cfg(test)]

@@ -213,7 +213,7 @@ impl TurnScheduler {
         self.tasks.spawn(TaskKind::Work, "deactivate", async move {
             let DeactivationTurn { actor, turn, activation, host, reason } = deactivation;
             let started = scheduler.started(turn);
-            let tracked = scheduler.calls.track(&actor, TurnKind::Deactivate, None);
+            let tracked = scheduler.calls.track(&actor, TurnKind::Deactivate, None, clock::both());
             tracked.runs(host);
             let token = scheduler.table.lock().mailboxes.token(activation);
             tracing::debug!(%actor, ?reason, "deactivate");

@@ -6,8 +6,8 @@
 //! The lease is checked three times: before the dispatch, before the first byte goes to this node's app, and before the
 //! answer is released.
 
+use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,9 +15,10 @@ use callboard_app::Error as AppError;
 use callboard_app::call::AppCall;
 use callboard_base::clock;
 use callboard_base::held::HeldMemory;
-use callboard_base::shares::FairShares;
+use callboard_base::shares::{FairPlace, FairShares};
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_engine::Instant;
+use callboard_engine::actor::actor_config::ActorTypeConfig;
 use callboard_engine::actor::mailbox::{CallId, RequestKind, RestartReason, TurnEnd, TurnKind, TurnRefusal, TurnStart};
 use callboard_machine::partition::CommandRejection;
 use callboard_machine::partition::idempotency::KeyRefusal;
@@ -27,14 +28,15 @@ use callboard_types::{ActorKey, NodeId};
 use http::{HeaderMap, Response, Uri};
 use tokio::sync::oneshot;
 
-use super::call_tracker::TrackedCall;
 use super::context::OwnerContext;
 use super::drain::OwnerDrain;
 use super::host_client::HostClient;
 use super::host_moves::HostMoves;
 use super::scheduler::{StartedTurn, TurnScheduler};
 use super::turn_commits::{GatedTurn, TurnCommits};
+use super::turn_gate::TurnGate;
 use super::turn_keys;
+use super::turn_record::TurnRecord;
 use super::writes::{OwnerWrites, StateWrite};
 use crate::host::{OngoingTurns, TurnDispatch};
 use crate::protocol::ActorTurn;
@@ -57,7 +59,7 @@ pub(super) struct TurnRunner {
     writes: Arc<OwnerWrites>,
     pub commits: Arc<TurnCommits>,
     /// The turns that wait or run, by actor type.
-    places: Arc<FairShares>,
+    permits: Arc<FairShares>,
     hosts: HostClient,
     tasks: Tasks,
 }
@@ -71,14 +73,63 @@ impl TurnRunner {
         writes: Arc<OwnerWrites>,
         commits: TurnCommits,
     ) -> Self {
-        let moves = HostMoves::new(context, scheduler.clone());
-        let (places, hosts) = (FairShares::new(context.limits.turns), context.hosts.clone());
-        let (commits, tasks) = (Arc::new(commits), context.tasks.clone());
-        Self { lease: Arc::new(lease), scheduler, drain, moves, writes, commits, places, hosts, tasks }
+        Self {
+            lease: Arc::new(lease),
+            moves: HostMoves::new(context, scheduler.clone()),
+            scheduler,
+            drain,
+            writes,
+            commits: Arc::new(commits),
+            permits: FairShares::new(context.limits.turns),
+            hosts: context.hosts.clone(),
+            tasks: context.tasks.clone(),
+        }
     }
 
     /// Runs a turn and returns the app's response. A response with an error status is `Ok`, too.
-    pub async fn run(self: &Arc<Self>, turn: Arc<ActorTurn>) -> Result<Response<Bytes>, Error> {
+    pub async fn run(self: &Arc<Self>, mut turn: Arc<ActorTurn>) -> Result<Response<Bytes>, Error> {
+        let (config, permit) = self.accept(&turn)?;
+        let mut record = TurnRecord::begin(&mut turn, &self.scheduler.calls, self.hosts.local().stats());
+        let (call, start) = record.wait(pin!(self.scheduler.admitted(&turn, config))).await?;
+        let gate = self.gate_for(&turn, config);
+        // The turn goes on if the caller leaves.
+        let mut caller = WaitingCaller(Some(&turn));
+        let work = {
+            let runner = self.clone();
+            let turn = turn.clone();
+            let gate = gate.clone();
+            async move {
+                let _permit = permit;
+                let answer = runner.run_turn(&turn, &record, call, start, &gate).await;
+                record.end(&answer);
+                answer
+            }
+        };
+        tokio::select! {
+            biased;
+            answer = self.tasks.carry("turn", work).until_stop() => {
+                caller.0 = None;
+                answer
+            }
+            () = self.drain.cut_off() => {
+                if gate.is_committing() {
+                    return Err(Error::Unknown("the partition moved during the commit".into()));
+                }
+                // The next owner runs the call again.
+                Err(Error::Cut(self.scheduler.partition()))
+            }
+            Some(limit) = elapsed(turn.answer_within) => {
+                // This must not count as a failed attempt. The event could be parked, and have its effect again later.
+                if turn.event.is_some() && gate.is_committing() {
+                    return Err(Error::Unknown("the time-out has ended during the commit".into()));
+                }
+                Err(Error::App(AppError::TimedOut(CallTimeout(limit).to_string())))
+            }
+        }
+    }
+
+    /// The checks before the mailbox. Returns the configuration of the actor's type, and the call's permit.
+    fn accept(&self, turn: &ActorTurn) -> Result<(ActorTypeConfig, Option<FairPlace>), Error> {
         let hosts = self.hosts.catalog();
         let last_config = || turn.last_host.and_then(|_| hosts.last_config(&turn.actor));
         let config = hosts.type_config(&turn.actor).or_else(last_config).ok_or(Error::NoHost)?;
@@ -94,53 +145,22 @@ impl TurnRunner {
             return Err(Error::NotServing(self.scheduler.partition()));
         }
         self.moves.leave_if_withdrawn(&turn.actor);
-        // A call from inside a turn needs no place: the running turn may need it to end.
-        let take = || self.places.take(&turn.actor.actor_type).ok_or(Error::Refused(TurnRefusal::TooManyWaiting));
-        let place = turn.chain.is_none().then(take).transpose()?;
-        let tracked = self.scheduler.calls.track(&turn.actor, turn.kind.into(), Some(turn.clone()));
-        let mut watch = self.hosts.local().stats().mailbox(&turn.actor, turn.call.uri.path(), &turn.call.headers);
-        let admitted = tracked.admitted(self.scheduler.admitted(&turn, config)).await;
-        watch.waited(admitted.as_ref().err());
-        let (call, start) = admitted?;
-        let (runner, limit) = (self.clone(), turn.answer_within);
+        // A call from inside a turn needs no permit: the running turn may need it to end.
+        let take = || self.permits.take(&turn.actor.actor_type).ok_or(Error::Refused(TurnRefusal::TooManyWaiting));
+        let permit = turn.chain.is_none().then(take).transpose()?;
+        Ok((config, permit))
+    }
+
+    /// Decides whether the turn's writes are held until its end.
+    fn gate_for(&self, turn: &ActorTurn, config: ActorTypeConfig) -> TurnGate {
+        if turn.event.is_some() {
+            return TurnGate::of_event();
+        }
         let has_gate = config.commit_at_turn_end
-            || hosts.has_flag_elsewhere(&turn.actor)
+            || self.hosts.catalog().has_flag_elsewhere(&turn.actor)
             || turn.needs_gate()
             || self.scheduler.gates.of(&turn.actor).is_some();
-        // With a gate: whether the turn's writes are on their way to the log. Those of an earlier turn of the same event
-        // count, too, so an event begins with `true`, until the gate has found no mark.
-        let commits = has_gate.then(|| Arc::new(AtomicBool::new(turn.event.is_some())));
-        let of_event = commits.clone().filter(|_| turn.event.is_some());
-        let gate = commits.clone();
-        // The turn goes on if the caller leaves.
-        let mut caller = WaitingCaller(Some(turn.clone()));
-        let work = async move {
-            let _place = place;
-            let answer = runner.run_turn(&turn, &tracked, call, start, gate.as_deref()).await;
-            watch.end(answer.as_ref().ok().map(Response::status));
-            answer
-        };
-        let carried = self.tasks.carry("turn", work).until_stop();
-        let cut_off = self.drain.cut_off();
-        tokio::select! {
-            biased;
-            answer = carried => {
-                caller.0 = None;
-                answer
-            }
-            () = cut_off => match commits.is_some_and(|commits| commits.load(Ordering::Relaxed)) {
-                true => Err(Error::Unknown("the partition moved during the commit".into())),
-                // The next owner runs the call again.
-                false => Err(Error::Cut(self.scheduler.partition())),
-            },
-            Some(limit) = elapsed(limit) => {
-                // This must not count as a failed attempt. The event could be parked, and have its effect again later.
-                if of_event.is_some_and(|commits| commits.load(Ordering::SeqCst)) {
-                    return Err(Error::Unknown("the time-out has ended during the commit".into()));
-                }
-                Err(Error::App(AppError::TimedOut(CallTimeout(limit).to_string())))
-            }
-        }
+        if has_gate { TurnGate::of_call() } else { TurnGate::Absent }
     }
 
     /// Dispatches the turn until the app has answered or the turn has failed. Ends the turn before it returns the
@@ -148,15 +168,13 @@ impl TurnRunner {
     async fn run_turn(
         &self,
         turn: &ActorTurn,
-        tracked: &TrackedCall,
+        record: &TurnRecord,
         call: CallId,
         mut start: TurnStart,
-        commits: Option<&AtomicBool>,
+        gate: &TurnGate,
     ) -> Result<Response<Bytes>, Error> {
         // The hosts that have quarantined the actor.
         let mut avoided = Vec::new();
-        // The caller's time-out goes on if the turn begins again.
-        let began = clock::monotonic();
         loop {
             let started = self.scheduler.started(start.turn);
             start.host = self.choose_host(turn, &start, &avoided);
@@ -165,58 +183,64 @@ impl TurnRunner {
                 return Err(Error::Quarantined);
             }
             let mut gated = None;
-            if let Some(commits) = commits {
-                gated = Box::pin(self.commits.enter(turn, &start, began)).await?;
+            if gate.is_present() {
+                // The caller's time-out goes on if the turn begins again.
+                gated = Box::pin(self.commits.enter(turn, &start, record.admitted_at())).await?;
                 if let Some(repeat) = gated.take_if(|gated| gated.is_repeat()) {
                     let done = Ok(Response::default());
                     return Box::pin(repeat.finish(started, TurnEnd::NotDispatched, done, CONFIRM)).await;
                 }
-                commits.store(false, Ordering::SeqCst);
+                gate.set_committing(false);
             }
             let dispatched = tokio::select! {
                 biased;
-                dispatched = self.dispatch(turn, tracked, &start, gated.as_deref()) => Some(dispatched),
+                dispatched = self.dispatch(turn, record, &start, gated.as_deref()) => Some(dispatched),
                 () = self.scheduler.cut_activations.cancelled(start.activation) => None,
             };
-            if let (Some(gated), Some(commits)) = (gated, commits) {
-                if let Some((answer, DispatchEnd::Ended(end))) = dispatched {
-                    commits.store(answer.is_ok() && !self.drain.is_overdue(), Ordering::SeqCst);
+            let reason = match dispatched {
+                Some((answer, DispatchEnd::Ended(end))) => {
+                    let Some(gated) = gated else { return self.release(started, end, answer).await };
+                    gate.set_committing(answer.is_ok() && !self.drain.is_overdue());
                     return Box::pin(gated.finish(started, end, answer, CONFIRM)).await;
                 }
+                Some((answer, DispatchEnd::HostRefused)) => {
+                    avoided.extend(start.host.filter(|_| matches!(answer, Err(Error::Quarantined))));
+                    RestartReason::HostRefused
+                }
+                None => RestartReason::Cut,
+            };
+            if let Some(gated) = gated {
                 Box::pin(gated.abandon()).await;
-            } else if dispatched.is_none() {
+            } else if matches!(reason, RestartReason::Cut) {
                 turn.report_second_run(self.tasks.problems());
             }
-            let Some((answer, end)) = dispatched else {
-                tracked.restarts();
-                start = self.scheduler.reopen(turn, call, started, RestartReason::Cut).await?;
-                continue;
-            };
-            match end {
-                DispatchEnd::HostRefused => {
-                    avoided.extend(start.host.filter(|_| matches!(answer, Err(Error::Quarantined))));
-                    tracked.restarts();
-                    start = self.scheduler.reopen(turn, call, started, RestartReason::HostRefused).await?
-                }
-                DispatchEnd::Ended(end) => {
-                    // Only an owner may release an answer, because a later owner may have run turns that this one does
-                    // not know of. Check the lease before the turn ends: a hand-over may be waiting for just this turn.
-                    let owns = if answer.is_ok() { self.lease.confirmed(CONFIRM).await } else { Ok(()) };
-                    started.finish(end);
-                    return match (answer, owns) {
-                        (Ok(_), Err(_)) => Err(Error::Unknown("another node may own the partition by now".into())),
-                        (answer, _) => answer,
-                    };
-                }
-            }
+            record.restarts();
+            start = self.scheduler.reopen(turn, call, started, reason).await?;
         }
+    }
+
+    /// Ends a turn without a gate. Only an owner may release an answer, because a later owner may have run turns that
+    /// this one does not know of.
+    async fn release(
+        &self,
+        started: StartedTurn,
+        end: TurnEnd,
+        answer: Result<Response<Bytes>, Error>,
+    ) -> Result<Response<Bytes>, Error> {
+        // Check the lease before the turn ends: a hand-over may be waiting for just this turn.
+        let is_withheld = answer.is_ok() && self.lease.confirmed(CONFIRM).await.is_err();
+        started.finish(end);
+        if is_withheld {
+            return Err(Error::Unknown("another node may own the partition by now".into()));
+        }
+        answer
     }
 
     /// Sends the turn's request to the host once.
     async fn dispatch(
         &self,
         turn: &ActorTurn,
-        tracked: &TrackedCall,
+        record: &TurnRecord,
         start: &TurnStart,
         gated: Option<&GatedTurn>,
     ) -> (Result<Response<Bytes>, Error>, DispatchEnd) {
@@ -243,7 +267,7 @@ impl TurnRunner {
             // Pass the chain's id on even if this type is not reentrant: the chain may call an earlier actor again.
             call: turn.call.within(start.chain.as_ref().or(turn.chain.as_ref())),
         };
-        tracked.dispatches(turn, start, host, &mut dispatch.call.headers);
+        record.dispatches(turn, start, host, &mut dispatch.call.headers);
         let answer = if self.hosts.catalog().is_local(host) {
             let lease = self.lease.clone();
             self.hosts.local().dispatch(&turn.actor, dispatch, move || lease.check().is_ok()).await
@@ -256,6 +280,17 @@ impl TurnRunner {
         if turn.last_host == Some(host) {
             self.moves.leave_if_withdrawn(&turn.actor);
         }
+        self.outcome(turn, host, answer)
+    }
+
+    /// What the host's answer means for the caller, and for the turn.
+    fn outcome(
+        &self,
+        turn: &ActorTurn,
+        host: NodeId,
+        answer: Result<Response<Bytes>, HostError>,
+    ) -> (Result<Response<Bytes>, Error>, DispatchEnd) {
+        let not_dispatched = DispatchEnd::Ended(TurnEnd::NotDispatched);
         match answer {
             Ok(response) => (Ok(response), DispatchEnd::Ended(TurnEnd::Done)),
             Err(HostError::NotActive | HostError::Fenced) => (Err(Error::Fenced), DispatchEnd::HostRefused),
@@ -342,10 +377,12 @@ impl TurnRunner {
         let config = self.hosts.catalog().type_config(actor).unwrap_or_default();
         let (_call, start) = self.scheduler.admitted(&turn, config).await?;
         let (reply, answer) = oneshot::channel();
-        let (scheduler, writes, actor) = (self.scheduler.clone(), self.writes.clone(), turn.actor);
+        let scheduler = self.scheduler.clone();
+        let writes = self.writes.clone();
+        let actor = turn.actor;
         self.tasks.spawn(TaskKind::Work, "exclusive", async move {
             let started = scheduler.started(start.turn);
-            let tracked = scheduler.calls.track(&actor, TurnKind::Exclusive, None);
+            let tracked = scheduler.calls.track(&actor, TurnKind::Exclusive, None, clock::both());
             tracked.runs(start.host);
             if let (false, Some(host)) = (start.opens, start.host) {
                 let token = scheduler.table().mailboxes.token(start.activation);
@@ -368,11 +405,11 @@ fn turn_without_call(kind: RequestKind, actor: &ActorKey, deadline: Instant) -> 
 
 /// Exists while a caller waits. After the caller has left, the body still counts as held memory until the turn ends.
 /// Otherwise callers that leave at once could use up all memory.
-struct WaitingCaller(Option<Arc<ActorTurn>>);
+struct WaitingCaller<'a>(Option<&'a ActorTurn>);
 
-impl Drop for WaitingCaller {
+impl Drop for WaitingCaller<'_> {
     fn drop(&mut self) {
-        if let Some(turn) = &self.0 {
+        if let Some(turn) = self.0 {
             let _ = turn.left_behind.0.set(HeldMemory::without_limit(turn.call.body.len() as u64));
         }
     }

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use callboard_base::clock;
+use callboard_engine::Instant;
 use callboard_http::trace_context::{SpanContext, TRACEPARENT};
 use callboard_types::ActorKey;
 use http::{HeaderMap, Response, StatusCode};
@@ -102,20 +103,20 @@ impl CallStats {
         }
     }
 
-    /// A request for a turn reaches the actor's mailbox. `path` and `headers` are those for the app.
-    pub fn mailbox(&self, actor: &ActorKey, path: &str, headers: &HeaderMap) -> MailboxWatch {
-        let context = context_of(headers).unwrap_or_else(fresh_context);
+    /// A request for a turn reaches the actor's mailbox. `path` is that for the app, and `span` that of the request.
+    pub fn mailbox(&self, actor: &ActorKey, path: &str, span: Option<SpanContext>, arrived: Instant) -> MailboxWatch {
+        let context = span.map_or_else(fresh_context, context_in);
         let method = called(path);
-        let wait = self.begin(CallStepKind::Mailbox, context, name_of(actor, &method));
-        let (method, arrived) = (ShortText::of(&[&*method]), wait.step.began);
+        let wait = self.begin_at(arrived, CallStepKind::Mailbox, context, name_of(actor, &method));
+        let method = ShortText::of(&[&*method]);
         let (waited, ran) = (Duration::ZERO, Duration::ZERO);
         let turn = RememberedTurn { trace: context.trace, method, arrived, waited, ran, status: None };
         MailboxWatch { wait, actor: key_of(actor), turn }
     }
 
     /// A turn goes to this node's app. `chain` is the reentrancy id that the app gets.
-    pub fn turn(&self, actor: &ActorKey, path: &str, chain: Option<&str>, headers: &HeaderMap) -> AppWatch {
-        let context = context_of(headers).unwrap_or_else(fresh_context);
+    pub fn turn(&self, actor: &ActorKey, path: &str, chain: Option<&str>, span: Option<SpanContext>) -> AppWatch {
+        let context = span.map_or_else(fresh_context, context_in);
         let key = key_of(actor);
         let outer = self.enter_app(key, context);
         let chain = chain.map(key_of).map(|chain| (chain, self.turns(chain).begin(chain, context)));
@@ -138,9 +139,12 @@ impl CallStats {
     }
 
     fn begin(&self, kind: CallStepKind, context: StepContext, name: ShortText<104>) -> StepWatch {
+        self.begin_at(clock::monotonic(), kind, context, name)
+    }
+
+    fn begin_at(&self, began: Instant, kind: CallStepKind, context: StepContext, name: ShortText<104>) -> StepWatch {
         self.running(context.trace).fetch_add(1, Ordering::Relaxed);
-        let (began, took) = (clock::monotonic(), Duration::ZERO);
-        let step = CallStep { context, kind, name, began, took, error: None, link: None };
+        let step = CallStep { context, kind, name, began, took: Duration::ZERO, error: None, link: None };
         StepWatch { stats: self.clone(), step, has_ended: false }
     }
 }
@@ -252,6 +256,12 @@ impl MailboxWatch {
         self.wait.finish(refusal);
     }
 
+    /// When the wait has ended.
+    pub fn waited_until(&self) -> Instant {
+        debug_assert!(self.wait.has_ended, "the wait is over");
+        self.turn.arrived.saturating_add(self.wait.step.took)
+    }
+
     /// Ends the turn. `status` is that of the app's answer, if there is one.
     pub fn end(mut self, status: Option<StatusCode>) {
         self.turn.status = status;
@@ -299,7 +309,11 @@ impl Drop for AppWatch {
 }
 
 fn context_of(headers: &HeaderMap) -> Option<StepContext> {
-    SpanContext::of(headers).map(|context| StepContext { trace: context.trace, span: context.span })
+    SpanContext::of(headers).map(context_in)
+}
+
+const fn context_in(span: SpanContext) -> StepContext {
+    StepContext { trace: span.trace, span: span.span }
 }
 
 fn fresh_context() -> StepContext {
@@ -345,9 +359,9 @@ mod tests {
         let ([entrance, owner, host], felix) = ([(); 3].map(|()| CallStats::default()), cat("felix"));
         let mut headers = HeaderMap::new();
         let call = entrance.actor_call("shop", &felix, "purr", None, &mut headers);
-        let mut wait = owner.mailbox(&felix, PATH, &headers);
+        let mut wait = owner.mailbox(&felix, PATH, SpanContext::of(&headers), clock::monotonic());
         wait.waited(None::<&str>);
-        let turn = host.turn(&felix, PATH, None, &headers);
+        let turn = host.turn(&felix, PATH, None, SpanContext::of(&headers));
         host.write(&felix).unwrap().end(None::<&str>);
         turn.end(OK);
         assert!(host.write(&felix).is_none());
@@ -358,7 +372,7 @@ mod tests {
         let trace = listed[0].step.trace;
         assert_eq!((listed[0].step.name.as_str(), notices[0].trace), ("Cat/felix.purr", trace));
         host.keep(&notices);
-        (0..20_000).for_each(|_| host.turn(&felix, PATH, None, &HeaderMap::new()).end(OK));
+        (0..20_000).for_each(|_| host.turn(&felix, PATH, None, None).end(OK));
         let all = [&entrance, &owner, &host].map(|node| kinds(node, trace));
         assert_eq!(all, [vec!["call"], vec!["mailbox"], vec!["write", "turn"]]);
         assert_eq!(owner.last_turns(&felix)[0].status, Some(200));
@@ -367,14 +381,14 @@ mod tests {
     #[test]
     fn a_call_without_the_context_is_linked_with_its_turn_by_the_chain_or_by_a_guess() {
         let (stats, felix, tom) = (CallStats::default(), cat("felix"), cat("tom"));
-        let turn = stats.turn(&felix, PATH, Some("chain"), &HeaderMap::new());
+        let turn = stats.turn(&felix, PATH, Some("chain"), None);
         let trace = turn.step.step.context.trace;
         let call = |actor: &ActorKey, chain: Option<&str>| {
             stats.actor_call("shop", actor, "purr", chain, &mut HeaderMap::new()).end(OK);
         };
         call(&tom, None);
         call(&felix, None);
-        let _second = stats.turn(&tom, PATH, None, &HeaderMap::new());
+        let _second = stats.turn(&tom, PATH, None, None);
         call(&cat("anna"), None);
         call(&tom, Some("chain"));
         let guesses: Vec<_> = stats.steps(&[trace]).steps.iter().map(|step| step.link.unwrap().is_guess).collect();

@@ -1,0 +1,80 @@
+//! The record of one call at its owner. A turn reports each of its moments here, once. The record passes them on to the
+//! call tracker, the statistics and the trace. The metrics of running and waiting calls come from the tracker.
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use callboard_base::clock;
+use callboard_engine::Instant;
+use callboard_engine::actor::mailbox::{CallId, RequestKind, TurnStart};
+use callboard_http::trace_context::SpanContext;
+use callboard_telemetry::stats::{CallStats, MailboxWatch};
+use callboard_telemetry::traces::span::{self, Span};
+use callboard_types::NodeId;
+use http::{HeaderMap, Response};
+
+use super::call_tracker::{CallTracker, TrackedCall};
+use crate::protocol::ActorTurn;
+use crate::protocol::owner_error::Error;
+
+/// A call from its arrival at the mailbox to the end of its turn. Dropping it ends the call everywhere.
+pub(super) struct TurnRecord {
+    watch: MailboxWatch,
+    tracked: TrackedCall,
+    span: Span,
+}
+
+impl TurnRecord {
+    /// The call arrives at the mailbox. If its trace is recorded, `turn` becomes a copy whose headers name the new span.
+    pub fn begin(turn: &mut Arc<ActorTurn>, tracker: &Arc<CallTracker>, stats: &CallStats) -> Self {
+        let span = begin_span(turn);
+        let context = if span.is_recorded() { SpanContext::of(&turn.call.headers) } else { turn.cause };
+        let arrived = clock::both();
+        let tracked = tracker.track(&turn.actor, turn.kind.into(), Some(turn.clone()), arrived);
+        let watch = stats.mailbox(&turn.actor, turn.call.uri.path(), context, arrived.0);
+        Self { watch, tracked, span }
+    }
+
+    /// Waits for the call's first turn, or until the call is refused as the victim of a deadlock.
+    pub async fn wait(
+        &mut self,
+        admission: Pin<&mut impl Future<Output = Result<(CallId, TurnStart), Error>>>,
+    ) -> Result<(CallId, TurnStart), Error> {
+        let admitted = self.tracked.admitted(admission).await;
+        self.watch.waited(admitted.as_ref().err());
+        admitted.inspect_err(|refusal| self.span.set_error(refusal))
+    }
+
+    /// When the call got its first turn.
+    pub fn admitted_at(&self) -> Instant {
+        self.watch.waited_until()
+    }
+
+    /// The turn goes to its host. `headers` get the mark by which the turn's own calls and writes are recognised.
+    pub fn dispatches(&self, turn: &ActorTurn, start: &TurnStart, host: NodeId, headers: &mut HeaderMap) {
+        self.tracked.dispatches(turn, start, host, headers);
+    }
+
+    /// The call has lost its turn, and waits for another one.
+    pub fn restarts(&self) {
+        self.tracked.restarts();
+    }
+
+    /// The turn has ended.
+    pub fn end(mut self, answer: &Result<Response<Bytes>, Error>) {
+        self.span.set_outcome(answer);
+        self.watch.end(answer.as_ref().ok().map(Response::status));
+    }
+}
+
+/// A reminder gets no span here: its firing has one on this node already.
+fn begin_span(turn: &mut Arc<ActorTurn>) -> Span {
+    if turn.kind == RequestKind::Reminder || !span::is_recorded(&turn.call.headers) {
+        return Span::none();
+    }
+    let ActorTurn { actor, call, .. } = Arc::make_mut(turn);
+    let mut span = Span::turn(&mut call.headers, || format!("Turn/{}", actor.actor_type));
+    span.set_attribute("callboard.actor", actor);
+    span
+}
