@@ -21,10 +21,12 @@ pub const API_CALL: HeaderName = HeaderName::from_static("dapr-api-call");
 /// Whether the node itself fires a reminder or a timer by this request. A caller of the API may use the same path, and
 /// the ingress refuses it.
 pub(super) fn is_firing<B>(request: &HttpRequest<B>) -> bool {
+    if request.headers().contains_key(API_CALL) {
+        return false;
+    }
     // `/actors/{type}/{id}/method/remind/{name}`
     let mut names = request.uri().path().split('/').skip(5);
     matches!((names.next(), names.next()), (Some("remind" | "timer"), Some(_)))
-        && !request.headers().contains_key(API_CALL)
 }
 
 /// The request that a turn sends to the app. It is kept until the turn has ended, because it may have to be sent again.

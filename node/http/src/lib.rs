@@ -13,6 +13,7 @@ pub mod fuzzing;
 pub mod grpc;
 pub mod internal_headers;
 pub mod observed;
+pub mod rare_headers;
 pub mod server;
 pub mod sites;
 pub mod trace_context;

@@ -12,8 +12,11 @@ use std::net::IpAddr;
 
 use http::header::{ACCESS_CONTROL_REQUEST_METHOD, FORWARDED, HOST, ORIGIN, USER_AGENT};
 use http::request::Parts;
-use http::{Method, Uri};
+use http::{HeaderName, Method, Uri};
 
+use crate::rare_headers::RareHeaders;
+
+const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 /// Names of the machine inside its containers.
 const OF_CONTAINERS: [&str; 4] =
     ["host.docker.internal", "gateway.docker.internal", "host.containers.internal", "kubernetes.docker.internal"];
@@ -59,16 +62,17 @@ impl SiteRules {
         if is_forwarded && foreign.is_none_or(|(_, port)| !self.ports.contains(port)) {
             return None;
         }
-        let host = asked.as_ref().map(|(host, _)| host.as_str());
+        let host = asked.as_ref().map(|(host, _)| *host);
         let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
+        let site = headers.get_rare(&FETCH_SITE).and_then(|value| value.to_str().ok());
         // The browser sent the request to a server of the page's own site, and that server has forwarded it.
-        let is_passed_on = foreign.is_none() && matches!(text("sec-fetch-site"), Some("same-origin" | "same-site"));
+        let is_passed_on = foreign.is_none() && matches!(site, Some("same-origin" | "same-site"));
         if let Some(origin) = headers.get(ORIGIN).filter(|_| !is_passed_on) {
             let origin = origin.to_str().unwrap_or_default();
             if !self.admits_origin(origin, host) {
                 return Some(format!("a web page of {origin} may not use this node; --allowed-origins can allow it"));
             }
-        } else if text("sec-fetch-site") == Some("cross-site") {
+        } else if site == Some("cross-site") {
             // If the user follows a link, the other site cannot read the answer.
             let is_link = link == LinkUse::Allowed
                 && head.method == Method::GET
@@ -99,6 +103,10 @@ impl SiteRules {
     }
 
     fn admits_host(&self, host: &str, head: &Parts) -> bool {
+        // Nearly all requests have one of these.
+        if matches!(host, "127.0.0.1" | "localhost") {
+            return true;
+        }
         let host = host.to_ascii_lowercase();
         let name = bare(&host);
         if let Ok(address) = name.parse::<IpAddr>() {
@@ -120,7 +128,7 @@ fn is_listed(allowed: &[String], name: &str) -> bool {
 }
 
 /// The host and port that the request is for.
-fn host_of(head: &Parts) -> Option<(String, u16)> {
+fn host_of(head: &Parts) -> Option<(&str, u16)> {
     let given = match head.uri.authority() {
         Some(authority) => authority.as_str(),
         None => head.headers.get(HOST)?.to_str().ok()?,
@@ -129,7 +137,7 @@ fn host_of(head: &Parts) -> Option<(String, u16)> {
         Some((name, Ok(port))) => (name, port),
         Some((_, Err(_))) | None => (given, 80),
     };
-    Some((name.to_owned(), port)).filter(|(name, _)| !name.is_empty())
+    Some((name, port)).filter(|(name, _)| !name.is_empty())
 }
 
 /// The host without the brackets of an IPv6 address and the last dot of a full name.

@@ -32,6 +32,7 @@ const BAGGAGE_MEMBER_BYTES: usize = 4_096;
 pub const ROOM: usize = 64;
 /// The length of the binary form in bytes.
 const BINARY: usize = 29;
+const DIGITS: &[u8; 16] = b"0123456789abcdef";
 
 /// A span of a trace, as in the header `traceparent`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,7 +76,7 @@ impl SpanContext {
         for (digits, number) in [(3..19, upper), (19..35, lower), (36..52, self.span), (53..55, self.is_sampled.into())]
         {
             for (place, digit) in text[digits].iter_mut().rev().enumerate() {
-                *digit = b"0123456789abcdef"[(number >> (4 * place)) as usize & 15];
+                *digit = DIGITS[(number >> (4 * place)) as usize & 15];
             }
         }
         HeaderValue::from_bytes(&text).unwrap_or_else(|_| HeaderValue::from_static(""))
@@ -206,13 +207,22 @@ fn parse_traceparent(value: &[u8]) -> Option<SpanContext> {
 }
 
 /// At most 16 hexadecimal digits in lower case. It has no branch on a digit: the digits are random, so the processor
-/// would predict a third of these branches wrongly.
+/// would predict a third of these branches wrongly. Inlined, the loop has a known length and is unrolled.
+#[inline(always)]
 fn hex_number(digits: &[u8]) -> Option<u64> {
-    let (number, is_valid) = digits.iter().fold((0, true), |(number, is_valid), digit| {
-        let is_hex = digit.is_ascii_digit() | (b'a'..=b'f').contains(digit);
-        (number << 4 | u64::from((digit & 15) + 9 * (digit >> 6)), is_valid & is_hex)
-    });
-    is_valid.then_some(number)
+    /// The value of each digit. All other bytes have a value above 15.
+    static VALUES: [u8; 256] = {
+        let mut values = [u8::MAX; 256];
+        let mut value = 0;
+        while value < DIGITS.len() {
+            values[DIGITS[value] as usize] = value as u8;
+            value += 1;
+        }
+        values
+    };
+    let values = digits.iter().map(|digit| u64::from(VALUES[usize::from(*digit)]));
+    let (number, all_bits) = values.fold((0, 0), |(number, all_bits), value| (number << 4 | value, all_bits | value));
+    (all_bits < 16).then_some(number)
 }
 
 /// Converts a `traceparent` into the form of `grpc-trace-bin`: a version, then each field with its number before it.
@@ -319,6 +329,14 @@ mod tests {
 
     fn headers(pairs: &[(&'static str, &str)]) -> HeaderMap {
         pairs.iter().map(|(name, value)| (HeaderName::from_static(name), value.parse().unwrap())).collect()
+    }
+
+    #[test]
+    fn only_digits_and_small_letters_are_hexadecimal() {
+        for byte in 0..=u8::MAX {
+            let value = char::from(byte).to_digit(16).filter(|_| !byte.is_ascii_uppercase());
+            assert_eq!(hex_number(&[byte, b'f']), value.map(|value| u64::from(value) * 16 + 15), "{byte}");
+        }
     }
 
     #[test]

@@ -96,7 +96,9 @@ pub fn is_notice(verb: &Method, uri: &Uri, headers: &HeaderMap, length: Option<u
 /// Whether this method of an actor is the one by which its node fires a reminder or a timer. The body of a timer names
 /// the method to run, so its caller could run any.
 pub fn fires(method: &str) -> bool {
-    some_reading(method, |first, rest| !rest.is_empty() && ["remind", "timer"].contains(&first))
+    // Most methods are one word, which has no other reading.
+    let is_word = method.bytes().all(|byte| byte.is_ascii_alphanumeric());
+    !is_word && some_reading(method, |first, rest| !rest.is_empty() && ["remind", "timer"].contains(&first))
 }
 
 /// Whether this is true of the first name and the other names in any reading, all in small letters. A path with `..` may

@@ -107,6 +107,9 @@ pub enum MethodError {
 /// The method has a forbidden character or a control character.
 pub fn normalize(method: &str) -> Result<String, MethodError> {
     check_characters(method.as_bytes())?;
+    if !method.contains(['/', '.']) {
+        return Ok(method.to_owned());
+    }
     let mut segments: Vec<&str> = Vec::new();
     for segment in method.split('/') {
         match segment {

@@ -5,6 +5,7 @@ use callboard_app::call::REENTRANCY_ID;
 use callboard_base::descriptors;
 use callboard_base::shares::{RequestPlace, RequestShares};
 use callboard_http::error::{ApiCode, ApiError, SOON};
+use callboard_http::rare_headers::RareHeaders;
 use http::{HeaderMap, Version};
 
 /// The calls in progress that came through the HTTP API or the gRPC API. The ingress has limits of its own.
@@ -37,7 +38,7 @@ impl CallShares {
         headers: &HeaderMap,
         actor_type: &str,
     ) -> Result<Option<RequestPlace>, ApiError> {
-        (!headers.contains_key(REENTRANCY_ID)).then(|| self.of_actor_type(version, actor_type)).transpose()
+        (!headers.has_rare(&REENTRANCY_ID)).then(|| self.of_actor_type(version, actor_type)).transpose()
     }
 
     /// A place for an invocation of an app, a service or a URL.

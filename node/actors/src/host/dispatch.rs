@@ -18,6 +18,7 @@ use callboard_engine::actor::fence::{
 use callboard_engine::actor::handlers::TurnContext;
 use callboard_engine::actor::mailbox::ReentrancyId;
 use callboard_http::internal_headers;
+use callboard_http::rare_headers::RareHeaders;
 use callboard_http::trace_context::SpanContext;
 use callboard_telemetry::stats::{AppWatch, CallStats, method_of, status_of};
 use callboard_telemetry::traces::span;
@@ -67,7 +68,7 @@ impl ActorHost {
         if !turn.is_gated && self.type_config(&actor.actor_type).is_some_and(|config| config.commit_at_turn_end) {
             return Err(AppError::NotSent("the actor's owner has not heard of --commit-at-turn-end yet".into()).into());
         }
-        if turn.call.headers.remove(internal_headers::CLOSED).is_some()
+        if turn.call.headers.remove_rare(&internal_headers::CLOSED).is_some()
             && let Some(refusal) = Box::pin(self.inner.instances.app.refusal_of_method(turn.call.uri.path())).await?
         {
             return Err(Error::Callback(refusal));
@@ -92,12 +93,13 @@ impl ActorHost {
                 DispatchVerdict::Fenced => return Err(Error::Fenced),
                 DispatchVerdict::Full => return Err(Error::Full),
                 DispatchVerdict::Seal(removal) => {
-                    let removal = Box::pin(self.inner.remover.remove(actor, removal));
-                    if wait_for_previous(&mut waits_until, removal).await? == DeleteAnswer::NoAnswer {
+                    let removal =
+                        Box::pin(wait_for_previous(&mut waits_until, self.inner.remover.remove(actor, removal)));
+                    if removal.await? == DeleteAnswer::NoAnswer {
                         return Err(AppError::NotSent("the actor's previous instance cannot be removed".into()).into());
                     }
                 }
-                DispatchVerdict::Sealed => wait_for_previous(&mut waits_until, removed).await?,
+                DispatchVerdict::Sealed => Box::pin(wait_for_previous(&mut waits_until, removed)).await?,
             }
         };
         let is_crowded = turn.opens && self.is_crowded();
@@ -110,7 +112,7 @@ impl ActorHost {
         }
         let callback = match turn.tick {
             Some(_) => Some(Callback::Timer),
-            None => turn.call.headers.contains_key(&OCCURRENCE).then_some(Callback::Reminder),
+            None => turn.call.headers.has_rare(&OCCURRENCE).then_some(Callback::Reminder),
         };
         let answer = self.inner.tasks.carry("turn-in-app", in_flight.run(turn.call, permitted)).until_stop().await;
         if let Some(callback) = callback {
@@ -181,8 +183,7 @@ impl InFlightTurn {
         // For a reminder, an app that has ended differs from an app that does not answer: only the second uses up an
         // attempt. The end of the app is noticed a moment after its connections break, so remember how the app was
         // before.
-        let app =
-            call.headers.contains_key(OCCURRENCE).then(|| (instances.view.borrow().clone(), instances.view.clone()));
+        let app = call.headers.has_rare(&OCCURRENCE).then(|| (instances.view.borrow().clone(), instances.view.clone()));
         let may_send = || self.pass.is_some_and(|pass| instances.table().fence.may_send(&self.actor, pass));
         // Remember whether the request was refused because the owner lease had expired. The activation is then still
         // valid.
@@ -283,7 +284,7 @@ impl DispatchRecord {
         let mut span = Span::child(&mut call.headers, span::SpanKind::Server, name);
         span.set_attribute("url.path", path);
         let sent = SpanContext::of(&call.headers);
-        let chain = call.headers.get(REENTRANCY_ID).and_then(|chain| chain.to_str().ok());
+        let chain = call.headers.get_rare(&REENTRANCY_ID).and_then(|chain| chain.to_str().ok());
         Self { context: context_of(sent, &call.headers), watch: stats.turn(actor, path, chain, sent), span }
     }
 

@@ -14,6 +14,7 @@ use callboard_engine::actor::deadlock::TurnMark;
 use callboard_engine::actor::handlers::{
     ActorDigest, AppHandler, AppMoment, HandlerState, HandlerTable, OrphanWrite, TurnContext, WriteOrigin, WriteTarget,
 };
+use callboard_http::rare_headers::RareHeaders;
 use callboard_http::trace_context::SpanContext;
 use callboard_types::ActorKey;
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
@@ -123,7 +124,7 @@ impl AppHandlers {
 
 /// The context of a request with this span and these headers.
 pub(crate) fn context_of(span: Option<SpanContext>, headers: &HeaderMap) -> TurnContext {
-    TurnContext::new(span.map(mark_of), headers.get(REENTRANCY_ID).map(HeaderValue::as_bytes))
+    TurnContext::new(span.map(mark_of), headers.get_rare(&REENTRANCY_ID).map(HeaderValue::as_bytes))
 }
 
 fn mark_of(span: SpanContext) -> TurnMark {

@@ -172,7 +172,10 @@ impl HostTable {
     pub fn is_watched_end(&mut self, actor: &ActorKey, in_flight: RemovalProgress) -> bool {
         match in_flight {
             RemovalProgress::Running(_) => false,
-            RemovalProgress::Quiet | RemovalProgress::Gone => self.watched_for_quiet.remove(actor),
+            RemovalProgress::Quiet | RemovalProgress::Gone => {
+                // `remove` hashes the key even if the set is empty.
+                !self.watched_for_quiet.is_empty() && self.watched_for_quiet.remove(actor)
+            }
         }
     }
 }

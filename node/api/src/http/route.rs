@@ -259,7 +259,8 @@ pub struct RouteError {
 pub fn route(method: &Method, path: &str) -> Result<ApiRoute, RouteError> {
     // Slashes and dots in a key are part of it, so the path is not cleaned. `before`: the names in front of the key.
     let with_key = |prefix: &str, before: usize| {
-        path.strip_prefix(prefix).filter(|rest| !rest.split('/').take(before).any(|name| matches!(name, "." | "..")))
+        let has_dots = |rest: &str| rest.split('/').take(before).any(|name| matches!(name, "." | ".."));
+        path.strip_prefix(prefix).filter(|rest| !rest.contains('.') || !has_dots(rest))
     };
     if let Some(rest) = with_key("/v1.0/state/", 1)
         && let Some(found) = state(method, rest)?

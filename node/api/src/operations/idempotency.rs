@@ -9,6 +9,7 @@ use std::time::Duration;
 use callboard_engine::policy::fingerprint::fingerprint;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_http::internal_headers::IDEMPOTENCY_KEY;
+use callboard_http::rare_headers::RareHeaders;
 use callboard_machine::partition::idempotency::{IdempotencyKey, KeyRefusal};
 use callboard_pubsub_core::envelope::EventMetadata;
 use http::header::{AUTHORIZATION, COOKIE};
@@ -37,7 +38,7 @@ impl<'a> GivenKey<'a> {
     ///
     /// The key is empty or too long, or the request has different keys, clients or users.
     pub fn of_call(headers: &'a HeaderMap) -> Result<Option<Self>, ApiError> {
-        Self::of(headers, &[])
+        if headers.has_rare(&IDEMPOTENCY_KEY) { Self::of(headers, &[]) } else { Ok(None) }
     }
 
     /// As [`Self::of_call`], for a publish. Most SDKs can only send metadata, so the key, the client and the user

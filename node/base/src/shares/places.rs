@@ -114,17 +114,19 @@ impl RequestShares {
 
     /// See [`FairShares::take`]. `version` is that of the request.
     pub fn take(&self, version: Version, user: impl Hash) -> Option<RequestPlace> {
-        self.both(version, |shares| shares.take(&user))
+        self.both(version, self.requests.hasher.hash_one(user), None)
     }
 
     /// See [`FairShares::take_within`].
     pub fn take_within(&self, version: Version, group: impl Hash, user: impl Hash) -> Option<RequestPlace> {
-        self.both(version, |shares| shares.take_within(&group, &user))
+        let group = self.requests.hasher.hash_one(group);
+        self.both(version, self.requests.hasher.hash_one((group, user)), Some(group))
     }
 
-    fn both(&self, version: Version, take: impl Fn(&Arc<FairShares>) -> Option<FairPlace>) -> Option<RequestPlace> {
-        let connection = if version == Version::HTTP_2 { None } else { Some(take(&self.connections)?) };
-        Some(RequestPlace { _request: take(&self.requests)?, _connection: connection })
+    /// Both limits count under the same hashes.
+    fn both(&self, version: Version, user: u64, group: Option<u64>) -> Option<RequestPlace> {
+        let connection = if version == Version::HTTP_2 { None } else { Some(self.connections.place(user, group)?) };
+        Some(RequestPlace { _request: self.requests.place(user, group)?, _connection: connection })
     }
 }
 

@@ -30,7 +30,8 @@ fn after_method(path: &str) -> &str {
 
 /// The same, as the caller has written it.
 fn called(path: &str) -> Cow<'_, str> {
-    percent_encoding::percent_decode_str(after_method(path)).decode_utf8_lossy()
+    let method = after_method(path);
+    if method.contains('%') { percent_encoding::percent_decode_str(method).decode_utf8_lossy() } else { method.into() }
 }
 
 /// The method in the path of a turn, without the name of a reminder or timer.
@@ -39,10 +40,8 @@ pub fn method_of(path: &str) -> &str {
 }
 
 fn without_name(method: &str) -> &str {
-    match method.split_once('/') {
-        Some((callback @ ("remind" | "timer"), _)) => callback,
-        Some(_) | None => method,
-    }
+    let is_called = |callback: &&str| method.strip_prefix(*callback).is_some_and(|name| name.starts_with('/'));
+    ["remind", "timer"].into_iter().find(is_called).unwrap_or(method)
 }
 
 /// The outcome of a request, as the watches take it.

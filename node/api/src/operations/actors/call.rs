@@ -14,6 +14,7 @@ use callboard_engine::policy::resiliency::breaker::BreakerRefusal;
 use callboard_engine::policy::resiliency::retry::FailureKind;
 use callboard_engine::policy::resiliency::spec::BreakerScope;
 use callboard_http::error::{ApiCode, ApiError};
+use callboard_http::rare_headers::RareHeaders;
 use callboard_http::{grpc, internal_headers};
 use callboard_invoke::identity::INGRESS_APP;
 use callboard_invoke::{callbacks, headers};
@@ -59,8 +60,8 @@ pub async fn invoke(node: &NodeContext, actor: &ActorKey, call: ActorCall<'_>) -
         let request = [method.as_bytes(), query.unwrap_or_default().as_bytes(), &body];
         Box::new(given.for_call(caller, request, node.config.limits.idempotency_window))
     });
-    let chain = headers.remove(REENTRANCY_ID);
-    let closed = headers.remove(internal_headers::CLOSED);
+    let chain = headers.remove_rare(&REENTRANCY_ID);
+    let closed = headers.remove_rare(&internal_headers::CLOSED);
     headers::towards_app(&mut headers);
     if let Some(mark) = closed.filter(|_| caller == INGRESS_APP) {
         headers.insert(internal_headers::CLOSED, mark);
@@ -190,7 +191,7 @@ fn failed(error: &Error) -> CallFailure {
 fn answer(actor: &ActorKey, method: &str, mut response: Response<Bytes>) -> Result<Response<Bytes>, CallFailure> {
     let outcome = AttemptOutcome::Failed(FailureKind::Http(response.status().as_u16()));
     let why = match response.status() {
-        status if status.is_success() && !response.headers().get(REMINDER_CANCEL).is_some_and(is_truthy) => {
+        status if status.is_success() && !response.headers().get_rare(&REMINDER_CANCEL).is_some_and(is_truthy) => {
             headers::towards_caller(response.headers_mut());
             return Ok(response);
         }

@@ -1,0 +1,56 @@
+//! Looks for headers that few requests have.
+//!
+//! Each actor call asks for more than a dozen of them. A [`HeaderMap`] hashes the name each time, byte by byte. It is
+//! cheaper to compare the name with the few names of the request, because most of them have another length.
+
+use http::{HeaderMap, HeaderName, HeaderValue};
+
+/// Above this number of names, the hash is cheaper.
+const FEW: usize = 16;
+
+/// Methods of [`HeaderMap`] with the same results, for a long name that is mostly absent.
+pub trait RareHeaders {
+    /// As [`HeaderMap::contains_key`].
+    fn has_rare(&self, name: &HeaderName) -> bool;
+    /// As [`HeaderMap::get`].
+    fn get_rare(&self, name: &HeaderName) -> Option<&HeaderValue>;
+    /// As [`HeaderMap::remove`].
+    fn remove_rare(&mut self, name: &HeaderName) -> Option<HeaderValue>;
+}
+
+impl RareHeaders for HeaderMap {
+    #[inline]
+    fn has_rare(&self, name: &HeaderName) -> bool {
+        if self.keys_len() > FEW {
+            return self.contains_key(name);
+        }
+        self.keys().any(|other| other.as_str() == name.as_str())
+    }
+
+    #[inline]
+    fn get_rare(&self, name: &HeaderName) -> Option<&HeaderValue> {
+        if self.has_rare(name) { self.get(name) } else { None }
+    }
+
+    #[inline]
+    fn remove_rare(&mut self, name: &HeaderName) -> Option<HeaderValue> {
+        if self.has_rare(name) { self.remove(name) } else { None }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_header_is_found_among_few_and_among_many() {
+        let mut headers = HeaderMap::new();
+        for number in 0..2 * FEW {
+            let name = HeaderName::try_from(format!("x-{number}")).unwrap();
+            assert!(!headers.has_rare(&name));
+            headers.insert(&name, number.into());
+            assert_eq!(headers.get_rare(&name), Some(&number.into()));
+            assert_eq!(headers.clone().remove_rare(&name), Some(number.into()));
+        }
+    }
+}
