@@ -21,8 +21,8 @@ use callboard_resources::LiveResources;
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
-use super::http::console::LoginTickets;
-use super::operations::configuration::ConfigurationSubscriptions;
+use super::logins::LoginTickets;
+use super::subscriptions::ConfigurationSubscriptions;
 use crate::metrics::components::ComponentCalls;
 use crate::metrics::publishes::PublishCounts;
 
