@@ -1,5 +1,5 @@
 //! The record of one call at its owner. A turn reports each of its moments here, once. The record passes them on to the
-//! call tracker, the statistics and the trace. The metrics of running and waiting calls come from the tracker.
+//! call tracker, the statistics and the trace.
 
 use std::pin::Pin;
 use std::sync::Arc;
