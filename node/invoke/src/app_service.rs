@@ -3,7 +3,6 @@
 use callboard_http::body::Body;
 use callboard_http::{internal_headers, tunnel};
 use callboard_network::peer::{INVOKE_PATH, PeerRequests};
-use callboard_telemetry::metrics::invocations::CallKind;
 use futures_util::future::BoxFuture;
 use http::header::HeaderValue;
 use http::{Request, Response, StatusCode, Uri};
@@ -13,6 +12,7 @@ use super::headers::{CALLER_APP_ID, REFUSED};
 use super::local::access_of;
 use super::remote::CLUSTER;
 use super::{ServiceInvoker, identity};
+use crate::metrics::CallKind;
 
 /// Receives the calls that other nodes send to this node's app.
 pub struct AppService {

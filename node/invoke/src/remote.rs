@@ -42,7 +42,6 @@ pub use super::app_service::AppService;
 use super::ejection::CALLEE_EJECTION;
 use super::headers::{CALLER_APP_ID, CallerMachine, forwarded_by};
 use super::identity;
-use crate::metrics::CallKind;
 
 /// Calls with the same key go to the same instance.
 pub(crate) const HASH_KEY: HeaderName = HeaderName::from_static("callboard-hash-key");

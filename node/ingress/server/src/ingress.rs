@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use callboard_http::body::Body;
-use callboard_telemetry::metrics::{Metrics, PortAnswers};
+use callboard_telemetry::metrics::PortAnswers;
 use http::header::HeaderValue;
 use http::{Request, Response};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
