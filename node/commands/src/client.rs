@@ -1,8 +1,8 @@
-//! A small HTTP client for the command line: one connection per command, without TLS.
+//! A small HTTP client for the command line.
 
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
@@ -15,9 +15,11 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::task::JoinSet;
 
+use crate::tls;
+
 /// Longest time to open a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Most bytes of an answer that is read whole. Larger answers are streamed.
+/// Most bytes of an answer.
 const MAX_ANSWER: usize = 256 << 20;
 
 /// The address of a node's HTTP API.
@@ -25,41 +27,63 @@ const MAX_ANSWER: usize = 256 << 20;
 pub struct ApiEndpoint {
     /// `host:port`, or `unix:/path`.
     pub authority: String,
+    /// The address begins with `https://`.
+    pub is_tls: bool,
 }
 
 impl ApiEndpoint {
-    /// Takes `http://host:port`, `host:port`, a bare port, or `unix:/path`.
+    /// Takes `https://host:port`, `http://host:port`, `host:port`, a bare port, or `unix:/path`.
+    ///
+    /// # Errors
+    ///
+    /// The text has none of these forms.
     pub fn parse(text: &str) -> anyhow::Result<Self> {
-        Ok(Self { authority: api_authority(text)? })
+        let Some(rest) = text.strip_prefix("https://") else {
+            return Ok(Self { authority: api_authority(text)?, is_tls: false });
+        };
+        let authority = tls::authority(rest).with_context(|| format!("{text}: write https://host:port"))?;
+        Ok(Self { authority, is_tls: true })
     }
 
     /// As a user writes it.
     pub fn url(&self) -> String {
+        if self.is_tls {
+            return format!("https://{}", self.authority);
+        }
         let scheme = if self.authority.starts_with(UNIX_SOCKET) { "" } else { "http://" };
         format!("{scheme}{}", self.authority)
     }
 
     /// Opens a connection for several requests, one after the other.
+    ///
+    /// # Errors
+    ///
+    /// The node cannot be reached, TLS fails, or `CALLBOARD_CA_FILE` forbids clear text to it.
     pub async fn connect(&self) -> anyhow::Result<ApiConnection> {
-        let connect = async {
-            match self.authority.strip_prefix(UNIX_SOCKET) {
-                Some(path) => ApiConnection::begin("localhost", UnixStream::connect(path).await?).await,
-                None => ApiConnection::begin(&self.authority, TcpStream::connect(&self.authority).await?).await,
-            }
-        };
+        if let Some(path) = self.authority.strip_prefix(UNIX_SOCKET).filter(|_| !self.is_tls) {
+            let stream = self.reach(UnixStream::connect(path)).await?;
+            return ApiConnection::begin("localhost", stream).await;
+        }
+        let stream = self.reach(TcpStream::connect(&self.authority)).await?;
+        if self.is_tls {
+            let stream = tls::handshake(&self.authority, stream).await.with_context(|| self.url())?;
+            return ApiConnection::begin(&self.authority, stream).await;
+        }
+        tls::check_clear_text(&stream).with_context(|| self.url())?;
+        ApiConnection::begin(&self.authority, stream).await
+    }
+
+    async fn reach<S>(&self, connect: impl Future<Output = std::io::Result<S>>) -> anyhow::Result<S> {
         let connected = tokio::time::timeout(CONNECT_TIMEOUT, connect).await;
-        let connected = connected.unwrap_or_else(|_| Err(anyhow::anyhow!("no answer")));
+        let connected = connected.unwrap_or_else(|_| Err(std::io::Error::other("no answer")));
         connected.with_context(|| format!("cannot reach {}; does a node run there?", self.url()))
     }
 
-    /// Sends one request; the answer's body is not read yet.
-    pub async fn send(&self, request: ApiRequest) -> anyhow::Result<ApiResponse> {
-        let mut connection = self.connect().await?;
-        let response = connection.send(request).await?;
-        Ok(ApiResponse { _driver: connection.driver, response })
-    }
-
     /// Sends one request and reads the answer.
+    ///
+    /// # Errors
+    ///
+    /// The request is not valid HTTP, the connection fails, or the answer has over 256 MiB.
     pub async fn ask(&self, request: ApiRequest) -> anyhow::Result<ApiAnswer> {
         self.connect().await?.ask(request).await
     }
@@ -70,6 +94,7 @@ impl ApiEndpoint {
 pub struct ApiConnection {
     authority: String,
     sender: SendRequest<Full<Bytes>>,
+    #[expect(dead_code, reason = "it ends the connection when it is dropped")]
     driver: JoinSet<()>,
 }
 
@@ -95,11 +120,15 @@ impl ApiConnection {
             builder = builder.header(name, value);
         }
         let request = builder.body(Full::new(request.body)).context("not a valid HTTP request")?;
-        let closed = || format!("http://{} closed the connection", self.authority);
+        let closed = || format!("{} closed the connection", self.authority);
         self.sender.send_request(request).await.with_context(closed)
     }
 
     /// Sends one request and reads the answer.
+    ///
+    /// # Errors
+    ///
+    /// The request is not valid HTTP, the connection fails, or the answer has over 256 MiB.
     pub async fn ask(&mut self, request: ApiRequest) -> anyhow::Result<ApiAnswer> {
         let mut response = self.send(request).await?;
         let status = response.status();
@@ -109,24 +138,21 @@ impl ApiConnection {
     }
 }
 
-/// An answer whose body is still to be read, and the connection it comes over.
-#[derive(Debug)]
-pub struct ApiResponse {
-    pub response: http::Response<Incoming>,
-    /// Ends the connection when dropped.
-    _driver: JoinSet<()>,
-}
-
+/// An HTTP request with its whole body.
 #[derive(Debug, Clone, Default)]
 pub struct ApiRequest {
+    /// Such as `GET`.
     pub method: String,
     /// Path and query.
     pub path: String,
+    /// Names and values. `host` and `user-agent` are added.
     pub headers: Vec<(String, String)>,
+    /// Empty if there is none.
     pub body: Bytes,
 }
 
 impl ApiRequest {
+    /// A `GET` of this path and query.
     pub fn get(path: impl Into<String>) -> Self {
         Self { method: "GET".into(), path: path.into(), ..Self::default() }
     }
@@ -148,49 +174,18 @@ impl ApiRequest {
     }
 }
 
+/// An HTTP response with its whole body.
 #[derive(Debug, Clone)]
 pub struct ApiAnswer {
+    /// It may be that of an error.
     pub status: http::StatusCode,
+    /// Empty if there is none.
     pub body: Bytes,
 }
 
 impl ApiAnswer {
+    /// The body as text. Bytes that are not UTF-8 are replaced.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()
-    }
-
-    /// The body of a 2xx answer.
-    pub fn ok(self) -> anyhow::Result<Bytes> {
-        if self.status.is_success() {
-            return Ok(self.body);
-        }
-        let hint = match self.status {
-            http::StatusCode::UNAUTHORIZED => {
-                " (set CALLBOARD_OPERATOR_TOKEN to what `callboard token --operator` prints at a storage node)"
-            }
-            _ => "",
-        };
-        bail!("the node answered {}: {}{hint}", self.status, self.reason());
-    }
-
-    /// The message of an error of the API. Any other body is given as it is.
-    fn reason(&self) -> String {
-        let error: serde_json::Value = serde_json::from_slice(&self.body).unwrap_or_default();
-        match (error["errorCode"].as_str(), error["message"].as_str()) {
-            (Some(code), Some(message)) => crate::table::printable(&format!("{message} ({code})")),
-            _ => self.text().trim().to_owned(),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_error_of_the_api_is_shown_as_text() {
-        let reason = |body: &'static str| ApiAnswer { status: http::StatusCode::NOT_FOUND, body: body.into() }.reason();
-        assert_eq!(reason(r#"{"errorCode":"ERR_X","message":"no\u001bsuch reminder"}"#), "no such reminder (ERR_X)");
-        assert_eq!([reason("[1]"), reason("plain\n")], ["[1]", "plain"]);
     }
 }

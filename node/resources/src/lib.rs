@@ -9,6 +9,7 @@
 //!   binding          cron, HTTP, SMTP and files
 //!   encryption       encryption of state values
 //!   pubsub           names for the built-in broker, and Subscriptions
+//!   resiliency       Resiliency: timeouts, retries and circuit breakers
 //!   secrets          local secret stores
 //!   configuration    features, access control, the parts of the API
 //!   telemetry_parts  logs, traces and metrics
@@ -21,7 +22,7 @@
 //!   middleware       runs HTTP middleware
 //! ```
 //!
-//! A Resiliency defines policies for calls ([`PolicyExecutors`]). A state store of any type becomes a name for the
+//! A Resiliency defines policies for calls ([`executor::PolicyExecutors`]). A state store of any type becomes a name for the
 //! built-in store. A local secret store provides secrets for the other resources. Middleware runs if a pipeline names
 //! it. A pub/sub component of any type becomes a name for the built-in broker. Components without a module above and
 //! unknown kinds are ignored, and the log names them.
@@ -46,6 +47,7 @@ mod files;
 pub mod middleware;
 mod misspelling;
 mod pubsub;
+pub mod resiliency;
 mod resources;
 mod secrets;
 mod startup_config;

@@ -1,6 +1,6 @@
 //! What clients, apps and other nodes send to a node, and files that it reads.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::HashSet;
 use std::fmt::Debug;
 use std::future::Future;
 use std::path::{Path, PathBuf};
@@ -10,19 +10,20 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Buf, Bytes};
-use callboard::fuzzing::{
-    BackupRecord, CliQuery, CommandChanges, MAX_APPS, PageProgress, importable_rows, members, read_manifest, rows_of,
-    show,
-};
+use callboard::fuzzing::{BackupRecord, CommandChanges, MAX_APPS, importable_rows, members, read_manifest};
 use callboard_actors::host::activation_journal::ActivationJournal;
 use callboard_actors::protocol::{convert, load, scan};
-use callboard_api::fuzzing::{MAX_PAGE, QueryParameters, bulk, cursor, items, operations, route, transaction};
+use callboard_admin::AdminRequest;
+use callboard_admin::parameters::PageLimit;
+use callboard_admin::requests::ListActors;
+use callboard_api::fuzzing::{QueryParameters, bulk, cursor_of, cursor_parts, items, operations, route, transaction};
 use callboard_app::fuzzing::{StreamRequest, answer};
 use callboard_app::path::{push_method, push_segment, push_verbatim};
 use callboard_base::compute::ComputePool;
 use callboard_base::tasks::Tasks;
 use callboard_engine::Instant;
 use callboard_engine::actor::fence::FenceLimits;
+use callboard_engine::policy::resiliency::breaker::BreakerCounts;
 use callboard_http::body::Body;
 use callboard_http::client::http1::{Http1Pool, OPEN, PoolLimits};
 use callboard_http::client::net::ServerAddress;
@@ -42,6 +43,7 @@ use callboard_proto::calls as wire;
 use callboard_proto::dapr::runtime::subscribe_actor_events_response_alpha1::ResponseType;
 use callboard_registry_core::memory::MemoryRegistry;
 use callboard_registry_server::fuzzing::{decode_answer, decode_request, encode_request};
+use callboard_resources::resiliency::trip;
 use callboard_resources::{ResourceFiles, ResourceReader, Resources};
 use callboard_types::{ClusterId, Timestamp};
 use futures_util::FutureExt;
@@ -50,7 +52,6 @@ use http::{HeaderMap, Method, Request, Response, Uri};
 use hyper::body::Incoming;
 use prost::Message;
 use serde_json::value::RawValue;
-use serde_json::{Map, Value};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -123,16 +124,18 @@ pub fn api_state(data: &[u8]) {
 
 /// A query string. Its limits are valid, and a cursor is the same after it is printed and parsed again.
 pub fn api_admin_query(data: &[u8]) {
-    fn check<const N: usize>(query: &QueryParameters) {
-        let Ok(Some(parts)) = query.after::<N>() else { return };
-        let printed = cursor(&parts.each_ref().map(String::as_str));
-        let again = QueryParameters(BTreeMap::from([("after".to_owned(), printed)]));
-        assert_eq!(again.after::<N>().ok().flatten(), Some(parts));
+    fn check<const N: usize>(after: Option<&str>) {
+        let Ok(Some(parts)) = cursor_parts::<N>(after) else { return };
+        let printed = cursor_of(parts.clone());
+        assert_eq!(cursor_parts::<N>(Some(&printed)).ok().flatten(), Some(parts));
     }
-    let Ok(query) = QueryParameters::parse(&String::from_utf8_lossy(data)) else { return };
-    assert!(query.limit().is_ok_and(|limit| (1..=MAX_PAGE).contains(&limit)) || query.get("limit").is_some());
-    check::<2>(&query);
-    check::<3>(&query);
+    let text = String::from_utf8_lossy(data);
+    if let Ok(request) = ListActors::decode(&[], &text) {
+        assert!((1..=PageLimit::MAX.0).contains(&request.limit.0));
+    }
+    let Ok(query) = QueryParameters::parse(&text) else { return };
+    check::<2>(query.get("after"));
+    check::<3>(query.get("after"));
 }
 
 /// Any bytes on a connection, in any protocol. The connection ends after the client has closed its side.
@@ -456,17 +459,22 @@ pub fn resources(data: &[u8]) {
 
 /// A node's answer, a page of rows, or an exported line. The command shows or skips it.
 pub fn cli_answer(data: &[u8]) {
-    if let Ok(answer) = serde_json::from_slice::<Map<String, Value>>(data) {
-        for (field, _) in &answer {
-            let shown = show(&rows_of(&answer, field), &[("A", "type"), ("B", "keys")], &mut Vec::new());
-            assert!(shown.is_ok(), "writing to memory does not fail");
-        }
+    use callboard::fuzzing::commands::{
+        AdminRequest, GetState, ListActors, ListReminders, PageProgress, show_actors, show_reminders,
+    };
+
+    let body = Bytes::copy_from_slice(data);
+    if let Ok(page) = ListActors::decode_response(body.clone()) {
+        assert!(show_actors(page.actors, &mut Vec::new()).is_ok(), "writing to memory does not fail");
+    }
+    if let Ok(page) = ListReminders::decode_response(body) {
+        assert!(show_reminders(page, &mut Vec::new()).is_ok(), "writing to memory does not fail");
     }
     let mut passed = PageProgress::default();
     // Lines that are not rows are refused.
     let _ = passed.take(data, &mut Vec::new());
-    let next = passed.next(1, None);
-    let page = CliQuery::default().page("/p", Some(1), next.as_deref());
+    let next = GetState { after: passed.next(1, None), ..GetState::default() };
+    let page = AdminRequest::encode(&next, ()).expect("any cursor can be sent").target;
     assert!(page.parse::<Uri>().is_ok() || page.len() > usize::from(u16::MAX));
 }
 
@@ -533,4 +541,18 @@ pub fn registry_messages(data: &[u8]) {
     assert_eq!((same, &again.path, &again.query, &again.body), (id, &request.path, &request.query, &request.body));
     let (answer, _) = MemoryRegistry::default().run(&request);
     assert!(answer.status.as_u16() >= 100);
+}
+
+/// A parsed expression can be evaluated for the lowest and the highest counts; `holds` has the assertions.
+pub fn resources_trip(data: &[u8]) {
+    let Ok(trip) = trip::compile(&String::from_utf8_lossy(data)) else { return };
+    let most = u32::MAX;
+    let _ = trip.holds(&BreakerCounts::default());
+    let _ = trip.holds(&BreakerCounts {
+        requests: most,
+        total_successes: most,
+        total_failures: most,
+        consecutive_successes: most,
+        consecutive_failures: most,
+    });
 }

@@ -119,8 +119,10 @@ fn links_lead_to_files_and_headings_that_exist() {
 
 /// The help of every command, one after the other.
 fn help_of_all() -> String {
-    let commands = listed(&printed(&["help"]), "Commands:");
-    let mut help: String = commands.iter().map(|command| printed(&["help", command])).collect();
+    let overview = printed(&["help"]);
+    let groups = overview.lines().take_while(|line| *line != "Options:").filter(|line| line.ends_with(':'));
+    let commands = groups.flat_map(|heading| listed(&overview, heading));
+    let mut help: String = commands.map(|command| printed(&["help", &command])).collect();
     for command in ["state", "config", "reminders", "jobs", "topics"] {
         for below in listed(&printed(&["help", command]), "Commands:").iter().filter(|below| *below != "help") {
             help.push_str(&printed(&["help", command, below]));
@@ -194,7 +196,7 @@ fn variables_stand_for_flags() {
         let parts = page.text.split(|c: char| !c.is_ascii_uppercase() && c != '_');
         for name in parts.filter_map(|word| word.strip_prefix("CALLBOARD_")) {
             let flag = format!("--{}", name.to_ascii_lowercase().replace('_', "-"));
-            let has_no_flag = ["MTLS", "LOG", "OPERATOR_TOKEN", "BACKUP_KEY"].contains(&name);
+            let has_no_flag = ["MTLS", "LOG", "OPERATOR_TOKEN", "BACKUP_KEY", "CA_FILE"].contains(&name);
             assert!(has_no_flag || has_flag(&help, &flag), "{}: CALLBOARD_{name} stands for nothing", page.name());
         }
     }
@@ -228,9 +230,14 @@ async fn requests_exist() {
     for named in requests {
         let answer = named.to(node.http()).send().await;
         let text = answer.text();
-        let is_unknown = ["the cluster API has no such request", "failed getting app id", "not implemented"]
-            .iter()
-            .any(|said| text.contains(said));
+        let is_unknown = [
+            "the cluster API has no such request",
+            "is not one of the parameters",
+            "failed getting app id",
+            "not implemented",
+        ]
+        .iter()
+        .any(|said| text.contains(said));
         assert!(!is_unknown, "{named:?}: {text}");
     }
     assert!(node.wait_end(callboard_tests::wait::TIMEOUT).await.success());

@@ -1,27 +1,33 @@
 //! Leads users to the console: its login link, and the redirect of a browser.
 
 use callboard_admin::cluster::{ConsoleEntry, ConsoleRole};
+use callboard_admin::requests::GetConsole;
 use callboard_base::clock;
 use callboard_cluster::operators::OperatorRole;
 use callboard_config::PortPurpose;
 use callboard_http::body::Body;
-use callboard_http::error::{json as json_answer, text};
+use callboard_http::error::{ApiError, text};
+use callboard_http::server::ConnectionTransport;
 use callboard_invoke::target;
 use http::header::{ACCEPT, CACHE_CONTROL, HOST, LOCATION};
 use http::request::Parts;
 use http::uri::Authority;
 use http::{HeaderValue, Method, Response, StatusCode};
 
-use super::query::QueryParameters;
 use crate::context::NodeContext;
 
 /// Answers `GET console`. `role`: that of the caller's token.
-pub fn entry(node: &NodeContext, query: &QueryParameters, role: Option<OperatorRole>) -> Response<Body> {
+pub async fn entry(
+    node: &NodeContext,
+    request: GetConsole,
+    role: Option<OperatorRole>,
+) -> Result<ConsoleEntry, ApiError> {
     let secret = *node.cluster.operator_tokens.watch().borrow();
-    let wanted = role.zip(secret).filter(|_| node.ports.console.is_some() && query.get("login") == Some("true"));
+    let wanted = role.zip(secret).filter(|_| node.ports.console.is_some() && request.login);
     let entry = ConsoleEntry {
         port: node.ports.console,
         local_only: !node.config.is_reachable(PortPurpose::Console),
+        tls: node.config.api_tls.is_some(),
         node: node.config.node_name.clone(),
         cluster: node.config.cluster.clone(),
         role: role.map(|role| match role {
@@ -30,7 +36,7 @@ pub fn entry(node: &NodeContext, query: &QueryParameters, role: Option<OperatorR
         }),
         ticket: wanted.map(|(role, secret)| node.login_tickets.issue(role, secret, clock::wall().as_secs())),
     };
-    json_answer(serde_json::to_string(&entry).unwrap_or_default())
+    Ok(entry)
 }
 
 /// Sends a browser that asks the API's port for `/`, and names no app, to the console on `port`.
@@ -40,7 +46,11 @@ pub fn redirect(head: &Parts, port: Option<u16>) -> Option<Response<Body>> {
     }
     head.headers.get(ACCEPT)?.to_str().ok().filter(|accepted| accepted.contains("text/html"))?;
     let asked: Authority = head.headers.get(HOST)?.to_str().ok()?.parse().ok()?;
-    let address = format!("http://{}:{}/", asked.host(), port?);
+    let scheme = match head.extensions.get::<ConnectionTransport>() {
+        Some(ConnectionTransport::Tls | ConnectionTransport::Exposed) => "https",
+        Some(ConnectionTransport::Clear) | None => "http",
+    };
+    let address = format!("{scheme}://{}:{}/", asked.host(), port?);
     let mut response = text(StatusCode::FOUND, format!("The console is {address}\n"));
     response.headers_mut().insert(LOCATION, HeaderValue::try_from(address).ok()?);
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));

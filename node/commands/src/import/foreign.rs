@@ -20,6 +20,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
+use callboard_admin::client::AdminClient;
+use callboard_admin::requests::{GetState, GetStatus};
 use callboard_backup::BackupRecord;
 use callboard_base::clock;
 use callboard_cluster::import_mark;
@@ -30,13 +32,13 @@ use dapr_keys::{DaprKeyOptions, DaprKeys};
 use line::ImportLine;
 use redis_scan::RedisSource;
 use ring::digest::{self, SHA256};
-use serde_json::Value;
 use survey::ImportSurvey;
 
-use super::super::cluster::with_query;
-use super::super::loader::{LoadMode, LoadTotals, RowLoader};
-use super::super::progress_line::ProgressLine;
-use super::super::{ClientContext, token};
+use crate::cluster::{ListingTail, state_lines};
+use crate::context::ClientContext;
+use crate::loader::{LoadMode, LoadTotals, RowLoader};
+use crate::local_tokens;
+use crate::progress_line::ProgressLine;
 
 mod dapr_keys;
 mod line;
@@ -103,7 +105,7 @@ pub async fn run(
     let (namespace, store) = (args.keys.namespace().to_owned(), args.keys.store().to_owned());
     if !args.dry_run {
         // Reading may take long, so a missing node or token is reported first.
-        context.read::<Value>("/cluster/v1/status").await?;
+        context.ask(GetStatus {}).await?;
     }
     let filters = args.keys.filters();
     let mut input = ImportInput::read(&source, DaprKeys::new(args.keys)?)?;
@@ -126,7 +128,7 @@ pub async fn run(
         writeln!(out, "--again adds what the cluster lacks. --overwrite also replaces what differs.")?;
         return Ok(0);
     }
-    let loader = RowLoader::new(context.endpoint()?, context.token(), mode);
+    let loader = RowLoader::new(context.client()?, mode);
     let totals = input.load(loader).await.context("the import has stopped; run the same command again")?;
     set_mark(context, &namespace, mark).await.context("all rows are imported, but the mark of the import is not")?;
     if matches!(source, ForeignSource::Redis(_)) {
@@ -219,8 +221,7 @@ fn read_lines(mut from: impl BufRead, mut add: impl FnMut(&[u8]) -> anyhow::Resu
         all.update(&line);
         add(&line)?;
     }
-    let digits: Vec<String> = all.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
-    Ok(format!("sha256:{}", digits.concat()))
+    Ok(format!("sha256:{}", hex::encode(all.finish())))
 }
 
 /// Replaces `line` with the next line, with its line break. Returns false at the end.
@@ -241,25 +242,23 @@ fn show(progress: &mut ProgressLine, title: &str, done: u64, total: u64) {
 
 async fn is_marked(context: &ClientContext<'_>, namespace: &str, mark: &str) -> anyhow::Result<bool> {
     let whole = import_mark::bucket(namespace).outside(mark);
-    let mut after: Option<String> = None;
+    let client = context.client()?;
+    let mut request = GetState { namespace: Some(namespace.to_owned()), prefix: Some(whole), ..Default::default() };
     loop {
-        let query = [("namespace", Some(namespace)), ("prefix", Some(whole.as_str())), ("after", after.as_deref())];
-        let page = context.send("GET", &with_query("/cluster/v1/state", &query), Bytes::new()).await?;
-        let mut lines = serde_json::Deserializer::from_slice(&page).into_iter::<Value>();
+        let page = state_lines(&client, request.clone()).await?;
         // The key itself is the first of all keys that begin with it.
-        let Some(first) = lines.next().transpose().context("the node's answer cannot be read")? else {
-            return Ok(false);
-        };
-        match first["cursor"].as_str().filter(|next| first["more"] == true && after.as_deref() != Some(*next)) {
-            Some(next) => after = Some(next.to_owned()),
-            None => return Ok(first["key"] == whole.as_str()),
+        let Some(line) = page.lines().next() else { return Ok(false) };
+        let first: ListingTail = serde_json::from_slice(line).context("the node's answer cannot be read")?;
+        if !first.more || first.cursor.is_none() || first.cursor == request.after {
+            return Ok(first.key == request.prefix);
         }
+        request.after = first.cursor;
     }
 }
 
 async fn set_mark(context: &ClientContext<'_>, namespace: &str, key: String) -> anyhow::Result<()> {
     let value = StateValue { value: Bytes::from_static(b"true"), expires_at: None, revision: 0 };
-    let mut loader = RowLoader::new(context.endpoint()?, context.token(), LoadMode::Keep);
+    let mut loader = RowLoader::new(context.client()?, LoadMode::Keep);
     loader.push(BackupRecord::State { actor: import_mark::bucket(namespace).place(), key, value }).await?;
     loader.finish().await.map(drop)
 }
@@ -267,7 +266,7 @@ async fn set_mark(context: &ClientContext<'_>, namespace: &str, key: String) -> 
 /// Tells `run --check` about the import, in the cluster's nodes on this machine. Other nodes note it when they start.
 fn note_in_local_nodes(context: &ClientContext<'_>, namespace: &str, store: &str) -> anyhow::Result<()> {
     let running = context.registry.running();
-    let Some(asked) = token::node_at(&context.endpoint()?, &running) else { return Ok(()) };
+    let Some(asked) = local_tokens::node_at(&context.endpoint()?, &running) else { return Ok(()) };
     for node in &running {
         let is_of_cluster = node.pid == asked.pid || (node.cluster == asked.cluster && !node.standalone);
         if is_of_cluster && node.namespace == namespace {

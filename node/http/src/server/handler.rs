@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use http::{Request, Response};
 use hyper::body::Incoming;
 
+use super::stream::ConnectionTransport;
 use crate::body::Body;
 use crate::open_count::OpenCount;
 
@@ -20,6 +21,11 @@ pub trait RequestHandler: Clone + Send + Sync + 'static {
     /// The handler for a connection of this client.
     fn connected(&self, _client: SocketAddr) -> Self {
         self.clone()
+    }
+
+    /// The handler of a connection, once its transport is known. That is before its first request.
+    fn with_transport(self, _transport: ConnectionTransport) -> Self {
+        self
     }
 }
 

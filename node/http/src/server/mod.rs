@@ -44,8 +44,9 @@ use tokio_util::sync::CancellationToken;
 pub use self::handler::{RequestHandler, ServedAnswer};
 pub use self::limits::{ServerLimits, ServerProtocols};
 use self::shared::ServerShared;
+pub use self::stream::ConnectionTransport;
 use self::stream::{AcceptConnections, ServerStream};
-use self::tls::TlsListener;
+use self::tls::{OptionalTlsListener, TlsListener};
 pub use super::open_count::{OpenCount, OpenCounter};
 
 /// Serves any number of listeners; clones share the connections.
@@ -104,6 +105,25 @@ impl HttpServer {
         handler: H,
     ) -> io::Result<()> {
         self.accept_on(name, TlsListener { listener: listener.into().start()?, acceptor }, handler);
+        Ok(())
+    }
+
+    /// Like [`serve`](Self::serve). With an `acceptor`, the port also takes TLS. The handler decides what an
+    /// [exposed](ConnectionTransport::Exposed) connection may do.
+    ///
+    /// # Errors
+    ///
+    /// The runtime does not accept the socket.
+    pub fn serve_optional_tls<H: RequestHandler>(
+        &self,
+        name: &'static str,
+        listener: impl Into<BoundTcp>,
+        acceptor: Option<&TlsAcceptor>,
+        handler: H,
+    ) -> io::Result<()> {
+        let Some(acceptor) = acceptor.cloned() else { return self.serve(name, listener, handler) };
+        let listener = TlsListener { listener: listener.into().start()?, acceptor };
+        self.accept_on(name, OptionalTlsListener(listener), handler);
         Ok(())
     }
 

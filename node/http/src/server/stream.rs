@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use callboard_base::sockets::{TcpListener, TcpStream};
@@ -12,10 +13,26 @@ use tokio::net::{UnixListener, UnixStream};
 const KEEPALIVE: socket2::TcpKeepalive =
     socket2::TcpKeepalive::new().with_time(Duration::from_secs(60)).with_interval(Duration::from_secs(15));
 
+/// How the bytes of a connection travel.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ConnectionTransport {
+    /// Clear text. The port has no certificate, or the client is on this machine.
+    Clear,
+    /// Encrypted.
+    Tls,
+    /// Clear text from another machine, although the port has a certificate.
+    Exposed,
+}
+
 pub(crate) trait ServerStream: AsyncRead + AsyncWrite + Unpin + Send + 'static {
     /// Makes the client see an error, and not a normal end, when the stream is dropped. TLS does so by itself, and a
     /// Unix socket cannot.
     fn reset_on_drop(&self) {}
+
+    /// On a port that takes both TLS and clear text, this waits for the client's first byte.
+    fn poll_transport(&mut self, _cx: &mut Context<'_>) -> Poll<ConnectionTransport> {
+        Poll::Ready(ConnectionTransport::Clear)
+    }
 }
 
 impl ServerStream for TcpStream {
