@@ -22,6 +22,7 @@ pub mod fuzzing;
 mod grants;
 pub mod known_routes;
 mod limits;
+pub mod metrics;
 pub mod path;
 mod shares;
 mod view;

@@ -15,6 +15,7 @@ pub mod internal_headers;
 mod limits;
 pub mod observed;
 mod open_count;
+pub mod rare_headers;
 pub mod server;
 pub mod sites;
 pub mod trace_context;

@@ -14,6 +14,7 @@ use callboard_engine::actor::deadlock::TurnMark;
 use callboard_engine::actor::handlers::{
     ActorDigest, AppHandler, AppMoment, HandlerState, HandlerTable, OrphanWrite, TurnContext, WriteOrigin, WriteTarget,
 };
+use callboard_http::rare_headers::RareHeaders;
 use callboard_http::trace_context::SpanContext;
 use callboard_types::ActorKey;
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
@@ -61,11 +62,11 @@ impl AppHandlers {
         Self { list, file: left.file, view: app.watch(), app, orphan_timeout }
     }
 
-    /// Lists the handler of a request with these headers. It is in the file when this returns.
-    pub(super) fn begin(&self, actor: &ActorKey, headers: &HeaderMap, commits: HandlerCommits) -> RunningHandler<'_> {
+    /// Lists the handler of a request with this context. It is in the file when this returns.
+    pub(super) fn begin(&self, actor: &ActorKey, context: TurnContext, commits: HandlerCommits) -> RunningHandler<'_> {
         let handler = AppHandler {
             actor: ActorDigest::of(actor),
-            context: context_of(SpanContext::of(headers), headers),
+            context,
             is_gated: commits == HandlerCommits::AtTurnEnd,
             is_repeated: false,
             state: HandlerState::Running,
@@ -123,7 +124,7 @@ impl AppHandlers {
 
 /// The context of a request with this span and these headers.
 pub(crate) fn context_of(span: Option<SpanContext>, headers: &HeaderMap) -> TurnContext {
-    TurnContext::new(span.map(mark_of), headers.get(REENTRANCY_ID).map(HeaderValue::as_bytes))
+    TurnContext::new(span.map(mark_of), headers.get_rare(&REENTRANCY_ID).map(HeaderValue::as_bytes))
 }
 
 fn mark_of(span: SpanContext) -> TurnMark {

@@ -22,7 +22,6 @@ use callboard_http::grpc::detail::ErrorDetail;
 use callboard_machine::limits;
 use callboard_proto::dapr::common::ConfigurationItem;
 use callboard_resources::StateComponent;
-use callboard_telemetry::metrics::components::ComponentKind;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Method, Request};
 use serde_json::{Value, json};
@@ -30,6 +29,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::state::{self, BulkItem, FoundValue, RequestMetadata};
 use crate::context::{NodeContext, NodePhase};
+use crate::metrics::components::ComponentKind;
 use crate::subscriptions::OpenSubscription;
 
 /// The pause between two comparisons of a subscription's items.
