@@ -155,7 +155,7 @@ impl HostCounters {
 
 #[cfg(test)]
 mod tests {
-    use callboard_telemetry::metrics::spec::MetricsSpec;
+    use callboard_config::metrics::MetricsSpec;
 
     use super::*;
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use callboard_base::tasks::Tasks;
 use callboard_machine::meta::{MetaCommand, MetaResponse, NodeRecord, StoredRole};
-use callboard_network::discovery::LocalNodes;
 use callboard_network::meta::{MetaClient, log_second_copy};
+use callboard_os::discovery::LocalNodes;
 use callboard_types::{ClusterId, NodeId};
 
 use crate::host::ActorHost;

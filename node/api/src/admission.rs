@@ -170,7 +170,7 @@ impl ApiLog {
 
 #[cfg(test)]
 mod tests {
-    use callboard_telemetry::metrics::spec::MetricsSpec;
+    use callboard_config::metrics::MetricsSpec;
 
     use super::*;
 

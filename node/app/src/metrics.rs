@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use callboard_config::metrics::MetricsSpec;
 use callboard_http::grpc;
 use callboard_telemetry::metrics::Metrics;
 use callboard_telemetry::metrics::calls::{
     GrpcCalls, HttpCall, HttpCalls, latencies, milliseconds, register_counts, status_name,
 };
-use callboard_telemetry::metrics::spec::MetricsSpec;
 use http::StatusCode;
 use prometheus::{HistogramVec, IntCounterVec, Opts};
 

@@ -8,7 +8,7 @@
 use std::future::poll_fn;
 use std::io;
 use std::mem::MaybeUninit;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -307,6 +307,18 @@ impl UdpSocket {
             Either::Right(socket) => socket.poll_recv_from(cx, buffer).map(Ok),
         }
     }
+}
+
+/// Whether this machine has the address.
+pub fn is_of_this_machine(address: IpAddr) -> bool {
+    // The kernel chooses the address itself as the source. A UDP socket sends nothing when it connects.
+    let source = || {
+        let any: IpAddr = if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+        let socket = std::net::UdpSocket::bind((any, 0))?;
+        socket.connect((address, 9))?;
+        socket.local_addr()
+    };
+    address.is_loopback() || source().is_ok_and(|source| source.ip() == address)
 }
 
 /// Makes a socket for one address family, so that an IPv6 socket does not take IPv4 traffic.

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use callboard_engine::placement::choice::hosts;
-use callboard_network::discovery::{NodeRegistry, RunningNode, api_authority};
 use callboard_os::app_process;
 use callboard_os::app_process::{AppGroup, AppOutput};
+use callboard_os::discovery::{NodeRegistry, RunningNode, api_authority};
 use callboard_os::env::ProcessEnv;
 
 use crate::app::EchoProtocol;

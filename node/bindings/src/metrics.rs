@@ -1,10 +1,10 @@
 //! Events of input bindings, and calls of output bindings. Names and labels are those of Dapr.
 
 use callboard_base::clock;
+use callboard_config::metrics::MetricsSpec;
 use callboard_engine::Instant;
 use callboard_telemetry::metrics::Metrics;
 use callboard_telemetry::metrics::calls::{latencies, milliseconds, register_counts};
-use callboard_telemetry::metrics::spec::MetricsSpec;
 use prometheus::HistogramVec;
 
 /// The number and the latency of events and calls, by binding. Clones share them.

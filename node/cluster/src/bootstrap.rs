@@ -17,9 +17,9 @@ use callboard_engine::Instant;
 use callboard_engine::cluster::bootstrap::{
     BootstrapDecision, BootstrapMessage, BootstrapPromise, BootstrapStep, MissingNodes,
 };
-use callboard_network::discovery::LocalNodes;
 use callboard_network::meta::MetaClient;
 use callboard_network::peer::{NodeLinks, PeerFailure, PeerHandlers};
+use callboard_os::discovery::LocalNodes;
 use callboard_os::small_files::{read_line, write_line};
 use callboard_proto::calls as wire;
 use callboard_types::{ClusterId, NodeId};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use callboard_base::clock;
 use callboard_machine::meta::StoredRole;
-use callboard_network::discovery::LocalNodes;
+use callboard_os::discovery::LocalNodes;
 use futures_util::future::join_all;
 
 use crate::local_node::LocalNode;

@@ -11,10 +11,10 @@ use anyhow::Context;
 use callboard_base::tasks::Tasks;
 use callboard_config::{Config, DataDir, NodeRole};
 use callboard_machine::meta::{MetaState, NodeRecord, StoredRole};
-use callboard_network::discovery::{LocalEntry, LocalNodes};
 use callboard_network::meta::MetaClient;
 use callboard_network::node_client::NodeClient;
 use callboard_network::peer::{NodeIdentity, PeerHandlers};
+use callboard_os::discovery::{LocalEntry, LocalNodes};
 use callboard_raft::Groups;
 use callboard_types::{ClusterId, NodeId};
 

@@ -135,8 +135,8 @@ impl Keyring {
     fn first_certificate(&self, keys: Option<&ClusterSecrets>, way: KeySource) -> anyhow::Result<Option<SecuredLinks>> {
         let KeyringInner { config, file, held, .. } = &*self.inner;
         if let Some(files) = &config.files {
-            let content = files.read()?;
-            let material = files.material(&content)?;
+            let content = CertificateContent::read(files)?;
+            let material = content.material(files)?;
             held.lock().content = Some(content);
             self.adopt_keys(keys)?;
             return Ok(Some(SecuredLinks::new(material)));
@@ -382,9 +382,9 @@ impl Keyring {
         let Some(files) = &self.inner.config.files else {
             return Ok(KeyCheck { renew_links: has_new_keys, complaint: None });
         };
-        let content = files.read()?;
+        let content = CertificateContent::read(files)?;
         let has_changed = self.inner.held.lock().content.as_ref() != Some(&content);
-        let material = files.material(&content)?;
+        let material = content.material(files)?;
         let until = material.ends(now);
         if has_changed {
             secured.replace(material);

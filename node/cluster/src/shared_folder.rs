@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
-use callboard_network::discovery::{LocalEntry, LocalNodes, LocalRegistration, this_place};
 use callboard_os::data_dir::{DATA, FOUNDED, HeldDataDir};
+use callboard_os::discovery::{LocalEntry, LocalNodes, LocalRegistration, this_place};
 use callboard_os::{data_dir, port_holder};
 use callboard_types::{ClusterId, NodeId};
 

@@ -6,7 +6,7 @@ use anyhow::Context;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use callboard_network::discovery::{UNIX_SOCKET, api_authority};
+use callboard_os::discovery::{UNIX_SOCKET, api_authority};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::SendRequest;

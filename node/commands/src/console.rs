@@ -9,7 +9,7 @@ use anyhow::Context;
 use callboard_admin::client::AdminClient;
 use callboard_admin::cluster::ConsoleEntry;
 use callboard_admin::requests::GetConsole;
-use callboard_network::discovery::UNIX_SOCKET;
+use callboard_os::discovery::UNIX_SOCKET;
 use clap::Args;
 
 use crate::context::{ClientContext, NodeSelector};

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use callboard_network::discovery::RunningNode;
+use callboard_os::discovery::RunningNode;
 use callboard_os::port_holder;
 use callboard_os::program_name::ProgramName;
 use chrono::{DateTime, Local};

@@ -4,8 +4,8 @@ use std::net::{ToSocketAddrs, UdpSocket};
 
 use anyhow::{Context, bail};
 use callboard_cluster::operators::OperatorRole;
-use callboard_network::discovery::{NodeRegistry, RunningNode};
 use callboard_os::data_dir;
+use callboard_os::discovery::{NodeRegistry, RunningNode};
 
 use crate::client::ApiEndpoint;
 

@@ -12,8 +12,8 @@ use callboard_admin::client::AdminClient;
 use callboard_admin::requests::{RotateKeys, RotateTokens};
 use callboard_cluster::keyring;
 use callboard_cluster::operators::OperatorRole;
-use callboard_network::discovery::RunningNode;
 use callboard_network::mtls::token;
+use callboard_os::discovery::RunningNode;
 use clap::Args;
 
 use crate::context::{ClientContext, NodeSelector};

@@ -7,17 +7,17 @@
 //!
 //! Source: flags that Dapr also has follow its page "Dapr arguments and annotations for daprd, CLI, and Kubernetes".
 
+pub mod metrics;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use callboard_http::server::tls::ServerCertificate;
 use callboard_machine::meta::ClusterSecret;
-use callboard_network::mtls::files::CertificateFiles;
-use callboard_telemetry::metrics::spec::MetricsSpec;
 use callboard_types::RegistryQuotas;
 use ipnet::IpNet;
+use metrics::MetricsSpec;
 
 /// All settings of a node.
 #[derive(Debug, Clone)]
@@ -247,6 +247,8 @@ impl PortPurpose {
 pub const DEFAULT_NAMESPACE: &str = "default";
 /// The version of Dapr whose interface a node has. Its SDKs, launchers and editors ask for it.
 pub const DAPR_VERSION: &str = "1.16.0";
+/// The beginning of every value of `--join-token`.
+pub const JOIN_TOKEN_PREFIX: &str = "callboard-join-";
 /// The cluster's name without `--cluster`.
 pub const DEFAULT_CLUSTER: &str = "default";
 
@@ -271,6 +273,26 @@ pub struct MtlsConfig {
     pub files: Option<CertificateFiles>,
     /// `--mtls-permissive`: until the cluster has keys, this node also talks to nodes that do not encrypt.
     pub permissive: bool,
+}
+
+/// The files of the certificate for links, if another system manages it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CertificateFiles {
+    /// This node's certificate, followed by the intermediate ones up to the authority.
+    pub certificate: PathBuf,
+    /// The private key of the certificate, in PEM form.
+    pub key: PathBuf,
+    /// The authorities whose certificates this node trusts.
+    pub authority: PathBuf,
+}
+
+/// The files of a server's certificate.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ServerCertificate {
+    /// The certificate, followed by the intermediate ones.
+    pub chain: PathBuf,
+    /// The private key of the certificate, in PEM form.
+    pub key: PathBuf,
 }
 
 /// The settings of continuous backups.

@@ -3,9 +3,9 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
+use callboard_config::metrics::MetricsSpec;
 use callboard_engine::policy::access::CallerIdentity;
 use callboard_telemetry::metrics::calls::{latencies, milliseconds};
-use callboard_telemetry::metrics::spec::MetricsSpec;
 use callboard_telemetry::metrics::{BoundedLabel, LabelEvidence, Metrics};
 use http::StatusCode;
 use prometheus::{HistogramVec, IntCounterVec, Opts};

@@ -2,7 +2,6 @@
 //!
 //! | module | what it decides or hands out |
 //! |---|---|
-//! | [`discovery`] | which nodes of this user run on this machine, and which of them forms the cluster |
 //! | [`gossip`] | which nodes are alive, and what each of them offers now |
 //! | [`peer`] | links to other nodes: calls with an answer, and whether a failed call may have had an effect |
 //! | [`protocol`] | the latest protocol that this node offers |
@@ -15,7 +14,6 @@
 //!
 //! Addresses and gossip are hints. The replicated logs decide which nodes are members, and which node owns a partition.
 
-pub mod discovery;
 pub mod foreign;
 pub mod gossip;
 pub mod known_cluster;

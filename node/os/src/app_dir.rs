@@ -9,10 +9,10 @@ use std::io;
 use std::path::PathBuf;
 
 use callboard_config::Config;
-use callboard_network::discovery;
 
 use super::data_dir::{DataDirChoice, lock_if_free};
 use super::private_dir;
+use crate::discovery;
 
 /// Names of nodes and clusters have no `@`.
 const HOSTS: &str = "@hosts";

@@ -17,13 +17,13 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use callboard_network::discovery;
 use callboard_types::GroupId;
 use rustix::fs::Access;
 
 pub use super::dir_lock::{LOCK, lock_if_free};
 use super::env::ProcessEnv;
 use super::{ballast, checked, port_holder, temporary_data};
+use crate::discovery;
 
 /// How long to wait for a lock. A killed process keeps its lock for a moment.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);

@@ -1,5 +1,5 @@
-//! What the node needs from the operating system: its data directory, its ports, the app's process, and which other
-//! process uses a port or a directory.
+//! What the node needs from the operating system: its data directory, its ports, the app's process, the other nodes
+//! of this machine, and which other process uses a port or a directory.
 
 pub mod app_dir;
 pub mod app_process;
@@ -7,6 +7,7 @@ pub mod ballast;
 pub mod checked;
 pub mod data_dir;
 mod dir_lock;
+pub mod discovery;
 pub mod disk_room;
 pub mod env;
 pub mod listeners;

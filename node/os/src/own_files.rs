@@ -17,10 +17,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
 use callboard_config::{Config, DataDir};
-use callboard_network::discovery;
 
 use super::data_dir;
 use super::env::ProcessEnv;
+use crate::discovery;
 
 /// Has the variables, the command line and the memory of the node.
 pub const PROCESSES: &str = "/proc";

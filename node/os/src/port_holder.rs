@@ -15,8 +15,8 @@ use std::time::Duration;
 use std::{fmt, fs};
 
 use callboard_base::simulated;
-use callboard_http::client::egress::is_of_this_machine;
-use callboard_network::mtls::token::PREFIX;
+use callboard_base::sockets::is_of_this_machine;
+use callboard_config::JOIN_TOKEN_PREFIX;
 use rustix::process::{Pid, geteuid, getpgrp, getpid};
 
 /// The protocol of a port.
@@ -131,8 +131,8 @@ pub(crate) fn command_of(pid: u32) -> String {
 
 /// Removes a join token from the word, because it is secret.
 fn without_token(word: &str) -> String {
-    match word.split_once(PREFIX) {
-        Some((before, _)) => format!("{before}{PREFIX}..."),
+    match word.split_once(JOIN_TOKEN_PREFIX) {
+        Some((before, _)) => format!("{before}{JOIN_TOKEN_PREFIX}..."),
         None => word.to_owned(),
     }
 }

@@ -1,6 +1,6 @@
 //! SIGINT and SIGTERM: the first signal makes the node drain, the second one ends it at once. SIGHUP does the same in a
 //! terminal, because its window has been closed. Otherwise the node reads its files again
-//! ([`follow`](callboard_resources::reload::ResourceSource::follow)).
+//! (`ResourceSource::follow`).
 
 use std::io::{self, IsTerminal};
 use std::sync::Arc;

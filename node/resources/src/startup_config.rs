@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-use callboard_telemetry::metrics::spec::MetricsSpec;
+use callboard_config::metrics::MetricsSpec;
 use callboard_telemetry::traces::spec::TracingSpec;
 use serde::Deserialize;
 use serde_yaml_ng::Value;

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use callboard_telemetry::metrics::spec::MetricsSpec;
+use callboard_config::metrics::MetricsSpec;
 use callboard_telemetry::traces::spec::{ApiLoggingSpec, TracingSpec};
 use callboard_telemetry::traces::{export, settings};
 use serde::Deserialize;

@@ -9,7 +9,7 @@ use callboard_base::{descriptors, held};
 use callboard_bindings::{BindingMetrics, OutputBindings, start_ticks};
 use callboard_console::ConsoleServer;
 use callboard_http::error::text;
-use callboard_http::server::tls::TlsAcceptor;
+use callboard_http::server::tls::{self, TlsAcceptor};
 use callboard_http::server::{
     ConnectionTransport, HttpServer, RequestHandler, ServedAnswer, ServerLimits, ServerProtocols,
 };
@@ -83,7 +83,7 @@ impl RunningServers {
         for listener in listeners.public {
             public.serve("public", listener, MonitoringPort { handler: api.public(), sites: sites.clone(), client })?;
         }
-        let tls = config.registry.tls.clone().map(|certificate| certificate.acceptor(node.tasks())).transpose();
+        let tls = config.registry.tls.clone().map(|certificate| tls::acceptor(certificate, node.tasks())).transpose();
         let tls = tls.context("--registry-tls-cert, --registry-tls-key")?;
         for listener in listeners.registry {
             match &tls {

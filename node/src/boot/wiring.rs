@@ -5,6 +5,7 @@
 
 mod adapters;
 mod parts;
+mod type_claims;
 
 use std::io;
 use std::sync::Arc;
@@ -31,7 +32,7 @@ use callboard_network::questions::QuestionHandlers;
 use callboard_pubsub_server::broker::Broker;
 use callboard_pubsub_server::subscriber::Subscriber;
 use callboard_pubsub_server::subscriber_sync::{self, PublishedOffers};
-use callboard_registry_server::{ServiceRegistry, restore_watch, type_claims};
+use callboard_registry_server::{ServiceRegistry, restore_watch};
 
 /// A node that serves the other nodes, until its tasks are stopped.
 pub struct WiredNode {

@@ -9,6 +9,7 @@ use std::io::Write;
 use std::path::PathBuf;
 
 use callboard_config::Config;
+use callboard_http::server::tls;
 use callboard_ingress_server::follow;
 use callboard_os::data_dir;
 use callboard_resources::Error as ResourceError;
@@ -41,7 +42,7 @@ pub fn run(launch: &NodeLaunch, mut mistakes: UsageErrors) -> Result<u8, UsageEr
         ("--api-tls-cert, --api-tls-key", &launch.config.api_tls),
         ("--registry-tls-cert, --registry-tls-key", &launch.config.registry.tls),
     ] {
-        if let Some(error) = certificate.as_ref().and_then(|certificate| certificate.check().err()) {
+        if let Some(error) = certificate.as_ref().and_then(|certificate| tls::check(certificate).err()) {
             mistakes.add(flags, error.to_string());
         }
     }

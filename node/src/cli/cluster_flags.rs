@@ -7,8 +7,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use callboard_config::{Config, MtlsConfig, NodeRole, PortConfig, PortPurpose};
-use callboard_network::mtls::files::CertificateFiles;
+use callboard_config::{CertificateFiles, Config, MtlsConfig, NodeRole, PortConfig, PortPurpose};
 use callboard_network::mtls::token;
 
 use super::flag_reader::FlagReader;

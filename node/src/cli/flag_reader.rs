@@ -10,9 +10,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use callboard_config::PortChoice;
+use callboard_config::{PortChoice, ServerCertificate};
 use callboard_engine::parse::{duration, quantity};
-use callboard_http::server::tls::ServerCertificate;
 use callboard_os::env::ProcessEnv;
 use callboard_os::program_name::ProgramName;
 

@@ -51,7 +51,7 @@ mod wait;
 
 use app_process::AppOutput;
 use callboard_ingress_server::script_process;
-use callboard_network::discovery::{RunningNode, UNIX_SOCKET};
+use callboard_os::discovery::{RunningNode, UNIX_SOCKET};
 use callboard_os::{app_dir, app_process, data_dir, env, listeners, port_holder, shell, signals, supervisor};
 use command::{CliAction, ParseStop};
 use data_dir::DataDirChoice;
@@ -271,7 +271,7 @@ fn do_without_folder(launch: &mut resolve::NodeLaunch) {
 
 /// Logs notes about the settings. Called after logging has started.
 fn log_notices(launch: &resolve::NodeLaunch) {
-    let (usual, temporary) = (std::env::temp_dir(), callboard_network::discovery::temporary());
+    let (usual, temporary) = (std::env::temp_dir(), callboard_os::discovery::temporary());
     if usual != temporary {
         let (usual, temporary) = (usual.display(), temporary.display());
         tracing::warn!("{usual} cannot be written: commands and other nodes find this one with TMPDIR={temporary}");

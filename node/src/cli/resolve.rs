@@ -10,18 +10,18 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use callboard_base::held;
+use callboard_config::metrics::MetricsSpec;
 use callboard_config::{
-    AppConfig, AppProtocol, BootstrapConfig, Config, HealthCheck, HttpConfig, NodeRole, ReadMode, ShutdownConfig,
+    AppConfig, AppProtocol, BootstrapConfig, Config, HealthCheck, HttpConfig, NodeRole, ReadMode, ServerCertificate,
+    ShutdownConfig,
 };
 use callboard_engine::placement::ring::MAX_WEIGHT;
 use callboard_engine::reminder::missed;
-use callboard_http::server::tls::ServerCertificate;
-use callboard_network::discovery::RunTemplate;
+use callboard_os::discovery::RunTemplate;
 use callboard_os::env::ProcessEnv;
 use callboard_os::memory_room::memory_size;
 use callboard_os::program_name::ProgramName;
 use callboard_os::{app_process, data_dir};
-use callboard_telemetry::metrics::spec::MetricsSpec;
 
 use super::flag_reader::FlagReader;
 use super::flags::{FLAGS, FlagGroup, GivenFlags};

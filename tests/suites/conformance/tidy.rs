@@ -14,7 +14,7 @@ const SHARED_TEST_NAMES: usize = 26;
 
 /// Crates that the pure crates must not depend on, not even indirectly.
 const IMPURE: [&str; 9] = ["tokio", "tonic", "openraft", "chitchat", "rocksdb", "hyper", "mio", "socket2", "async-std"];
-const PURE: [&str; 7] = [
+const PURE: [&str; 9] = [
     "callboard-types",
     "callboard-machine",
     "callboard-engine",
@@ -22,6 +22,8 @@ const PURE: [&str; 7] = [
     "callboard-ingress-core",
     "callboard-jwt",
     "callboard-pubsub-core",
+    "callboard-config",
+    "callboard-admin",
 ];
 
 /// Packages that only one crate may depend on.

@@ -3,10 +3,10 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use callboard_base::tasks::Tasks;
+use callboard_config::metrics::MetricsSpec;
 use callboard_http::error::{ApiError, no_content};
 use callboard_http::server::{HttpServer, RequestHandler, ServerLimits, ServerProtocols};
 use callboard_telemetry::metrics::Metrics;
-use callboard_telemetry::metrics::spec::MetricsSpec;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, watch};

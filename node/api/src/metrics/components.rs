@@ -1,10 +1,10 @@
 //! Operations on stores: of state, of configuration, of secrets. Names and labels are those of Dapr.
 
 use callboard_base::clock;
+use callboard_config::metrics::MetricsSpec;
 use callboard_engine::Instant;
 use callboard_telemetry::metrics::Metrics;
 use callboard_telemetry::metrics::calls::{latencies, milliseconds, register_counts};
-use callboard_telemetry::metrics::spec::MetricsSpec;
 use prometheus::HistogramVec;
 
 /// What a component stores.

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use callboard_config::metrics::MetricsSpec;
 use callboard_http::error::ApiCode;
 use callboard_http::grpc;
 use callboard_telemetry::metrics::calls::{GrpcCalls, HttpCall, HttpCalls};
-use callboard_telemetry::metrics::spec::MetricsSpec;
 use callboard_telemetry::metrics::{Metrics, PortAnswers};
 use prometheus::{IntCounterVec, Opts};
 

@@ -3,8 +3,8 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
+use callboard_config::metrics::MetricsSpec;
 use callboard_telemetry::metrics::calls::{latencies, milliseconds, register_counts};
-use callboard_telemetry::metrics::spec::MetricsSpec;
 use callboard_telemetry::metrics::{BoundedLabel, LabelEvidence, Metrics};
 use prometheus::{HistogramVec, IntCounterVec, Opts};
 

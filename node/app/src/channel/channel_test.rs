@@ -4,9 +4,9 @@ use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use callboard_config::AppProtocol;
+use callboard_config::metrics::MetricsSpec;
 use callboard_http::client::net::ServerAddress;
 use callboard_telemetry::metrics::Metrics;
-use callboard_telemetry::metrics::spec::MetricsSpec;
 use callboard_tests::app::{App, MAX_STREAMS, Reply};
 use callboard_tests::raw::{read_request, send};
 use callboard_tests::tls::self_signed;

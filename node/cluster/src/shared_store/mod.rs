@@ -35,7 +35,7 @@ use callboard_base::clock;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_config::{AccountsConfig, Config, NodeRole, RegistryConfig};
 use callboard_engine::Instant;
-use callboard_network::discovery::{LocalEntry, LocalRegistration, this_place};
+use callboard_os::discovery::{LocalEntry, LocalRegistration, this_place};
 use callboard_os::{data_dir, port_holder};
 use callboard_types::NodeId;
 use other_machines::OtherMachines;

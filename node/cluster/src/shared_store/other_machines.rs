@@ -6,7 +6,7 @@ use std::time::Duration;
 use callboard_base::clock;
 use callboard_engine::Instant;
 use callboard_machine::meta::MetaState;
-use callboard_network::discovery::LocalNodes;
+use callboard_os::discovery::LocalNodes;
 use callboard_types::NodeId;
 
 use crate::member::ClusterMember;

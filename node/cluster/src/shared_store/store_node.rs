@@ -11,7 +11,7 @@ use callboard_base::clock;
 use callboard_base::tasks::{ShutdownSignal, Tasks};
 use callboard_config::{Config, PortChoice, PortConfig};
 use callboard_engine::Instant;
-use callboard_network::discovery::LocalRegistration;
+use callboard_os::discovery::LocalRegistration;
 use callboard_os::listeners;
 use callboard_os::listeners::PeerListeners;
 

@@ -8,9 +8,10 @@
 //!   ports refuse it, except those that are published.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::OnceLock;
 
+use callboard_base::sockets::is_of_this_machine;
 use http::HeaderMap;
 use http::header::{HeaderName, HeaderValue};
 
@@ -75,18 +76,6 @@ fn leads_to(address: SocketAddr, listener: SocketAddr) -> bool {
     // Linux takes 0.0.0.0 for this machine.
     address.port() == listener.port()
         && (to == on || to.is_unspecified() || (on.is_unspecified() && is_of_this_machine(to)))
-}
-
-/// Whether this machine has the address.
-pub fn is_of_this_machine(address: IpAddr) -> bool {
-    // The kernel chooses the address itself as the source. A UDP socket sends nothing when it connects.
-    let source = || {
-        let any: IpAddr = if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-        let socket = UdpSocket::bind((any, 0))?;
-        socket.connect((address, 9))?;
-        socket.local_addr()
-    };
-    address.is_loopback() || source().is_ok_and(|source| source.ip() == address)
 }
 
 /// Whether a cloud gives out credentials at this address.

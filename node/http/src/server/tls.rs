@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use callboard_base::sockets::{TcpListener, TcpStream};
 use callboard_base::tasks::{TaskKind, Tasks};
+use callboard_config::ServerCertificate;
 use futures_util::future::BoxFuture;
 use parking_lot::RwLock;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -35,15 +36,6 @@ const READ_EVERY: Duration = Duration::from_secs(30);
 /// The first byte of a TLS connection. No HTTP request begins with it.
 const HANDSHAKE_RECORD: u8 = 22;
 
-/// The files of a server's certificate.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ServerCertificate {
-    /// The certificate, followed by the intermediate ones.
-    pub chain: PathBuf,
-    /// The private key of the certificate, in PEM form.
-    pub key: PathBuf,
-}
-
 /// Why a server has no certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum CertificateError {
@@ -55,56 +47,54 @@ pub enum CertificateError {
     Unusable(#[from] rustls::Error),
 }
 
-impl ServerCertificate {
-    /// Reads the files now, and again while the node runs: connections get the newest certificate that can be used.
-    ///
-    /// # Errors
-    ///
-    /// A file cannot be read, or the key does not belong to the certificate.
-    pub fn acceptor(self, tasks: &Tasks) -> Result<TlsAcceptor, CertificateError> {
-        let shown = Arc::new(ShownCertificate(RwLock::new(self.read()?)));
-        let config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
-            .with_safe_default_protocol_versions()?
-            .with_no_client_auth()
-            .with_cert_resolver(shown.clone());
-        tasks.spawn(TaskKind::Service, "certificate", self.follow(shown, tasks.clone()));
-        Ok(TlsAcceptor::from(Arc::new(config)))
-    }
+/// Reads the files now, and again while the node runs: connections get the newest certificate that can be used.
+///
+/// # Errors
+///
+/// A file cannot be read, or the key does not belong to the certificate.
+pub fn acceptor(files: ServerCertificate, tasks: &Tasks) -> Result<TlsAcceptor, CertificateError> {
+    let shown = Arc::new(ShownCertificate(RwLock::new(read(&files)?)));
+    let config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
+        .with_safe_default_protocol_versions()?
+        .with_no_client_auth()
+        .with_cert_resolver(shown.clone());
+    tasks.spawn(TaskKind::Service, "certificate", follow(files, shown, tasks.clone()));
+    Ok(TlsAcceptor::from(Arc::new(config)))
+}
 
-    /// Reads the files once.
-    ///
-    /// # Errors
-    ///
-    /// As for [`acceptor`](Self::acceptor).
-    pub fn check(&self) -> Result<(), CertificateError> {
-        self.read().map(drop)
-    }
+/// Reads the files once.
+///
+/// # Errors
+///
+/// As for [`acceptor`].
+pub fn check(files: &ServerCertificate) -> Result<(), CertificateError> {
+    read(files).map(drop)
+}
 
-    async fn follow(self, shown: Arc<ShownCertificate>, tasks: Tasks) {
-        loop {
-            tokio::select! {
-                biased;
-                () = tasks.stopping() => return,
-                () = tokio::time::sleep(READ_EVERY) => {}
-            }
-            match self.read() {
-                Ok(read) => *shown.0.write() = read,
-                Err(error) => tracing::warn!(%error, "the last certificate stays in use"),
-            }
+async fn follow(files: ServerCertificate, shown: Arc<ShownCertificate>, tasks: Tasks) {
+    loop {
+        tokio::select! {
+            biased;
+            () = tasks.stopping() => return,
+            () = tokio::time::sleep(READ_EVERY) => {}
+        }
+        match read(&files) {
+            Ok(read) => *shown.0.write() = read,
+            Err(error) => tracing::warn!(%error, "the last certificate stays in use"),
         }
     }
+}
 
-    fn read(&self) -> Result<Arc<CertifiedKey>, CertificateError> {
-        let file = |path: &PathBuf| {
-            let path = path.clone();
-            move |why| CertificateError::File(path, why)
-        };
-        let chain = CertificateDer::pem_file_iter(&self.chain).and_then(Iterator::collect);
-        let key = PrivateKeyDer::from_pem_file(&self.key).map_err(file(&self.key))?;
-        let read = CertifiedKey::new(chain.map_err(file(&self.chain))?, sign::any_supported_type(&key)?);
-        read.keys_match()?;
-        Ok(Arc::new(read))
-    }
+fn read(files: &ServerCertificate) -> Result<Arc<CertifiedKey>, CertificateError> {
+    let file = |path: &PathBuf| {
+        let path = path.clone();
+        move |why| CertificateError::File(path, why)
+    };
+    let chain = CertificateDer::pem_file_iter(&files.chain).and_then(Iterator::collect);
+    let key = PrivateKeyDer::from_pem_file(&files.key).map_err(file(&files.key))?;
+    let read = CertifiedKey::new(chain.map_err(file(&files.chain))?, sign::any_supported_type(&key)?);
+    read.keys_match()?;
+    Ok(Arc::new(read))
 }
 
 #[derive(Debug)]

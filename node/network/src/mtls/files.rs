@@ -4,54 +4,42 @@
 //! a new target of a symbolic link or a rewritten file. While the files do not fit together, as in the middle of a
 //! change, the previous certificates stay in use.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
+use callboard_config::CertificateFiles;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::{Error, TlsMaterial};
 
-/// The paths of the files.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CertificateFiles {
-    /// This node's certificate, followed by the intermediate ones up to the authority.
-    pub certificate: PathBuf,
-    /// The private key of the certificate, in PEM form.
-    pub key: PathBuf,
-    /// The authorities whose certificates this node trusts.
-    pub authority: PathBuf,
-}
-
 /// The content of the files when they were read.
 #[derive(Clone, PartialEq, Eq)]
 pub struct CertificateContent([Vec<u8>; 3]);
 
-impl CertificateFiles {
+impl CertificateContent {
     /// Reads the three files. The caller compares the content with the last one.
     ///
     /// # Errors
     ///
     /// If a file cannot be read.
-    pub fn read(&self) -> Result<CertificateContent, Error> {
+    pub fn read(files: &CertificateFiles) -> Result<Self, Error> {
         let read = |path: &Path| std::fs::read(path).map_err(|why| Error::Read { path: path.to_owned(), why });
-        Ok(CertificateContent([read(&self.certificate)?, read(&self.key)?, read(&self.authority)?]))
+        Ok(Self([read(&files.certificate)?, read(&files.key)?, read(&files.authority)?]))
     }
 
-    /// Parses what [`read`](Self::read) has returned.
+    /// Parses the content. An error names its file, from `files`.
     ///
     /// # Errors
     ///
     /// If a file does not have the right content, or the files do not fit together.
-    pub fn material(
-        &self,
-        CertificateContent([certificate, key, authority]): &CertificateContent,
-    ) -> Result<TlsMaterial, Error> {
-        let chain = certificates(certificate, &self.certificate)?;
+    pub fn material(&self, files: &CertificateFiles) -> Result<TlsMaterial, Error> {
+        let Self([certificate, key, authority]) = self;
+        let chain = certificates(certificate, &files.certificate)?;
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| Error::Content {
-            path: self.key.clone(),
+            path: files.key.clone(),
             why: "holds no private key in PEM form".to_owned(),
         })?;
-        Ok(TlsMaterial::new(chain, key, &certificates(authority, &self.authority)?)?)
+        Ok(TlsMaterial::new(chain, key, &certificates(authority, &files.authority)?)?)
     }
 }
 

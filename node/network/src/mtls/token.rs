@@ -2,11 +2,10 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use callboard_config::JOIN_TOKEN_PREFIX;
 use callboard_machine::meta::ClusterSecret;
 use ring::digest::{SHA256, digest};
 
-/// The beginning of every token.
-pub const PREFIX: &str = "callboard-join-";
 /// Length of the checksum in bytes.
 const SUM: usize = 4;
 
@@ -23,7 +22,7 @@ pub fn generate() -> ClusterSecret {
 /// The token for a secret. It contains the secret itself, so it must not be logged.
 pub fn write(secret: &ClusterSecret) -> String {
     let sum = digest(&SHA256, &secret.0);
-    format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode([&secret.0, &sum.as_ref()[..SUM]].concat()))
+    format!("{JOIN_TOKEN_PREFIX}{}", URL_SAFE_NO_PAD.encode([&secret.0, &sum.as_ref()[..SUM]].concat()))
 }
 
 /// The secret in a token. Ignores white space around it.
@@ -32,7 +31,7 @@ pub fn write(secret: &ClusterSecret) -> String {
 ///
 /// If the text is not a complete token.
 pub fn read(text: &str) -> Result<ClusterSecret, NoToken> {
-    let body = text.trim().strip_prefix(PREFIX).ok_or(NoToken)?;
+    let body = text.trim().strip_prefix(JOIN_TOKEN_PREFIX).ok_or(NoToken)?;
     let bytes = URL_SAFE_NO_PAD.decode(body).map_err(|_| NoToken)?;
     let (secret, sum) = bytes.split_last_chunk::<SUM>().ok_or(NoToken)?;
     let secret = ClusterSecret(secret.try_into().map_err(|_| NoToken)?);

@@ -6,7 +6,6 @@
 //!
 //! ```text
 //!   restore_watch  lists a restore that has not ended as a problem
-//!   type_claims    lets the app host only the actor types that it owns
 //!   sockets        websockets: clients watch instances, or prove that one is alive
 //!   presence       keeps instances of this node in the registry
 //!   names          claims names for this node's app, and lists those that are refused
@@ -61,7 +60,6 @@ mod runner;
 mod settings;
 mod sockets;
 mod startup;
-pub mod type_claims;
 mod watchers;
 mod wire;
 

@@ -31,11 +31,12 @@ use callboard_pubsub_server::group_problems;
 use callboard_pubsub_server::subscriber_sync::{PublishedOffers, SubscriberSync};
 use callboard_registry_core::cluster::EngineCluster;
 use callboard_registry_core::{RegistrySettings, SidecarCaller};
-use callboard_registry_server::{RegistryContext, type_claims};
+use callboard_registry_server::RegistryContext;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
 use super::adapters::RegistryGroupOwners;
+use super::type_claims;
 
 /// Reads what an earlier process of this node may have left in its app.
 pub fn left_actors_reader(config: &Config) -> impl FnOnce(PathBuf, FolderAge) -> io::Result<LeftActors> + Send + use<> {

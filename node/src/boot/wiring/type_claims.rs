@@ -7,8 +7,7 @@ use std::time::Duration;
 use callboard_app::{AppChannel, TypeGrants};
 use callboard_base::tasks::Tasks;
 use callboard_registry_core::names::{ClaimPreview, ClaimVerdict, NameClaim, OwnedKind};
-
-use crate::names::NameKeeper;
+use callboard_registry_server::NameKeeper;
 
 /// The pause after claims that the leader has not stored.
 const CLAIM_AGAIN: Duration = Duration::from_secs(1);

@@ -14,10 +14,11 @@ use base64::Engine;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD};
 use callboard_base::held;
 use callboard_base::tasks::{ShutdownSignal, Tasks};
+use callboard_config::ServerCertificate;
 use callboard_engine::work::parse_json;
 use callboard_http::body::Body;
 use callboard_http::error;
-use callboard_http::server::tls::ServerCertificate;
+use callboard_http::server::tls;
 use callboard_http::server::{HttpServer, RequestHandler, ServedAnswer, ServerLimits, ServerProtocols};
 use callboard_network::mtls::token;
 use clap::Args;
@@ -66,7 +67,7 @@ pub async fn run(args: InjectorArgs, shutdown: &ShutdownSignal) -> anyhow::Resul
     let settings: SidecarSettings = serde_json::from_slice(&text).with_context(file)?;
     let tasks = Tasks::new();
     let certificate = ServerCertificate { chain: args.tls_cert, key: args.tls_key };
-    let acceptor = certificate.acceptor(&tasks).context("--tls-cert, --tls-key")?;
+    let acceptor = tls::acceptor(certificate, &tasks).context("--tls-cert, --tls-key")?;
     let bind = |address: IpAddr| TcpListener::bind((address, args.port));
     let listener = match args.listen_address {
         Some(address) => bind(address),

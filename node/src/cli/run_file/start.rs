@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use callboard_base::tasks::ShutdownSignal;
 use callboard_commands::client::{ApiEndpoint, ApiRequest};
-use callboard_network::discovery::{NodeRegistry, RunningNode};
+use callboard_os::discovery::{NodeRegistry, RunningNode};
 use tokio_util::sync::CancellationToken;
 
 use super::{RunFileApp, print_line};

@@ -5,6 +5,7 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
+use callboard_config::metrics::MetricsSpec;
 use callboard_http::grpc;
 use http::{Method, StatusCode};
 use prometheus::core::Collector;
@@ -13,7 +14,6 @@ use prometheus::proto::{Counter, Metric, MetricFamily};
 use prometheus::{Histogram, HistogramOpts, HistogramVec};
 
 use super::path_labels::{BoundedLabel, LabelEvidence, OTHER, PathLabels};
-use super::spec::MetricsSpec;
 use super::{Metrics, computed_by};
 
 /// Upper bounds of latencies, in milliseconds, as in Dapr.

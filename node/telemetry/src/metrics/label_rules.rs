@@ -6,10 +6,9 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
+use callboard_config::metrics::{LabelRule, MetricRule, MetricsSpec};
 use prometheus::proto::{Bucket, Counter, Gauge, Metric, MetricFamily};
 use regex::Regex;
-
-use super::spec::{LabelRule, MetricRule, MetricsSpec};
 
 /// The rules for each metric.
 pub(super) struct LabelRules(BTreeMap<String, Vec<LabelRewrite>>);

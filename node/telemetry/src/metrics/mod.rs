@@ -9,12 +9,12 @@
 pub mod calls;
 mod label_rules;
 mod path_labels;
-pub mod spec;
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_config::metrics::MetricsSpec;
 use callboard_http::body::Body;
 use callboard_http::error::text;
 use callboard_http::server::{RequestHandler, ServedAnswer};
@@ -27,7 +27,6 @@ use prometheus::core::{Collector, Desc};
 use prometheus::process_collector::ProcessCollector;
 use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
 use prometheus::{Histogram, HistogramOpts, IntCounterVec, Opts, Registry, TextEncoder};
-use spec::MetricsSpec;
 
 /// Answers of a port that Dapr does not have.
 pub struct PortAnswers {

@@ -7,12 +7,12 @@
 use std::borrow::Cow;
 use std::collections::HashSet;
 
+use callboard_config::metrics::MetricsSpec;
 use matchit::Router;
 use parking_lot::RwLock;
 use smallvec::SmallVec;
 
 use super::label_rules::{LabelRewrite, rewritten, rules_for};
-use super::spec::MetricsSpec;
 
 /// The most values of one label.
 const MAX_VALUES: usize = 500;
@@ -170,7 +170,7 @@ fn without_ids(path: &str) -> Cow<'_, str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metrics::spec::{HttpMetricsSpec, LabelRule, MetricRule};
+    use callboard_config::metrics::{HttpMetricsSpec, LabelRule, MetricRule};
 
     fn labels(spec: &MetricsSpec) -> impl Fn(&str) -> String + use<> {
         let labels = PathLabels::new(spec, "dapr_http_server");

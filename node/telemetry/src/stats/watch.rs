@@ -332,7 +332,7 @@ fn name_in_app(app: &str, path: &str) -> ShortText<104> {
 mod tests {
     use super::*;
     use crate::metrics::Metrics;
-    use crate::metrics::spec::MetricsSpec;
+    use callboard_config::metrics::MetricsSpec;
 
     const PATH: &str = "/actors/Cat/felix/method/purr";
     const OK: Result<StatusCode, &str> = Ok(StatusCode::OK);

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use callboard_config::metrics::MetricsSpec;
 use callboard_telemetry::metrics::Metrics;
 use callboard_telemetry::metrics::calls::{latencies, milliseconds, register_counts};
-use callboard_telemetry::metrics::spec::MetricsSpec;
 use prometheus::{HistogramVec, IntCounterVec, Opts};
 
 /// The number and the latency of deliveries, by component, topic and result.
