@@ -15,6 +15,11 @@
 //!
 //! The algorithm is that of Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm", 2014. Modules
 //! cite sections of Ongaro's thesis, "Consensus: Bridging Theory and Practice", 2014.
+//!
+//! Heartbeats and the pings of hosts leave every 200 ms, at the same moment on all nodes. An idle node then wakes
+//! seldom. Groups without writes are **quiescent**: one heartbeat for each pair of nodes renews all their leases, and
+//! no Raft core wakes (`group/quiescence.rs`). That needs the answer of every member. While one is down or slow, the
+//! group has its own heartbeats, too.
 
 mod convert;
 mod error;

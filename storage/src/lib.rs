@@ -8,6 +8,10 @@
 //! A node calls [`open`] and gets a [`StorePair`]: a [`LogDb`] and a [`StateDb`]. Tests get the same pair from a
 //! [`MemoryDisk`], which can simulate crashes; one suite checks that both have the same guarantees. [`keyspace`] builds
 //! all keys, and [`codec`] adds a version byte to all values. [`DiskPlan`] says how much of a disk the stores need.
+//!
+//! Under load the log writer waits for a few sync times, to gather writes of several groups (`writer/gather.rs`). A
+//! single writer never waits. The write-ahead log has zeros after its end, so that a sync need not store a new length
+//! of the file (`rocks/preallocation.rs`).
 
 pub mod codec;
 #[cfg(test)]

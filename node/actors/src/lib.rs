@@ -33,6 +33,24 @@
 //!   host/              executes turns in this node's app, and removes instances that have lost their owner
 //!   protocol/          requests, responses and errors between nodes
 //! ```
+//!
+//! # Design decisions
+//!
+//! The caller's task runs its turn, under one short mutex per partition. A task per owner would cost two context
+//! switches for each call.
+//!
+//! A reminder whose first due time has passed fires once at once, and then at its regular times. Timers outlive an idle
+//! activation, as in Dapr: the next tick activates the actor again.
+//!
+//! A turn that outlives its drain time is not cancelled in the app: the node could not tell its writes from those of
+//! the next turn.
+//!
+//! A node reads the list of the actors that its app may hold before it serves. So its start takes longer with many
+//! actors.
+//!
+//! A node that stops waits longer: turns have nine tenths of its grace time. Other calls wait only in pauses, because a
+//! running turn may need one of them (`node/engine/src/actor/drain.rs`, `CallPauses`). Each partition moves when its
+//! own turns have ended. The partitions of a shared store move together.
 
 // The future of a request nests router, owner and log, which is deeper than the default allows.
 #![recursion_limit = "256"]

@@ -19,6 +19,9 @@
 //! ```
 //!
 //! Only the first two know partitions and nodes.
+//!
+//! The base is read without a snapshot, as in PostgreSQL: the changes make it consistent. A revision is the log index
+//! plus an offset, which each claim, restore and import raises to the clock in microseconds.
 
 pub mod capture;
 mod catalog;

@@ -1,7 +1,7 @@
 //! Limits the memory of all bodies that the node holds completely. Without a common limit, many requests that are each
 //! small enough could together use all memory of the machine.
 //!
-//! A body counts with its declared length ([`Body::counted`](callboard_http::body::Body::counted)), from its first bytes until
+//! A body counts with its declared length (`Body::counted`), from its first bytes until
 //! the request has its answer.
 
 use std::sync::Arc;

@@ -16,6 +16,9 @@
 //! Each call and each tick looks its binding up there, so a changed file needs no further step.
 //!
 //! Other types of bindings are deliberately absent: each would bring the client of a database or a cloud.
+//!
+//! A **cron binding** is a job that is named after its schedule. An instance without the binding refuses the tick, and
+//! a job that all refuse is deleted (`strays.rs`).
 
 mod attempts;
 mod call;

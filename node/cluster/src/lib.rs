@@ -47,6 +47,17 @@
 //!     import_mark     which clusters have imported a data directory
 //!     disk            the node's id in its data directory
 //! ```
+//!
+//! **Forming a cluster:** one node makes it, the others join. Nodes that start together promise on disk to follow one
+//! of them (`node/engine/src/cluster/bootstrap.rs`).
+//!
+//! **Recovery** makes one replica the whole group, under a higher recovery generation: nodes refuse peers of a lower
+//! one.
+//!
+//! **Growth:** `remove` marks a dead node as leaving, and `replicas` changes one setting; the planner does the rest.
+//!
+//! **The shared store:** the process that has the lock of the store runs a second, small node. When it ends, the next
+//! process opens the store under the same node id, and continues with its data (`shared_store`).
 
 pub mod address;
 mod bootstrap;

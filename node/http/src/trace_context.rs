@@ -6,7 +6,7 @@
 //! returned; if it is malformed, the request is refused.
 //!
 //! The exporter decides whether a new trace is recorded. A trace that began elsewhere keeps its flag. Spans are
-//! recorded in [`telemetry::span`](callboard_telemetry::traces::span).
+//! recorded by `callboard-telemetry`.
 //!
 //! The upper half of a span's id is its *mark*. A span has the mark of its parent; only turns and events get a new
 //! one. So a call names the turn that has caused it, even after it has passed through other apps and nodes, and even

@@ -11,6 +11,13 @@
 //! if they start in the same order.
 //!
 //! [`check`] tells whether a directory could be used and changes nothing: it may run while a node uses the directory.
+//!
+//! Beside the store, the directory has these files. `node` is the node's id, `join-token` lets others into a cluster
+//! with mTLS, `operator-token` and `reader-token` of a storage node are for commands, `opened` lists actors whose
+//! instances the app may still hold, `handlers` those whose handlers it may still run, `callback-routes` the routes
+//! that it has last named (without `--data-dir` these three are in the folder that `app-dir` names: `app_dir.rs`),
+//! `past-events` keeps listed problems across a restart, `claimed-by` names the cluster for which the node has stopped,
+//! `place` has what it needs to join again without its store.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, SeekFrom, Write};

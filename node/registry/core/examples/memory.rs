@@ -1,5 +1,5 @@
 //! Serves the registry from memory, to try requests without a cluster and without websockets. Start it by
-//! `cargo run -p callboard-registry --example memory --features testing -- 127.0.0.1:30100`
+//! `cargo run -p callboard-registry-core --example memory --features testing -- 127.0.0.1:30100`
 //!
 //! `SC_INIT_ROOT_PASSWORD` turns accounts on; `QUOTA_SERVICE`, `QUOTA_INSTANCE`, `QUOTA_SCHEMA` and `QUOTA_TAG` are
 //! limits.

@@ -32,6 +32,10 @@
 //!
 //! The lock of the rows comes first. While `follow` holds it, it takes those of the settings, the watchers and the
 //! leader, one after another.
+//!
+//! Contracts and histories are large: only replicas have them (`large.rs`). The catalogue reads a contract that was
+//! never uploaded like a large row: its key names instances, and `learner.rs` asks them. The leader checks instances in
+//! pull mode (`node/registry/core/src/v4/probes.rs`).
 
 mod committer;
 mod context;
