@@ -48,7 +48,7 @@
 //! A node reads the list of the actors that its app may hold before it serves. So its start takes longer with many
 //! actors.
 //!
-//! A node that stops waits longer: turns have nine tenths of its grace time. Other calls wait only in pauses, because a
+//! When a node stops, turns have nine tenths of its grace time. Other calls wait only in pauses, because a
 //! running turn may need one of them (`node/engine/src/actor/drain.rs`, `CallPauses`). Each partition moves when its
 //! own turns have ended. The partitions of a shared store move together.
 

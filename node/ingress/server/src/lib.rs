@@ -42,7 +42,7 @@
 //! lends it the variables of the flow, holds its permit of the compute pool, and counts its memory every 10 ms. An
 //! engine serves one request, and is then dropped.
 //!
-//! A flow moves there before a step, unless its messages are small and its steps are cheap, also in their sum; it
+//! A flow moves to the compute pool before a step, unless its messages are small and all its steps together cheap; it
 //! returns when it waits. A document is measured before its tree is built. An evaluation that its library cannot
 //! interrupt runs in a child process, which the pool charges and kills (`node/ingress/core/src/extract/isolated.rs`).
 
