@@ -9,18 +9,23 @@
 //!     files      bindings.localstorage
 //!   attempts   applies the user's resiliency policies, in both directions
 //!   call       a request, its answer, and its failure
+//!   metrics    counts events and calls
 //! ```
 //!
 //! The node makes its [`OutputBindings`], and calls [`start_ticks`]. `callboard-resources` reads the settings.
 //! Each call and each tick looks its binding up there, so a changed file needs no further step.
 //!
 //! Other types of bindings are deliberately absent: each would bring the client of a database or a cloud.
+//!
+//! A **cron binding** is a job that is named after its schedule. An instance without the binding refuses the tick, and
+//! a job that all refuse is deleted (`strays.rs`).
 
 mod attempts;
 mod call;
 mod cron;
 mod files;
 mod mail;
+mod metrics;
 mod output;
 mod smtp;
 mod strays;
@@ -28,4 +33,5 @@ mod web;
 
 pub use call::{BindingAnswer, BindingFailure, BindingRequest};
 pub use cron::start_ticks;
+pub use metrics::BindingMetrics;
 pub use output::OutputBindings;

@@ -11,19 +11,26 @@
 //! if they start in the same order.
 //!
 //! [`check`] tells whether a directory could be used and changes nothing: it may run while a node uses the directory.
+//!
+//! Beside the store, the directory has these files. `node` is the node's id, `join-token` lets others into a cluster
+//! with mTLS, `operator-token` and `reader-token` of a storage node are for commands, `opened` lists actors whose
+//! instances the app may still hold, `handlers` those whose handlers it may still run, `callback-routes` the routes
+//! that it has last named (without `--data-dir` these three are in the folder that `app-dir` names: `app_dir.rs`),
+//! `past-events` keeps listed problems across a restart, `claimed-by` names the cluster for which the node has stopped,
+//! `place` has what it needs to join again without its store.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use callboard_network::discovery;
 use callboard_types::GroupId;
 use rustix::fs::Access;
 
 pub use super::dir_lock::{LOCK, lock_if_free};
 use super::env::ProcessEnv;
 use super::{ballast, checked, port_holder, temporary_data};
+use crate::discovery;
 
 /// How long to wait for a lock. A killed process keeps its lock for a moment.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);

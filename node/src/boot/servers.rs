@@ -6,10 +6,10 @@ use std::sync::Arc;
 use anyhow::Context;
 use callboard_api::{HttpApi, NodeContext, RequestAdmission};
 use callboard_base::{descriptors, held};
-use callboard_bindings::{OutputBindings, start_ticks};
+use callboard_bindings::{BindingMetrics, OutputBindings, start_ticks};
 use callboard_console::ConsoleServer;
 use callboard_http::error::text;
-use callboard_http::server::tls::TlsAcceptor;
+use callboard_http::server::tls::{self, TlsAcceptor};
 use callboard_http::server::{
     ConnectionTransport, HttpServer, RequestHandler, ServedAnswer, ServerLimits, ServerProtocols,
 };
@@ -17,7 +17,6 @@ use callboard_http::sites::{LinkUse, SiteRules};
 use callboard_ingress_server::quotas::QuotaCounts;
 use callboard_invoke::endpoint::AppEndpoint;
 use callboard_os::listeners::{BoundListeners, UnixSocket};
-use callboard_telemetry::metrics::bindings::BindingMetrics;
 use callboard_telemetry::metrics::{Metrics, MetricsPort};
 use http::header::{ACCEPT_LANGUAGE, HOST, LOCATION};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
@@ -84,7 +83,7 @@ impl RunningServers {
         for listener in listeners.public {
             public.serve("public", listener, MonitoringPort { handler: api.public(), sites: sites.clone(), client })?;
         }
-        let tls = config.registry.tls.clone().map(|certificate| certificate.acceptor(node.tasks())).transpose();
+        let tls = config.registry.tls.clone().map(|certificate| tls::acceptor(certificate, node.tasks())).transpose();
         let tls = tls.context("--registry-tls-cert, --registry-tls-key")?;
         for listener in listeners.registry {
             match &tls {

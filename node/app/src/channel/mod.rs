@@ -28,7 +28,6 @@ use callboard_http::server::{OpenCount, OpenCounter};
 use callboard_http::{internal_headers, tunnel};
 use callboard_resources::middleware::{PipelineRun, through};
 use callboard_resources::{LiveResources, ResourcePart};
-use callboard_telemetry::metrics::calls::AppCalls;
 use callboard_telemetry::stats::CallStats;
 use counted::SentRequest;
 use events::ActorEventStreams;
@@ -47,6 +46,7 @@ use super::limits::ChannelLimits;
 use super::shares::{AppShares, user_of_callback, user_of_invocation};
 use super::view::AppView;
 use super::{call, callback_routes};
+use crate::metrics::AppCalls;
 
 /// The header with the API token in requests to the node, and with the app token in requests to the app.
 pub const API_TOKEN: HeaderName = HeaderName::from_static("dapr-api-token");

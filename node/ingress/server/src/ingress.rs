@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use callboard_http::body::Body;
+use callboard_telemetry::metrics::PortAnswers;
 use http::header::HeaderValue;
 use http::{Request, Response};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -40,6 +41,7 @@ pub struct Ingress {
     /// Flows that run after the answer.
     pub(crate) after_answers: BackgroundWork,
     pub(crate) syslog: SyslogQueues,
+    pub(crate) answers: PortAnswers,
 }
 
 impl Ingress {
@@ -61,6 +63,7 @@ impl Ingress {
             detached: BackgroundWork::new("callout", &failures),
             after_answers: BackgroundWork::new("post-client-flow", &failures),
             syslog: SyslogQueues::new(&failures),
+            answers: PortAnswers::register(&context.metrics, "ingress"),
             context,
         });
         ingress.deployments.clone().start()?;

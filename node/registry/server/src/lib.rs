@@ -6,7 +6,6 @@
 //!
 //! ```text
 //!   restore_watch  lists a restore that has not ended as a problem
-//!   type_claims    lets the app host only the actor types that it owns
 //!   sockets        websockets: clients watch instances, or prove that one is alive
 //!   presence       keeps instances of this node in the registry
 //!   names          claims names for this node's app, and lists those that are refused
@@ -33,6 +32,10 @@
 //!
 //! The lock of the rows comes first. While `follow` holds it, it takes those of the settings, the watchers and the
 //! leader, one after another.
+//!
+//! Contracts and histories are large: only replicas have them (`large.rs`). The catalogue reads a contract that was
+//! never uploaded like a large row: its key names instances, and `learner.rs` asks them. The leader checks instances in
+//! pull mode (`node/registry/core/src/v4/probes.rs`).
 
 mod committer;
 mod context;
@@ -61,7 +64,6 @@ mod runner;
 mod settings;
 mod sockets;
 mod startup;
-pub mod type_claims;
 mod watchers;
 mod wire;
 

@@ -6,10 +6,9 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
+use callboard_config::metrics::{LabelRule, MetricRule, MetricsSpec};
 use prometheus::proto::{Bucket, Counter, Gauge, Metric, MetricFamily};
 use regex::Regex;
-
-use super::spec::{LabelRule, MetricRule, MetricsSpec};
 
 /// The rules for each metric.
 pub(super) struct LabelRules(BTreeMap<String, Vec<LabelRewrite>>);
@@ -122,6 +121,7 @@ mod tests {
     use callboard_http::grpc::Code;
 
     use crate::metrics::Metrics;
+    use crate::metrics::calls::GrpcCalls;
 
     #[test]
     fn a_rule_changes_one_label_of_one_metric_and_merges_what_is_then_equal() {
@@ -132,11 +132,14 @@ rules:
 - name: grpc.io/server/server_latency
   labels: [{name: grpc_server_status, regex: {any: .+}}, {name: none, regex: {x: .+}}]
 ";
-        let metrics = Metrics::new("shop", &serde_yaml_ng::from_str(spec).unwrap());
+        let spec = serde_yaml_ng::from_str(spec).unwrap();
+        let metrics = Metrics::new("shop", &spec);
+        let calls = GrpcCalls::answered(&spec);
+        calls.register(&metrics);
         for (method, status, milliseconds) in
             [("/orders/1", Code::Ok, 2), ("/orders/1", Code::Internal, 9), ("/orders/2", Code::Ok, 9)]
         {
-            metrics.grpc.record(method, status, None, Duration::from_millis(milliseconds));
+            calls.record(method, status, None, Duration::from_millis(milliseconds));
         }
         let text = metrics.render();
         let counted = |method: &str, status: &str| {

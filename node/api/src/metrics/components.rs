@@ -1,12 +1,11 @@
 //! Operations on stores: of state, of configuration, of secrets. Names and labels are those of Dapr.
 
 use callboard_base::clock;
+use callboard_config::metrics::MetricsSpec;
 use callboard_engine::Instant;
+use callboard_telemetry::metrics::Metrics;
+use callboard_telemetry::metrics::calls::{latencies, milliseconds, register_counts};
 use prometheus::HistogramVec;
-
-use super::Metrics;
-use super::calls::{latencies, milliseconds, register_counts};
-use super::spec::MetricsSpec;
 
 /// What a component stores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
