@@ -154,8 +154,8 @@ pub fn routes_of(subscription: &TopicSubscription) -> Vec<String> {
 /// The route of a call to `/actors/{type}/{id}/method/{method}`, as [`routes_of`] writes it.
 pub(super) fn route_of_actor_call(path: &str) -> Option<String> {
     let (actor_type, rest) = path.strip_prefix("/actors/")?.split_once('/')?;
-    let (_id, method) = rest.split_once('/')?;
-    Some(format!("/actors/{actor_type}/{method}"))
+    let (_id, rest) = rest.split_once('/')?;
+    Some(route_of_method(actor_type, rest.strip_prefix("method/")?))
 }
 
 fn route_set<'a>(routes: impl IntoIterator<Item = &'a str>) -> RouteSet {
