@@ -7,6 +7,7 @@ use callboard_base::clock;
 use callboard_base::problems::{Problem, ProblemKind};
 use callboard_base::tasks::Tasks;
 use callboard_engine::actor::handlers::ActorDigest;
+use callboard_engine::human;
 use callboard_types::ActorKey;
 
 use crate::owner::host_catalog::HostCatalog;
@@ -54,8 +55,7 @@ impl HostProblems {
         let which = match actors.len() {
             0 => return None,
             _ if actors.contains(&ActorDigest::ALL) => "any actor".to_owned(),
-            1 => "1 actor".to_owned(),
-            count => format!("{count} actors"),
+            count => human::counted(count, "actor", "actors"),
         };
         let timeout = host.handlers().orphan_timeout;
         Some(Problem::new(

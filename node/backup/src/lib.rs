@@ -54,6 +54,6 @@ pub use names::BackupId;
 pub use reader::{ListedBackup, RestorePoint, VerifyReport};
 pub use record::{BackupRecord, CommandChanges, RecordChange, RecordName};
 pub use store::BackupStore;
-pub use times::time_text;
+pub use times::{rfc3339_micros, time_text};
 pub use url::BackupUrl;
 pub use writer::{BackupCut, BackupWriter};

@@ -7,10 +7,11 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// The time in UTC as RFC 3339 has it, such as `2026-03-01T12:00:00.000000Z`.
 pub fn time_text(at: Timestamp) -> String {
-    rfc3339(at).unwrap_or_else(|| format!("{} microseconds after 1970", at.as_micros()))
+    rfc3339_micros(at).unwrap_or_else(|| format!("{} microseconds after 1970", at.as_micros()))
 }
 
-fn rfc3339(at: Timestamp) -> Option<String> {
+/// The time in UTC as RFC 3339 with microseconds. `None`: it is outside the years 0 to 9999.
+pub fn rfc3339_micros(at: Timestamp) -> Option<String> {
     let time = DateTime::from_timestamp_micros(at.as_micros()).filter(|time| (0..=9_999).contains(&time.year()))?;
     Some(time.to_rfc3339_opts(SecondsFormat::Micros, true))
 }
@@ -27,7 +28,7 @@ enum WrittenTime {
 }
 
 pub(crate) fn serialize<S: Serializer>(at: &Timestamp, serializer: S) -> Result<S::Ok, S::Error> {
-    match rfc3339(*at) {
+    match rfc3339_micros(*at) {
         Some(text) => serializer.serialize_str(&text),
         None => serializer.serialize_i64(at.as_micros()),
     }

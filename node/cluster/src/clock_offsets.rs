@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use callboard_engine::cluster::clocks::{ClockVerdict, MeasuredOffset, judge};
+use callboard_engine::human;
 use callboard_machine::meta::MetaState;
 use callboard_types::NodeId;
 
@@ -32,7 +33,7 @@ pub fn clocks_off(joined: &JoinedNode, state: &MetaState) -> BTreeMap<NodeId, i6
 
 /// An offset as text for the log.
 pub fn describe_offset(micros: i64) -> String {
-    let by = Duration::from_micros(micros.unsigned_abs()).as_secs_f64();
+    let by = human::millis(micros.unsigned_abs() as f64 / 1e3);
     let side = if micros < 0 { "behind" } else { "ahead of" };
-    format!("{by:.1} s {side}")
+    format!("{by} {side}")
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use callboard_base::clock::{self, OwnClock};
 use callboard_base::problems::{Problem, ProblemKind};
 use callboard_engine::cluster::clocks::{ClockSetBack, ClockSetForward, DOUBT};
+use callboard_engine::human;
 
 use crate::clock_offsets::{clocks_off, describe_offset};
 use crate::joined_node::JoinedNode;
@@ -51,8 +52,8 @@ pub async fn follow(own: OwnClock, joined: Arc<JoinedNode>, leadership: GroupLea
                 if let Some(by) = set_back.note(clock::wall()) {
                     told_at = clock::monotonic();
                     tracing::warn!(
-                        "the clock of this machine was set back by {0:.1} s: reminders and jobs wait {0:.1} s, since none may be early",
-                        by.as_secs_f64()
+                        "the clock of this machine was set back by {0}: reminders and jobs wait {0}, since none may be early",
+                        human::millis(by.as_secs_f64() * 1e3)
                     );
                 }
                 // If only this clock was set back, it is found off meanwhile.

@@ -12,11 +12,12 @@ use callboard_admin::cluster::BackupAge;
 use callboard_admin::requests::GetStatus;
 use callboard_backup::driver::{self, DriverProgress};
 use callboard_backup::time_text;
+use callboard_engine::human;
 use clap::Args;
 use futures_util::future::join_all;
 
 use crate::backup_source::ApiSource;
-use crate::backups::{BackupPlaceArgs, size};
+use crate::backups::BackupPlaceArgs;
 use crate::client::ApiEndpoint;
 use crate::context::{ClientContext, NodeSelector};
 use crate::operator_client::OperatorClient;
@@ -54,7 +55,7 @@ pub async fn run(context: ClientContext<'_>, args: BackupArgs, out: &mut impl Wr
         "Backed up {} rows and {} changes ({}) to {}.\nThe backup is {}. It has the cluster as it was at {}.",
         summary.rows,
         summary.changes,
-        size(summary.bytes),
+        human::size(summary.bytes),
         store.url(),
         summary.id,
         time_text(summary.last_cut),
@@ -94,9 +95,7 @@ async fn clients(context: &ClientContext<'_>) -> anyhow::Result<Vec<OperatorClie
 pub fn status_line(backup: &BackupAge) -> String {
     let age = match backup.age_seconds {
         None => "none yet".to_owned(),
-        Some(seconds @ 0..120) => format!("{seconds} s old"),
-        Some(seconds @ 120..7_200) => format!("{} min old", seconds / 60),
-        Some(seconds) => format!("{} h old", seconds / 3_600),
+        Some(seconds) => format!("{} old", human::seconds(seconds)),
     };
     let key = if backup.encrypted { "encrypted" } else { "not encrypted, without secrets" };
     let base = backup.full_percent.map(|percent| format!("; a full one is {percent} % done")).unwrap_or_default();

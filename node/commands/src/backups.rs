@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use callboard_backup::{
     BackupChoice, BackupKey, BackupStore, BackupSummary, BackupUrl, Error, KEY_VARIABLE, ListedBackup, time_text,
 };
+use callboard_engine::human::{counted, size};
 use callboard_os::env::ProcessEnv;
 use clap::Args;
 use serde_json::{Value, json};
@@ -78,7 +79,7 @@ async fn verify(store: &BackupStore, out: &mut impl Write) -> anyhow::Result<u8>
         writeln!(out, "{note}")?;
     }
     fail_if_any(report.problems, &format!("backup {id} is damaged"))?;
-    let objects = table::counted(report.objects, "object", "objects");
+    let objects = counted(report.objects, "object", "objects");
     writeln!(out, "Backup {id} is whole: {rows} rows and {changes} changes in {objects}, {}.", size(*bytes))?;
     writeln!(out, "It restores any moment from {} to {}.", time_text(*first_cut), time_text(*last_cut))?;
     if !origin.has_secrets {
@@ -121,15 +122,6 @@ fn to_json(backup: &ListedBackup) -> Value {
         }),
         Ok(None) => json!({ "id": id, "state": "unfinished" }),
         Err(error) => json!({ "id": id, "state": "unreadable", "error": error.to_string() }),
-    }
-}
-
-/// A number of bytes for people, such as `3.0 MiB`.
-pub(crate) fn size(bytes: u64) -> String {
-    let units = [("GiB", 1_u64 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
-    match units.into_iter().find(|(_, unit)| bytes >= *unit) {
-        Some((name, unit)) => format!("{:.1} {name}", bytes as f64 / unit as f64),
-        None => format!("{bytes} B"),
     }
 }
 

@@ -7,6 +7,7 @@ use callboard_admin::client::AdminClient;
 use callboard_admin::cluster::NodesAnswer;
 use callboard_admin::parameters::PageLimit;
 use callboard_admin::requests::{ListActivations, ListCalls, ListNodes};
+use callboard_engine::human;
 use clap::Args;
 
 use crate::context::{ClientContext, OutputForm, ReportArgs};
@@ -74,7 +75,7 @@ async fn activations(
             actor_name(&actor.namespace, &actor.actor_type, &actor.actor_id),
             actor.host.map(|host| node_name(&host, &nodes)).unwrap_or_default(),
             actor.method.unwrap_or_default(),
-            format!("{} ago", duration(actor.last_turn_ms as f64)),
+            format!("{} ago", human::millis(actor.last_turn_ms as f64)),
             actor.waiting.to_string(),
         ]
     });
@@ -89,14 +90,14 @@ async fn activations(
 pub fn turn_rows(calls: &RunningCalls, nodes: &NodesAnswer) -> Vec<Vec<String>> {
     let waiter = |call: &CallSummary| {
         let caller = call.caller.as_ref().map(|app| format!(" from {app}")).unwrap_or_default();
-        format!("{}{caller}, for {}", call.method, duration(call.age_ms as f64))
+        format!("{}{caller}, for {}", call.method, human::millis(call.age_ms as f64))
     };
     let row = |RunningTurn { call, host, waiting, waiters, .. }: &RunningTurn| {
         vec![
             actor_name(&call.namespace, &call.actor_type, &call.actor_id),
             call.method.clone(),
             host.as_ref().map(|host| node_name(host, nodes)).unwrap_or_default(),
-            duration(call.age_ms as f64),
+            human::millis(call.age_ms as f64),
             waiting.to_string(),
             waiters.first().map(waiter).unwrap_or_default(),
         ]
@@ -105,8 +106,8 @@ pub fn turn_rows(calls: &RunningCalls, nodes: &NodesAnswer) -> Vec<Vec<String>> 
 }
 
 pub fn tally(calls: &RunningCalls) -> String {
-    let running = table::counted(calls.running, "turn runs", "turns run");
-    format!("{running}, and {}.", table::counted(calls.waiting, "call waits", "calls wait"))
+    let running = human::counted(calls.running, "turn runs", "turns run");
+    format!("{running}, and {}.", human::counted(calls.waiting, "call waits", "calls wait"))
 }
 
 pub fn cycle_line(cycle: &CallCycle) -> String {
@@ -114,7 +115,7 @@ pub fn cycle_line(cycle: &CallCycle) -> String {
         CycleCertainty::Certain => "Deadlock",
         CycleCertainty::Suspected => "Suspected deadlock",
     };
-    format!("{kind}, for {}: {}", duration(cycle.age_ms as f64), table::printable(&cycle.text))
+    format!("{kind}, for {}: {}", human::millis(cycle.age_ms as f64), table::printable(&cycle.text))
 }
 
 /// Names the nodes whose part an answer lacks. They are given by id or by name.
@@ -134,18 +135,6 @@ fn actor_name(namespace: &str, actor_type: &str, id: &str) -> String {
 /// A name, with its namespace unless that is the usual one.
 pub fn in_namespace(namespace: &str, name: &str) -> String {
     if matches!(namespace, "" | "default") { name.to_owned() } else { format!("{namespace}: {name}") }
-}
-
-pub fn duration(millis: f64) -> String {
-    if millis < 10.0 {
-        format!("{millis:.1} ms")
-    } else if millis < 1e3 {
-        format!("{millis:.0} ms")
-    } else if millis < 120e3 {
-        format!("{:.1} s", millis / 1e3)
-    } else {
-        format!("{:.0} min", millis / 60e3)
-    }
 }
 
 #[cfg(test)]

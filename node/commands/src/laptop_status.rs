@@ -6,8 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use callboard_admin::cluster::{ListedNode, ListedNodeState, ListedProblem, StatusAnswer};
+use callboard_engine::human::counted;
 
-use crate::table::{counted, printable};
+use crate::table::printable;
 
 /// The most names in one list.
 const MAX_NAMES: usize = 8;

@@ -13,6 +13,7 @@ use callboard_admin::cluster::{
 };
 use callboard_admin::parameters::WaitSeconds;
 use callboard_admin::requests::{DrainNode, GetStatus, LeaveCluster, ListNodes, ListPartitions};
+use callboard_engine::human;
 use clap::Args;
 use http::StatusCode;
 
@@ -295,7 +296,7 @@ fn partition_row(group: &ListedGroup) -> Vec<String> {
         seated("learner"),
         optional((group.settled < group.version).then_some("yes")),
         optional(group.applied),
-        group.lease_age_ms.map(|lease| format!("{lease:.0} ms")).unwrap_or_default(),
+        group.lease_age_ms.map(human::millis).unwrap_or_default(),
     ]
 }
 

@@ -6,6 +6,8 @@
 use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
 
+use callboard_engine::human;
+
 /// The pause before the first line, and between two lines on a terminal.
 const ON_TERMINAL: Duration = Duration::from_secs(1);
 /// The pause between two lines in a log.
@@ -70,10 +72,7 @@ fn time_left(spent: Duration, from: f64, to: f64) -> Option<Duration> {
 }
 
 fn text(title: &str, fraction: f64, detail: &str, left: Option<Duration>) -> String {
-    let left = left.map(|left| match left.as_secs() {
-        seconds @ 0..120 => format!("about {} s left", seconds.max(1)),
-        seconds => format!("about {} min left", seconds / 60),
-    });
+    let left = left.map(|left| format!("about {} left", human::seconds(left.as_secs().max(1))));
     let parts = [format!("{:.0} %", (fraction.clamp(0.0, 1.0) * 100.0).floor()), detail.to_owned()];
     let parts: Vec<_> = parts.into_iter().chain(left).filter(|part| !part.is_empty()).collect();
     format!("{title}: {}", parts.join(", "))

@@ -9,6 +9,7 @@ use anyhow::{anyhow, bail};
 use callboard_admin::client::{AdminClient, AdminRefusal};
 use callboard_admin::cluster::DeployedProxyRow;
 use callboard_admin::requests::{ListProxies, SetEnvironment, TraceProxy};
+use callboard_engine::human;
 use callboard_ingress_core::bundle::{BundleKind, ProblemList};
 use callboard_ingress_core::flow::compile;
 use callboard_ingress_core::routing::ProxyTable;
@@ -297,7 +298,7 @@ async fn trace(
         writeln!(out, "{:>6} ms  {} / {}{skipped}, {} ms", step.begun, step.flow, step.step, step.took)?;
         for (variables, sign) in [(&step.read, "<"), (&step.written, ">")] {
             for variable in variables {
-                let value = variable.value.as_deref().map_or("(unset)".to_owned(), shortened);
+                let value = variable.value.as_deref().map_or("(unset)".to_owned(), one_line);
                 writeln!(out, "             {sign} {} = {value}", variable.name)?;
             }
         }
@@ -309,8 +310,7 @@ async fn trace(
 }
 
 /// A value as one short line.
-fn shortened(value: &str) -> String {
+fn one_line(value: &str) -> String {
     const LENGTH: usize = 100;
-    let line = value.replace(['\n', '\r'], " ");
-    if line.chars().count() <= LENGTH { line } else { format!("{}…", line.chars().take(LENGTH).collect::<String>()) }
+    human::shortened(&value.replace(['\n', '\r'], " "), LENGTH)
 }

@@ -19,6 +19,7 @@ use callboard_admin::requests::{AbandonRestore, BeginRestore, CompleteRestore, I
 use callboard_backup::{
     BackupChoice, BackupRecord, BackupStore, ClusterChoice, FoldedRows, RecordName, RestorePoint, time_text,
 };
+use callboard_engine::human::size;
 use callboard_engine::placement::bucket;
 use callboard_registry_core::restore::{half_done, is_mark};
 use callboard_registry_core::restore_mark::{
@@ -29,7 +30,7 @@ use chrono::DateTime;
 use clap::Args;
 use parking_lot::Mutex;
 
-use crate::backups::{BackupPlaceArgs, size};
+use crate::backups::BackupPlaceArgs;
 use crate::context::{ClientContext, NodeSelector};
 use crate::loader::{ImportClient, LoadTotals, RowLoader, parsed};
 use crate::progress_line::ProgressLine;

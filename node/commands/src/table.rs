@@ -2,6 +2,7 @@
 
 use std::io::{self, Write};
 
+use callboard_engine::human;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -55,11 +56,6 @@ pub fn cell(value: Option<&Value>) -> String {
     }
 }
 
-/// `1 node runs`, `2 nodes run`.
-pub fn counted(count: usize, one: &str, several: &str) -> String {
-    format!("{count} {}", if count == 1 { one } else { several })
-}
-
 /// The text without control characters. Callers choose ids and names, and must not control the operator's terminal.
 pub fn printable(text: &str) -> String {
     text.chars().map(|c| if c.is_control() || is_bidi_control(c) { ' ' } else { c }).collect()
@@ -71,11 +67,7 @@ const fn is_bidi_control(c: char) -> bool {
 }
 
 fn fit(cell: &str) -> String {
-    let clean = printable(cell);
-    match clean.char_indices().nth(MAX_CELL) {
-        Some((cut, _)) => format!("{}...", &clean[..cut]),
-        None => clean,
-    }
+    human::shortened(&printable(cell), MAX_CELL)
 }
 
 #[cfg(test)]
@@ -99,6 +91,6 @@ mod tests {
     fn control_characters_are_not_printed() {
         assert_eq!(fit("a\x1b[2J"), "a [2J");
         assert_eq!(fit("a\u{202e}b\u{2066}ü"), "a b ü");
-        assert_eq!(fit(&"y".repeat(100)).len(), MAX_CELL + 3);
+        assert_eq!(fit(&"y".repeat(100)).chars().count(), MAX_CELL + 1);
     }
 }

@@ -13,9 +13,10 @@ use callboard_admin::cluster::{ListedNodeState, NodesAnswer};
 use callboard_admin::parameters::StatsSeconds;
 use callboard_admin::requests::{GetStats, ListCalls, ListNodes};
 use callboard_admin::stats::{CallFigures, ClusterStats};
+use callboard_engine::human;
 use clap::Args;
 
-use crate::calls::{self, duration, in_namespace};
+use crate::calls::{self, in_namespace};
 use crate::context::{ClientContext, OutputForm, ReportArgs};
 use crate::error_text::describe_error;
 use crate::table;
@@ -146,8 +147,10 @@ impl TopFrame {
         let figures = match calls {
             0 => "no calls".to_owned(),
             _ => {
-                let (p50, p99) = (duration(*p50_ms), duration(*p99_ms));
-                format!("{calls_per_second:.1} calls a second, {errors} of {calls} failed, p50 {p50}, p99 {p99}")
+                let rate = human::rounded(*calls_per_second);
+                let p50 = human::millis(*p50_ms);
+                let p99 = human::millis(*p99_ms);
+                format!("{rate} calls a second, {errors} of {calls} failed, p50 {p50}, p99 {p99}")
             }
         };
         let mut lines = vec![
@@ -162,8 +165,8 @@ impl TopFrame {
 
 fn nodes_tally(nodes: &NodesAnswer) -> String {
     let down = nodes.nodes.iter().filter(|node| node.state == ListedNodeState::Down).count();
-    let up = table::counted(nodes.nodes.len() - down, "node runs", "nodes run");
-    if down == 0 { up } else { format!("{up}, and {}", table::counted(down, "is down", "are down")) }
+    let up = human::counted(nodes.nodes.len() - down, "node runs", "nodes run");
+    if down == 0 { up } else { format!("{up}, and {}", human::counted(down, "is down", "are down")) }
 }
 
 fn figure_row(name: String, figures: &CallFigures) -> Vec<String> {
@@ -171,10 +174,10 @@ fn figure_row(name: String, figures: &CallFigures) -> Vec<String> {
     vec![
         name,
         calls.to_string(),
-        format!("{calls_per_second:.1}"),
+        human::rounded(*calls_per_second),
         errors.to_string(),
-        duration(*p50_ms),
-        duration(*p99_ms),
+        human::millis(*p50_ms),
+        human::millis(*p99_ms),
     ]
 }
 

@@ -11,6 +11,7 @@ use callboard_admin::requests::{
     DiscardParked, GetEvent, ListEvents, ListParked, ListTopics, PurgeTopic, RedeliverParked, RemoveConsumerGroup,
 };
 use callboard_admin::topics::{ConsumerGroupLine, EventContent, EventLine, EventPage, TopicChange, TopicLine};
+use callboard_engine::human;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 
@@ -175,16 +176,16 @@ pub async fn run(context: ClientContext<'_>, args: TopicsCommand, out: &mut impl
         Some(TopicAction::Redeliver(ParkedChoice { of, events })) => {
             let GroupChoice { topic: TopicChoice { topic, pubsub, namespace }, group, node } = of;
             let request = RedeliverParked { namespace, pubsub, topic, group, event: events.one() };
-            writeln!(out, "Queued {} for delivery.", changed(context.at(node).ask(request).await?)?)?;
+            writeln!(out, "Queued {} for delivery.", changed(context.at(node).ask(request).await?))?;
         }
         Some(TopicAction::Discard(ParkedChoice { of, events })) => {
             let GroupChoice { topic: TopicChoice { topic, pubsub, namespace }, group, node } = of;
             let request = DiscardParked { namespace, pubsub, topic, group, event: events.one() };
-            writeln!(out, "Deleted {}.", changed(context.at(node).ask(request).await?)?)?;
+            writeln!(out, "Deleted {}.", changed(context.at(node).ask(request).await?))?;
         }
         Some(TopicAction::Purge { topic: TopicChoice { topic, pubsub, namespace }, node }) => {
             let request = PurgeTopic { namespace, pubsub, topic };
-            writeln!(out, "Deleted {}.", changed(context.at(node).ask(request).await?)?)?;
+            writeln!(out, "Deleted {}.", changed(context.at(node).ask(request).await?))?;
         }
         Some(TopicAction::RemoveGroup(chosen)) => {
             let GroupChoice { topic: TopicChoice { topic, pubsub, namespace }, group, node } = chosen;
@@ -196,8 +197,8 @@ pub async fn run(context: ClientContext<'_>, args: TopicsCommand, out: &mut impl
 }
 
 /// How many events the node has changed, such as `2 events`.
-fn changed(change: TopicChange) -> anyhow::Result<String> {
-    Ok(table::counted(usize::try_from(change.done)?, "event", "events"))
+fn changed(change: TopicChange) -> String {
+    human::counted(change.done, "event", "events")
 }
 
 /// One row for each group. A topic without a group has one row, too.

@@ -14,6 +14,7 @@ use callboard_admin::requests::{
     SetSetting, TraceProxy,
 };
 use callboard_admin::topics::TopicChange;
+use callboard_engine::human;
 use http::StatusCode;
 
 use crate::forms::{ConsoleAction, FormValues};
@@ -130,7 +131,7 @@ async fn set_item(visit: &PageVisit, item: SetSetting, value: String) -> ApiResu
 }
 
 fn actor_answer(answer: &MethodAnswer) -> ActionOutcome {
-    let took = words::duration(answer.duration_ms);
+    let took = human::millis(answer.duration_ms);
     let body = match answer.body.as_str() {
         "" => inline("dim", "The answer has no body."),
         body => code(&words::pretty(body)),
@@ -140,7 +141,7 @@ fn actor_answer(answer: &MethodAnswer) -> ActionOutcome {
 }
 
 fn events(what: &str, change: TopicChange) -> ActionOutcome {
-    ActionOutcome::done(&format!("{what}: {}.", words::count(change.done)), Markup::default())
+    ActionOutcome::done(&format!("{what}: {}.", human::count(change.done)), Markup::default())
 }
 
 /// `page_after` makes the request for the page behind a cursor.
@@ -164,12 +165,12 @@ async fn change_schedules<R: ConsoleAction<Body = (), Response = ScheduleChanges
             break;
         }
     }
-    let title = format!("{verb}: {}.", words::count(done));
+    let title = format!("{verb}: {}.", human::count(done));
     let rest =
         if next.is_some() { "There are more. The command \"callboard reminders\" handles all of them." } else { "" };
     let details = failures.iter().map(|why| inline("item", why)).collect::<Markup>().note(rest);
     Ok(match failed {
         0 => ActionOutcome::done(&title, details),
-        _ => ActionOutcome::failed(&format!("{title} Failed: {}.", words::count(failed)), details),
+        _ => ActionOutcome::failed(&format!("{title} Failed: {}.", human::count(failed)), details),
     })
 }

@@ -5,10 +5,10 @@ mod call_map;
 use std::f64::consts::TAU;
 
 use askama::Template;
+use callboard_engine::human;
 
 pub use self::call_map::{MapArrow, call_map};
 use crate::view::{Markup, markup};
-use crate::words;
 
 #[derive(Template, Default)]
 #[template(path = "drawing.html")]
@@ -83,7 +83,7 @@ pub fn bar(class: &str, start: f64, length: f64, total: f64) -> Markup {
     const THINNEST: f64 = 4.0;
     let scale = WIDTH / total.max(0.001);
     let x = (start * scale).clamp(0.0, WIDTH - THINNEST);
-    let label = format!("{} from {}", words::duration(length), words::duration(start));
+    let label = format!("{} from {}", human::millis(length), human::millis(start));
     let mut drawing = SvgDrawing { is_stretched: true, ..SvgDrawing::new("bar", &label, WIDTH, 12.0) };
     drawing.shape(class, rectangle(x, 0.0, (length * scale).min(WIDTH - x).max(THINNEST), 12.0), &label);
     markup(&drawing)

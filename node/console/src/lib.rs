@@ -10,7 +10,7 @@
 //! actions   the POSTs below /do/
 //! view      the parts of a page. Only the templates write HTML, and they escape every text
 //! drawings  charts, the ring and the map of calls, as SVG
-//! words     numbers, times and JSON for people
+//! words     relative times, sentences and JSON for people
 //! ```
 //!
 //! **There are no cookies,** because a browser sends them to all ports of a host, and so to the user's apps. The script

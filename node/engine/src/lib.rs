@@ -35,6 +35,7 @@
 //! | [`policy::resiliency`] | whether a failed call is tried again, and when a circuit breaker refuses calls |
 //! | [`policy::access`] | which callers may call which operations of an app |
 //! | [`parse`] | which names, data, sizes and spans of time are valid |
+//! | [`human`] | how numbers, sizes and times are written for people |
 //! | [`work`] | how many steps and how much memory the work for one input may take |
 //!
 //! Invariants of the crate: time is an argument ([`Instant`] of the monotonic clock, `callboard_types::Timestamp` of
@@ -43,6 +44,7 @@
 
 pub mod actor;
 pub mod cluster;
+pub mod human;
 pub mod instant;
 pub mod parse;
 pub mod placement;

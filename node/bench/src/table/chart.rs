@@ -2,7 +2,9 @@
 //!
 //! The chart has no background, and its colours are of middle brightness. So it is readable on light and dark pages.
 
-use super::results::{BenchFigure, TableResults, thousands};
+use callboard_engine::human;
+
+use super::results::{BenchFigure, TableResults};
 use super::row::BenchRow;
 
 const WIDTH: usize = 720;
@@ -39,7 +41,8 @@ pub fn svg(results: &TableResults) -> String {
         parts.push(text(LEFT - 10, y, "end", row.title()));
         for (binary, h, rate) in bars {
             let colour = if row.is_reference() { GREY } else { COLOURS[binary % COLOURS.len()] };
-            let (length, label) = (LONGEST * h / highest, format!("{h:.1} H, {}/s", thousands(*rate)));
+            let length = LONGEST * h / highest;
+            let label = format!("{h:.1} H, {}/s", human::count(rate.round()));
             parts.extend([bar(y, length, colour), text(LEFT + length as usize + 6, y, "start", &label)]);
             y += LINE;
         }

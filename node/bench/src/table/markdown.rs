@@ -1,7 +1,9 @@
 //! Writes the results as a table in Markdown. Its columns are aligned, so that it is also readable in a terminal.
 
+use callboard_engine::human;
+
 use super::results::BenchFigure::{self, CoreShare, Errors, H, Megabytes, Micros, OfNginx, P50, P99, Rate, Switches};
-use super::results::{TableResults, thousands};
+use super::results::TableResults;
 use super::row::BenchRow;
 
 /// One column for each binary. After each binary but the first follows the ratio of the first one to it.
@@ -52,7 +54,7 @@ fn cell(results: &TableResults, row: BenchRow, binary: usize) -> String {
 fn with_unit(figure: BenchFigure, value: Option<f64>) -> String {
     let number = |digits: usize| value.map_or_else(|| "-".to_owned(), |value| format!("{value:.digits$}"));
     match figure {
-        Rate => format!("{}/s", value.map_or_else(|| "-".to_owned(), thousands)),
+        Rate => format!("{}/s", value.map_or_else(|| "-".to_owned(), |rate| human::count(rate.round()))),
         Micros => format!("{} µs", number(1)),
         H => format!("{} H", number(1)),
         Switches => format!("{} cs", number(2)),

@@ -75,15 +75,6 @@ impl TableResults {
     }
 }
 
-/// A whole number, with commas between its thousands.
-pub fn thousands(value: f64) -> String {
-    let mut text = format!("{value:.0}");
-    for at in (1..text.len()).rev().skip(2).step_by(3) {
-        text.insert(at, ',');
-    }
-    text
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -97,10 +88,5 @@ mod tests {
         let medians = [0, 1, 2].map(|binary| results.median(BenchRow::Call, binary, BenchFigure::Rate));
         assert_eq!(medians, [Some(20.0), Some(3.0), None]);
         assert_eq!(results.lowest_rate(BenchRow::Call), Some(3.0));
-    }
-
-    #[test]
-    fn thousands_are_separated() {
-        assert_eq!([7.0, 999.4, 999.6, 123_456.0, 1e6].map(thousands), ["7", "999", "1,000", "123,456", "1,000,000"]);
     }
 }

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use callboard_engine::human;
 use callboard_os::env::ProcessEnv;
 
 use super::args::TableBenchArgs;
-use super::results::{BenchFigure, RunFigures, TableResults, thousands};
+use super::results::{BenchFigure, RunFigures, TableResults};
 use super::row::{self, BenchRow};
 use super::servers::{BinaryNodes, LoadedServers, SetupServers};
 use super::{chart, markdown};
@@ -43,7 +44,9 @@ pub fn run(args: &TableBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
     if measured.is_none() {
         return Ok(measurement::INTERRUPTED);
     }
-    let (machine, actors, rounds) = (report::machine(), thousands(f64::from(args.actors)), args.rounds);
+    let machine = report::machine();
+    let actors = human::count(args.actors);
+    let rounds = args.rounds;
     writeln!(
         std::io::stdout().lock(),
         "{}\n{machine}. {actors} actors, {CONNECTIONS} connections, medians of {rounds} × {:?}.\n\

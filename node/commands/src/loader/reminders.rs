@@ -1,12 +1,9 @@
 //! Turns a stored reminder into the request that lets another cluster go on with it.
 
+use callboard_backup::rfc3339_micros;
 use callboard_engine::reminder::job;
 use callboard_machine::partition::{ActorOp, ReminderSpec, StoredReminder};
-use callboard_types::{ActorKey, Timestamp};
-use chrono::{DateTime, Datelike, SecondsFormat};
-
-/// The last year that can be written as a time.
-const LAST_YEAR: i32 = 9_999;
+use callboard_types::ActorKey;
 
 /// Registers the remaining firings of a reminder. Its next occurrence becomes the first one. The later ones are
 /// computed from texts, so these must contain points in time: durations would count from the import.
@@ -24,12 +21,7 @@ pub fn remaining_reminder(actor: &ActorKey, name: String, reminder: StoredRemind
         (Some(left), None) if spec.period.starts_with(['R', 'r']) => format!("R{left}"),
         (_, _) => spec.period.clone(),
     };
-    let due_time = time_text(due).unwrap_or(spec.due_time);
-    let ttl = spec.expires_at.and_then(time_text).unwrap_or_default();
+    let due_time = rfc3339_micros(due).unwrap_or(spec.due_time);
+    let ttl = spec.expires_at.and_then(rfc3339_micros).unwrap_or_default();
     ActorOp::PutReminder { name, spec: ReminderSpec { due_time, period, ttl, repeats, ..spec }, due, overwrite: false }
-}
-
-fn time_text(at: Timestamp) -> Option<String> {
-    let at = DateTime::from_timestamp_micros(at.as_micros()).filter(|at| (0..=LAST_YEAR).contains(&at.year()))?;
-    Some(at.to_rfc3339_opts(SecondsFormat::Micros, true))
 }

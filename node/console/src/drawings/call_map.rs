@@ -6,9 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use callboard_engine::human::shortened;
+
 use super::SvgDrawing;
 use crate::view::{Markup, Tone, markup};
-use crate::words::shortened;
 
 /// The columns use this width, if they fit.
 const WIDTH: f64 = 1_040.0;

@@ -8,6 +8,7 @@ use callboard_admin::requests::{
     CallActor, DeleteActor, DeleteActorValue, GetActivation, GetActor, ListTurns, SetActorValue,
 };
 use callboard_admin::stats::LastTurns;
+use callboard_engine::human;
 use futures_util::future::join3;
 
 use super::calls::cycle_badge;
@@ -98,7 +99,7 @@ fn mailbox(live: &LiveActor) -> Markup {
         let state = if call.waits { badge(Tone::Plain, "waits") } else { badge(Tone::Good, "runs") };
         let (tone, cycle) = cycle_badge(call.cycle);
         let caller = call.caller.as_ref().map_or_else(dash, plain);
-        let age = plain(words::duration(call.age_ms as f64));
+        let age = plain(human::millis(call.age_ms as f64));
         table.row(at, tone, [inline("mono", &call.method), state.and(cycle), caller, age]);
     }
     table.unless_empty()
@@ -112,11 +113,11 @@ fn state(visit: &PageVisit, actor: &ShownActor, stored: &StoredActor) -> Markup 
         let text = words::pretty(&line.value);
         let edit = visit.form(&set, "Save").text_area("New value, as JSON", &text, "");
         let edit = edit.primary().only_if(!line.is_partial).done().behind("Edit");
-        let question = format!("Delete the value {}?", words::shortened(&line.key, CELL_TEXT));
+        let question = format!("Delete the value {}?", human::shortened(&line.key, CELL_TEXT));
         let cells = [
             inline("mono", &line.key),
             code(&text).note(if line.is_partial { "This value is cut, or is no text." } else { "" }).and(edit),
-            plain(words::size(line.size)),
+            plain(human::size(line.size)),
             line.expires_at.as_deref().map_or_else(|| inline("dim", "never"), moment),
             visit.form(&delete, "Delete").danger().confirm(question).done(),
         ];
@@ -137,8 +138,8 @@ fn last_turns(last: &LastTurns) -> Markup {
         let cells = [
             method,
             badge(if turn.failed { Tone::Bad } else { Tone::Good }, result),
-            plain(words::duration(turn.waited_ms)),
-            plain(words::duration(turn.ran_ms)),
+            plain(human::millis(turn.waited_ms)),
+            plain(human::millis(turn.ran_ms)),
             moment(&turn.at),
         ];
         table.row(&turn.at, Tone::Plain, cells);
@@ -149,7 +150,7 @@ fn last_turns(last: &LastTurns) -> Markup {
 fn timers(timers: &[LiveTimer]) -> Markup {
     let mut table = DataTable::new(&["Name", "Period", "Node", ">Next tick"]);
     for timer in timers {
-        let next = timer.due_in_ms.map_or_else(|| "now".to_owned(), |ms| format!("in {}", words::duration(ms as f64)));
+        let next = timer.due_in_ms.map_or_else(|| "now".to_owned(), |ms| format!("in {}", human::millis(ms as f64)));
         let cells = [inline("mono", &timer.name), reminders::period(&timer.period), plain(&timer.node), plain(next)];
         table.row(&timer.name, Tone::Plain, cells);
     }

@@ -8,6 +8,7 @@ use callboard_admin::data::StoredActorPage;
 use callboard_admin::parameters::PageLimit;
 use callboard_admin::requests::{GetStats, ListActivations, ListActors, ListNodes};
 use callboard_admin::stats::ClusterStats;
+use callboard_engine::human;
 use futures_util::future::join4;
 
 use super::parts::{CELL_TEXT, actor_link, row_key, shown, silence, unusual};
@@ -15,7 +16,6 @@ use super::traffic;
 use crate::forms::non_empty;
 use crate::view::{ActionForm, ConsolePage, DataTable, Markup, Tone, badge, dash, inline, link, panel, plain};
 use crate::visit::{PageVisit, url};
-use crate::words;
 
 /// How many types and methods the page lists.
 const RANKED: usize = 50;
@@ -67,7 +67,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
             page.with(stats.as_ref().map(traffic::tiles).unwrap_or_default()).with(methods.body(method_table))
         };
     }
-    let count = active.as_ref().map(|active| format!("the cluster has {} in all", words::count(active.active)));
+    let count = active.as_ref().map(|active| format!("the cluster has {} in all", human::count(active.active)));
     let active_panel = panel("active", "Active").class("panel half").hint(count.unwrap_or_default());
     let stored = shown(&stored, |stored| stored_table(visit, stored)).and(direct_links(visit, &hosted));
     page.with(panel("stored", "Stored").class("panel half").body(stored))
@@ -95,7 +95,7 @@ fn stored_table(visit: &PageVisit, stored: &StoredActorPage) -> Markup {
         let keys = format!("{}{}", actor.keys.join(", "), if actor.more_keys { ", \u{2026}" } else { "" });
         let cells = [
             actor_link(&actor.namespace, &actor.actor_type, &actor.id),
-            if keys.is_empty() { dash() } else { inline("dim", words::shortened(&keys, CELL_TEXT / 2)) },
+            if keys.is_empty() { dash() } else { inline("dim", human::shortened(&keys, CELL_TEXT / 2)) },
             if actor.reminders == 0 { dash() } else { plain(actor.reminders) },
         ];
         table.row(row_key(&[&actor.namespace, &actor.actor_type, &actor.id]), Tone::Plain, cells);
@@ -117,7 +117,7 @@ fn direct_links(visit: &PageVisit, hosted: &BTreeSet<&str>) -> Markup {
     }
     let links = types.into_iter().map(|name| {
         let href = url("/actor", &[("namespace", namespace), ("type", name), ("id", id)]);
-        link("chip mono", words::shortened(&format!("{name}/{id}"), CELL_TEXT / 3), href)
+        link("chip mono", human::shortened(&format!("{name}/{id}"), CELL_TEXT / 3), href)
     });
     inline("dim", "Open by this id:").and(links.collect()).within("pager")
 }
@@ -130,8 +130,8 @@ fn active_table(visit: &PageVisit, active: &ActivationPage) -> Markup {
     actors.sort_by(|a, b| (&a.actor_type, &a.actor_id).cmp(&(&b.actor_type, &b.actor_id)));
     for actor in actors {
         let turn = match &actor.method {
-            Some(method) => badge(Tone::Good, format!("runs {}", words::shortened(method, CELL_TEXT / 4))),
-            None => inline("dim", format!("{} ago", words::duration(actor.last_turn_ms as f64))),
+            Some(method) => badge(Tone::Good, format!("runs {}", human::shortened(method, CELL_TEXT / 4))),
+            None => inline("dim", format!("{} ago", human::millis(actor.last_turn_ms as f64))),
         };
         let name = actor_link(&actor.namespace, &actor.actor_type, &actor.actor_id);
         let key = row_key(&[&actor.namespace, &actor.actor_type, &actor.actor_id]);

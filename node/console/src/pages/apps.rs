@@ -6,6 +6,7 @@ use callboard_admin::client::AdminClient;
 use callboard_admin::cluster::{ListedNode, NodesAnswer};
 use callboard_admin::requests::{GetStats, ListNodes};
 use callboard_admin::stats::{CallEdge, ClusterStats};
+use callboard_engine::human;
 use futures_util::future::join;
 
 use super::parts::{row_key, shown, silence, type_url, unusual};
@@ -13,7 +14,6 @@ use super::traffic;
 use crate::drawings::{MapArrow, call_map};
 use crate::view::{ConsolePage, Markup, Tone, badge, dash, empty, inline, link, panel, plain};
 use crate::visit::PageVisit;
-use crate::words;
 
 /// How many arrows the map has. The table has all.
 const ARROWS: usize = 20;
@@ -81,10 +81,10 @@ pub fn map(edges: &[CallEdge]) -> Markup {
             None => ("invocations".to_owned(), String::new()),
         };
         let to = if edge.to.is_empty() { "(no app)".to_owned() } else { edge.to.clone() };
-        let (rate, failed) = (words::rounded(figures.calls_per_second), traffic::failed_share(figures));
+        let (rate, failed) = (human::rounded(figures.calls_per_second), traffic::failed_share(figures));
         let label = if figures.errors == 0 { format!("{rate}/s") } else { format!("{rate}/s \u{b7} {failed} fail") };
         let tone = if figures.errors > figures.calls / RED_FROM_ONE_IN { Tone::Bad } else { Tone::Plain };
-        let (median, namespace) = (words::duration(figures.p50_ms), unusual(&edge.namespace));
+        let (median, namespace) = (human::millis(figures.p50_ms), unusual(&edge.namespace));
         let tooltip = format!("{} calls {to}, {target}: {label}, p50 {median} {namespace}", edge.from);
         MapArrow { from: edge.from.clone(), to, target, href, rate: figures.calls_per_second, label, tooltip, tone }
     };

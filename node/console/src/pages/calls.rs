@@ -3,11 +3,11 @@
 use callboard_admin::calls::{CallCycle, CallSummary, CycleCertainty, RunningCalls, RunningTurn};
 use callboard_admin::client::AdminClient;
 use callboard_admin::requests::ListCalls;
+use callboard_engine::human;
 
 use super::parts::{CELL_TEXT, actor_link, row_key, shown, silence};
 use crate::view::{ConsolePage, DataTable, Markup, Tone, badge, dash, inline, link, notice, panel, plain};
 use crate::visit::{PageVisit, url};
-use crate::words;
 
 /// How many of the calls that wait for a turn its row names.
 const WAITERS: usize = 3;
@@ -50,12 +50,11 @@ fn cycle(cycle: &CallCycle) -> Markup {
     };
     let step = |call: &CallSummary| {
         let href = url("/actor", &[("namespace", &call.namespace), ("type", &call.actor_type), ("id", &call.actor_id)]);
-        let name = words::shortened(&format!("{}/{}.{}", call.actor_type, call.actor_id, call.method), CELL_TEXT);
-        let state =
-            format!("{} for {}", if call.waits { "waits" } else { "runs" }, words::duration(call.age_ms as f64));
+        let name = human::shortened(&format!("{}/{}.{}", call.actor_type, call.actor_id, call.method), CELL_TEXT);
+        let state = format!("{} for {}", if call.waits { "waits" } else { "runs" }, human::millis(call.age_ms as f64));
         link("mono", name, href).note(state).within("chip")
     };
-    let title = format!("{title}, for {}", words::duration(cycle.age_ms as f64));
+    let title = format!("{title}, for {}", human::millis(cycle.age_ms as f64));
     notice(tone, &title, cycle.calls.iter().map(step).collect::<Markup>().within("cycle").and(plain(advice)))
 }
 
@@ -64,15 +63,15 @@ fn turn_table(turns: &[RunningTurn]) -> Markup {
     for turn in turns {
         let call = &turn.call;
         let (tone, cycle) = cycle_badge(call.cycle);
-        let mut waiting = if turn.waiting == 0 { dash() } else { plain(words::counted(turn.waiting, "call", "calls")) };
+        let mut waiting = if turn.waiting == 0 { dash() } else { plain(human::counted(turn.waiting, "call", "calls")) };
         for waiter in turn.waiters.iter().take(WAITERS) {
             let caller = waiter.caller.as_ref().map(|caller| format!(" from {caller}")).unwrap_or_default();
-            waiting = waiting.note(format!("{}{caller}, {}", waiter.method, words::duration(waiter.age_ms as f64)));
+            waiting = waiting.note(format!("{}{caller}, {}", waiter.method, human::millis(waiter.age_ms as f64)));
         }
         let cells = [
             actor_link(&call.namespace, &call.actor_type, &call.actor_id),
             inline("mono", &call.method).and(cycle),
-            inline("strong", words::duration(call.age_ms as f64)),
+            inline("strong", human::millis(call.age_ms as f64)),
             turn.host.as_ref().map_or_else(dash, plain),
             call.caller.as_ref().map_or_else(dash, plain),
             waiting,

@@ -9,13 +9,13 @@ use callboard_admin::cluster::{
 };
 use callboard_admin::parameters::{NodeParameter, WaitSeconds};
 use callboard_admin::requests::{DrainNode, ListMoves, ListNodes, ListPartitions};
+use callboard_engine::human::{self, counted};
 use futures_util::future::join3;
 
 use super::parts::{CELL_TEXT, shown};
 use crate::drawings::{RingSector, ring};
 use crate::view::{ConsolePage, DataTable, Markup, Tone, badge, dash, explained, inline, link, notice, panel, plain};
 use crate::visit::{PageVisit, moment, url};
-use crate::words::{self, counted};
 
 /// How many colours the style sheet has for nodes.
 pub const COLOURS: usize = 8;
@@ -160,9 +160,9 @@ fn node_table(visit: &PageVisit, nodes: &[ListedNode], colours: &NodeColours) ->
 fn disk_cell(disk: ListedNodeDisk) -> Markup {
     let trouble = [(disk.nearly_full, "nearly full"), (disk.slow, "slow")].into_iter().filter(|(has, _)| *has);
     let trouble: Markup = trouble.map(|(_, what)| badge(Tone::Bad, what)).collect();
-    let tooltip = format!("The size of its data. Its slowest recent sync took {}.", words::duration(disk.sync_ms));
-    let data = disk.data_bytes.map_or_else(dash, |bytes| explained("", words::size(bytes), &tooltip));
-    trouble.and(data).note(disk.free_bytes.map(|bytes| format!("{} free", words::size(bytes))).unwrap_or_default())
+    let tooltip = format!("The size of its data. Its slowest recent sync took {}.", human::millis(disk.sync_ms));
+    let data = disk.data_bytes.map_or_else(dash, |bytes| explained("", human::size(bytes), &tooltip));
+    trouble.and(data).note(disk.free_bytes.map(|bytes| format!("{} free", human::size(bytes))).unwrap_or_default())
 }
 
 fn move_table(moves: &MovesAnswer, colours: &NodeColours) -> Markup {
@@ -202,7 +202,7 @@ fn group_table(groups: &PartitionsAnswer, colours: &NodeColours) -> Markup {
             Some(_) if conditions.contains(&CopyCondition::Behind) => (Tone::Warn, "catching up"),
             Some(_) => (Tone::Good, "in order"),
         };
-        let number = |number: Option<u64>| number.map_or_else(dash, |number| plain(words::count(number)));
+        let number = |number: Option<u64>| number.map_or_else(dash, |number| plain(human::count(number)));
         let cells = [
             plain(&group.partition),
             owner.as_ref().map_or_else(dash, |owner| colours.named(&owner.id, &owner.name)),
@@ -277,7 +277,7 @@ fn drain_plan(node: &ListedNode, nodes: &[ListedNode]) -> Result<Vec<String>, St
     let (owned, heirs) = (counted(node.leads, "partition", "partitions"), heirs.join(", "));
     Ok(vec![
         format!("Other nodes take over the {owned} that it owns. Running turns end first, and new calls wait briefly."),
-        format!("It gives up its {copies}. The data stays with {}.", words::shortened(&heirs, CELL_TEXT)),
+        format!("It gives up its {copies}. The data stays with {}.", human::shortened(&heirs, CELL_TEXT)),
         safety,
         stays,
     ])

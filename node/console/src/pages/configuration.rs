@@ -6,6 +6,7 @@ use callboard_admin::requests::{
     DeleteKieValue, DeleteSetting, GetKieHistory, GetSettingHistory, ListKieValues, ListSettingStores, ListSettings,
     SetKieValue, SetSetting,
 };
+use callboard_engine::human;
 use futures_util::future::{join, join3};
 use http::StatusCode;
 
@@ -15,7 +16,6 @@ use crate::view::{
     ActionForm, ConsolePage, DataTable, Markup, Tone, badge, code, dash, empty, inline, link, panel, plain,
 };
 use crate::visit::{ApiResult, PageVisit, moment, url};
-use crate::words;
 
 /// The parameters that name an item. Those of the other API are empty.
 const NAMES: [&str; 6] = ["namespace", "store", "domain", "project", "labels", "key"];
@@ -78,9 +78,9 @@ fn item_table(page: &SettingPage) -> DataTable {
         let disabled = (item.status == "disabled").then(|| badge(Tone::Warn, "disabled"));
         let cells = [
             link("mono", &item.key, url("/item", &target)).and(disabled.unwrap_or_default()),
-            inline("mono", words::shortened(&item.value, CELL_TEXT)),
+            inline("mono", human::shortened(&item.value, CELL_TEXT)),
             scope(item),
-            plain(words::size(item.size)),
+            plain(human::size(item.size)),
             plain(item.revision),
         ];
         table.row(row_key(&names(item)), Tone::Plain, cells);

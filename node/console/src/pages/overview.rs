@@ -8,6 +8,7 @@ use callboard_admin::requests::{GetStats, GetStatus, ListCalls, ListNodes};
 use callboard_admin::stats::{CallFigures, ClusterStats};
 use callboard_base::clock;
 use callboard_base::problems::ProblemKind;
+use callboard_engine::human::{self, counted};
 use futures_util::future::join4;
 
 use super::cluster::{NodeColours, app_cell, state_badge};
@@ -15,7 +16,7 @@ use super::parts::{CELL_TEXT, shown};
 use super::{apps, traffic};
 use crate::view::{ConsolePage, DataTable, Markup, Tone, dash, facts, inline, link, notice, panel, plain};
 use crate::visit::PageVisit;
-use crate::words::{self, counted};
+use crate::words;
 
 /// How many nodes and methods the page lists.
 const ROWS: usize = 6;
@@ -74,7 +75,7 @@ fn problem_item(problem: &ListedProblem) -> Markup {
     let what = words::sentence(&problem.what);
     let advice = words::sentence(&problem.advice);
     let since = words::distance(&problem.since, clock::wall().as_micros() / 1_000);
-    let count = if problem.count > 0 { format!(", {} in all", words::count(problem.count)) } else { String::new() };
+    let count = if problem.count > 0 { format!(", {} in all", human::count(problem.count)) } else { String::new() };
     inline("item", format!("{what} {advice} First seen {since}{count}."))
 }
 
@@ -98,7 +99,7 @@ fn failing_calls(total: &CallFigures) -> Option<Markup> {
 }
 
 fn summary(status: &StatusAnswer, nodes: &[ListedNode], calls: Option<&RunningCalls>) -> Markup {
-    let figure = |number: usize| inline("figure", words::count(number));
+    let figure = |number: usize| inline("figure", human::count(number));
     let mut apps: Vec<&str> = nodes.iter().filter_map(|node| Some(node.app.as_ref()?.id.as_str())).collect();
     let instances = apps.len();
     apps.sort_unstable();
@@ -119,9 +120,9 @@ fn summary(status: &StatusAnswer, nodes: &[ListedNode], calls: Option<&RunningCa
         ("Running calls", running),
     ];
     for backup in &status.backups {
-        let age = backup.age_seconds.map(|seconds| words::duration(seconds.max(1) as f64 * 1e3));
+        let age = backup.age_seconds.map(human::seconds);
         let age = age.map_or_else(dash, |age| inline("figure", age));
-        all.push(("Age of the backup", age.note(words::shortened(&backup.to, CELL_TEXT))));
+        all.push(("Age of the backup", age.note(human::shortened(&backup.to, CELL_TEXT))));
     }
     facts(all)
 }
@@ -134,7 +135,7 @@ fn node_table(nodes: &[ListedNode], stats: Option<&ClusterStats>) -> Markup {
     let mut table = DataTable::new(&["Node", "State", "App", ">Partitions", ">Calls/s from it"]);
     for node in sorted.into_iter().take(ROWS) {
         let figures = stats.and_then(|stats| stats.nodes.iter().find(|row| row.id == node.id));
-        let rate = figures.map_or_else(dash, |row| plain(words::rounded(row.figures.calls_per_second)));
+        let rate = figures.map_or_else(dash, |row| plain(human::rounded(row.figures.calls_per_second)));
         let name = colours.named(&node.id, &node.name);
         table.row(&node.id, Tone::Plain, [name, state_badge(node), app_cell(node), plain(node.leads), rate]);
     }

@@ -1,10 +1,10 @@
 //! The small parts that many pages have.
 
 use callboard_admin::parameters::PageLimit;
+use callboard_engine::human;
 
 use crate::view::{Markup, Tone, link, notice, plain};
 use crate::visit::{ApiRefusal, ApiResult, url};
-use crate::words;
 
 /// The rows of one page of a list.
 pub const PAGE_ROWS: PageLimit = PageLimit(50);
@@ -21,7 +21,7 @@ pub fn silence(nodes: &[String]) -> Markup {
     if nodes.is_empty() {
         return Markup::default();
     }
-    let title = format!("No answer from {}.", words::shortened(&nodes.join(", "), CELL_TEXT));
+    let title = format!("No answer from {}.", human::shortened(&nodes.join(", "), CELL_TEXT));
     notice(Tone::Warn, &title, plain("This page lacks what happens there."))
 }
 
@@ -32,7 +32,7 @@ pub fn unusual(namespace: &str) -> String {
 
 pub fn actor_link(namespace: &str, actor_type: &str, id: &str) -> Markup {
     let href = url("/actor", &[("namespace", namespace), ("type", actor_type), ("id", id)]);
-    link("mono", words::shortened(&format!("{actor_type}/{id}"), CELL_TEXT), href).note(unusual(namespace))
+    link("mono", human::shortened(&format!("{actor_type}/{id}"), CELL_TEXT), href).note(unusual(namespace))
 }
 
 pub fn type_url(namespace: &str, actor_type: &str) -> String {

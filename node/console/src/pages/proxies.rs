@@ -3,12 +3,12 @@
 use callboard_admin::client::AdminClient;
 use callboard_admin::cluster::{ProxiesAnswer, ProxyTraceAnswer, ProxyTraceVariable};
 use callboard_admin::requests::{ListProxies, TraceProxy};
+use callboard_engine::human;
 
 use super::parts::{row_key, shown};
 use crate::drawings::bar;
 use crate::view::{ConsolePage, DataTable, Markup, Tone, badge, code, dash, inline, link, notice, panel, plain};
 use crate::visit::{PageVisit, url};
-use crate::words;
 
 pub async fn list_page(visit: &PageVisit) -> ConsolePage {
     let served = visit.ask(ListProxies {}).await;
@@ -70,11 +70,11 @@ pub fn trace(trace: &ProxyTraceAnswer) -> Markup {
             result,
             if variables.is_empty() { dash() } else { variables },
             bar(class, step.begun as f64, step.took as f64, total),
-            plain(words::duration(step.took as f64)),
+            plain(human::millis(step.took as f64)),
         ];
         table.row(at, Tone::Plain, cells);
     }
-    let title = format!("{}: status {} in {}", trace.request, trace.status, words::duration(trace.took as f64));
+    let title = format!("{}: status {} in {}", trace.request, trace.status, human::millis(trace.took as f64));
     let tone = if trace.status < 400 { Tone::Good } else { Tone::Bad };
     notice(tone, &title, Markup::default()).and(table.or_empty("The request has passed no step", ""))
 }

@@ -3,12 +3,12 @@
 use callboard_admin::client::AdminClient;
 use callboard_admin::data::{DroppedPage, ScheduleLine, StoredActor};
 use callboard_admin::requests::{DeleteReminders, FireReminders, ListDroppedFirings, ListFirings, ListJobs};
+use callboard_engine::human;
 
 use super::parts::{CELL_TEXT, PAGE_ROWS, actor_link, row_key, shown, unusual};
 use crate::forms::non_empty;
 use crate::view::{ActionForm, ConsolePage, DataTable, Markup, Tone, dash, inline, link, panel, plain, tabs};
 use crate::visit::{PageVisit, moment, url};
-use crate::words;
 
 pub async fn page(visit: &PageVisit) -> ConsolePage {
     let query = &visit.query;
@@ -135,7 +135,7 @@ fn schedule_table(visit: &PageVisit, rows: &[ScheduleLine]) -> DataTable {
     let mut table = DataTable::new(&["Name", "Belongs to", "Next firing", "Period", ">Firing no.", ">Dropped", ">"]);
     for row in rows {
         let target = firing(&row.namespace, &row.actor_type, &row.id, &row.name);
-        let name = words::shortened(&row.name, CELL_TEXT);
+        let name = human::shortened(&row.name, CELL_TEXT);
         let fire = visit.form(&target, "Fire now").only_if(names_one(&target));
         let delete = visit.form(&deletion(target.clone()), "Delete").danger().only_if(names_one(&target));
         let delete = delete.confirm(format!("Delete {name}? It will not fire again."));
@@ -144,14 +144,14 @@ fn schedule_table(visit: &PageVisit, rows: &[ScheduleLine]) -> DataTable {
             other => format!("missed firings: {other}"),
         };
         let ends = row.expires_at.as_deref().map(|at| inline("dim", "ends").and(moment(at)).within("note"));
-        let of_all = row.repeats.map(|repeats| format!(" of {}", words::count(repeats))).unwrap_or_default();
+        let of_all = row.repeats.map(|repeats| format!(" of {}", human::count(repeats))).unwrap_or_default();
         let cells = [
             inline("mono", &name),
             owner(&row.namespace, &row.actor_type, &row.id, row.app.as_deref()),
             moment(&row.due).and(ends.unwrap_or_default()),
             period(&row.period).note(missed),
-            plain(format!("{}{of_all}", words::count(row.occurrence))),
-            if row.dropped == 0 { dash() } else { inline("bad", words::count(row.dropped)) },
+            plain(format!("{}{of_all}", human::count(row.occurrence))),
+            if row.dropped == 0 { dash() } else { inline("bad", human::count(row.dropped)) },
             fire.done().and(delete.done()),
         ];
         table.row(row_key(&[&row.namespace, &row.actor_type, &row.id, &row.name]), Tone::Plain, cells);
@@ -165,10 +165,10 @@ fn dropped_table(visit: &PageVisit, dropped: &DroppedPage) -> Markup {
         let target = firing(&row.namespace, &row.actor_type, &row.id, &row.name);
         let target = FireReminders { dropped: true, occurrence: Some(row.occurrence), ..target };
         let cells = [
-            inline("mono", words::shortened(&row.name, CELL_TEXT)),
+            inline("mono", human::shortened(&row.name, CELL_TEXT)),
             owner(&row.namespace, &row.actor_type, &row.id, row.app.as_deref()),
             plain(&row.reason),
-            plain(words::count(row.occurrence)),
+            plain(human::count(row.occurrence)),
             moment(&row.dropped_at),
             visit.form(&target, "Fire again").only_if(names_one(&target)).done(),
         ];

@@ -4,12 +4,12 @@ use callboard_admin::client::AdminClient;
 use callboard_admin::cluster::{InstancesAnswer, MethodsAnswer, RegisteredService, ServiceLabel, ServicesAnswer};
 use callboard_admin::parameters::PageLimit;
 use callboard_admin::requests::{ListInstances, ListMethods, ListServices};
+use callboard_engine::human;
 use futures_util::future::join3;
 
 use super::parts::{CELL_TEXT, PAGE_ROWS, row_key, shown};
 use crate::view::{ConsolePage, DataTable, Markup, Tone, badge, dash, facts, inline, link, panel, plain};
 use crate::visit::{PageVisit, url};
-use crate::words;
 
 pub async fn list_page(visit: &PageVisit) -> ConsolePage {
     let request = ListServices { limit: PAGE_ROWS, after: visit.query.given("after"), ..ListServices::default() };
@@ -122,7 +122,7 @@ fn method_table(visit: &PageVisit, answer: &MethodsAnswer) -> Markup {
     for method in &answer.methods {
         let verbs: Markup = method.verbs.iter().map(|verb| badge(Tone::Plain, verb)).collect();
         let cells = [
-            inline("mono strong", &method.name).note(words::shortened(&method.detail, CELL_TEXT)),
+            inline("mono strong", &method.name).note(human::shortened(&method.detail, CELL_TEXT)),
             verbs.and(inline("mono", method.paths.join(", "))),
             method.parameters.iter().map(|parameter| inline("mono", parameter).within("line")).collect(),
             inline("mono", &method.returns),

@@ -5,6 +5,7 @@ use callboard_admin::requests::{
     DiscardParked, GetEvent, ListEvents, ListParked, ListTopics, PurgeTopic, RedeliverParked, RemoveConsumerGroup,
 };
 use callboard_admin::topics::{ConsumerGroupLine, EventContent, EventPage, TopicLine};
+use callboard_engine::human;
 
 use super::parts::{CELL_TEXT, PAGE_ROWS, row_key, shown, unusual};
 use crate::forms::non_empty;
@@ -64,9 +65,9 @@ fn topic_table(topics: &[TopicLine]) -> Markup {
         DataTable::new(&["*Topic", ">Kept", "Group", "Subscribers", ">Lag", "Oldest waiting", ">Retrying", ">Parked"]);
     for line in topics {
         let topic = ShownTopic::of(line);
-        let name = link("mono", words::shortened(&line.topic, CELL_TEXT), topic.url("/topic", "", ""));
+        let name = link("mono", human::shortened(&line.topic, CELL_TEXT), topic.url("/topic", "", ""));
         let name = name.note(format!("{} {}", line.pubsub, unusual(&line.namespace)).trim_end());
-        let own = [name, plain(words::count(line.events)).note(words::size(line.bytes))];
+        let own = [name, plain(human::count(line.events)).note(human::size(line.bytes))];
         let key = |group: &str| row_key(&[&line.namespace, &line.pubsub, &line.topic, group]);
         if line.groups.is_empty() {
             let rest = [inline("dim", "none yet"), dash(), dash(), dash(), dash(), dash()];
@@ -82,12 +83,12 @@ fn topic_table(topics: &[TopicLine]) -> Markup {
 fn group_cells(topic: &ShownTopic<'_>, group: &ConsumerGroupLine) -> [Markup; 6] {
     let parked = topic.url("/topic", &group.group, "");
     [
-        inline("mono", words::shortened(&group.group, CELL_TEXT)),
-        if group.subscribers == 0 { badge(Tone::Warn, "none") } else { plain(words::count(group.subscribers)) },
-        plain(words::count(group.lag)),
+        inline("mono", human::shortened(&group.group, CELL_TEXT)),
+        if group.subscribers == 0 { badge(Tone::Warn, "none") } else { plain(human::count(group.subscribers)) },
+        plain(human::count(group.lag)),
         group.oldest_at.as_deref().map_or_else(dash, moment),
-        if group.retrying == 0 { dash() } else { plain(words::count(group.retrying)) },
-        if group.parked == 0 { dash() } else { link("bad", words::count(group.parked), parked) },
+        if group.retrying == 0 { dash() } else { plain(human::count(group.retrying)) },
+        if group.parked == 0 { dash() } else { link("bad", human::count(group.parked), parked) },
     ]
 }
 
@@ -115,7 +116,7 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
             .tools(actions(visit, &topic, group, None))
     };
     let groups: Markup = shown(&list, |list| list.topics.iter().map(|line| group_table(visit, line)).collect());
-    ConsolePage::new("topic", "/topics", words::shortened(name, CELL_TEXT))
+    ConsolePage::new("topic", "/topics", human::shortened(name, CELL_TEXT))
         .lead(format!("A topic of the component {}.", visit.query.get("pubsub")))
         .with(panel("groups", "Consumer groups").body(groups))
         .with(events_panel.body(shown(&events, |events| event_table(visit, &topic, group, events))))
@@ -132,7 +133,7 @@ fn group_table(visit: &PageVisit, line: &TopicLine) -> Markup {
     }
     let dropped = match line.dropped {
         0 => String::new(),
-        count => format!("Events that were removed before all groups had them: {}.", words::count(count)),
+        count => format!("Events that were removed before all groups had them: {}.", human::count(count)),
     };
     table.or_empty("No group yet", "The topic keeps its events until an app subscribes.").note(dropped)
 }
@@ -158,9 +159,9 @@ fn event_table(visit: &PageVisit, topic: &ShownTopic<'_>, group: &str, page: &Ev
         let cells = [
             link("mono", &line.event, topic.url("/event", group, &line.event)),
             moment(&line.published_at),
-            line.key.as_deref().map_or_else(dash, |key| inline("mono", words::shortened(key, CELL_TEXT))),
-            plain(words::size(line.size)),
-            plain(words::count(line.attempts)),
+            line.key.as_deref().map_or_else(dash, |key| inline("mono", human::shortened(key, CELL_TEXT))),
+            plain(human::size(line.size)),
+            plain(human::count(line.attempts)),
             plain(&line.reason),
             actions(visit, topic, group, Some(&line.event)),
         ];
@@ -177,7 +178,7 @@ pub async fn event_page(visit: &PageVisit) -> ConsolePage {
     let back = link("button", "To the topic", topic.url("/topic", group, ""));
     let is_parked = !group.is_empty() && !name.is_empty() && event.is_ok();
     let tools = if is_parked { back.and(actions(visit, &topic, group, Some(name))) } else { back };
-    ConsolePage::new("event", "/topics", format!("Event {}", words::shortened(name, CELL_TEXT)))
+    ConsolePage::new("event", "/topics", format!("Event {}", human::shortened(name, CELL_TEXT)))
         .lead(format!("Of the topic {}.", visit.query.get("topic")))
         .tools(tools)
         .still()
@@ -186,7 +187,7 @@ pub async fn event_page(visit: &PageVisit) -> ConsolePage {
 
 fn content(event: &EventContent) -> Markup {
     let line = &event.line;
-    let mut known = vec![("Published", moment(&line.published_at)), ("Size", plain(words::size(line.size)))];
+    let mut known = vec![("Published", moment(&line.published_at)), ("Size", plain(human::size(line.size)))];
     known.extend(line.key.as_deref().map(|key| ("Key", inline("mono", key))));
     known.extend(line.expires_at.as_deref().map(|at| ("Expires", moment(at))));
     known.extend(line.parked_at.as_deref().map(|at| ("Parked", moment(at).note(&line.reason))));

@@ -7,6 +7,7 @@ use callboard_admin::cluster::{ListedNodeRole, NodesAnswer};
 use callboard_admin::parameters::NotableKind;
 use callboard_admin::requests::{GetTrace, ListNodes, ListTraces};
 use callboard_admin::stats::{NotableCalls, Waterfall, WaterfallStep};
+use callboard_engine::human;
 use futures_util::future::join;
 use http::StatusCode;
 
@@ -15,7 +16,6 @@ use super::parts::{CELL_TEXT, shown, silence, unusual};
 use crate::drawings::bar;
 use crate::view::{ConsolePage, DataTable, Markup, Tone, badge, empty, facts, inline, link, panel, plain, tabs};
 use crate::visit::{PageVisit, moment, url};
-use crate::words;
 
 /// Deeper steps are not indented further.
 const MAX_DEPTH: usize = 12;
@@ -33,7 +33,7 @@ pub async fn list_page(visit: &PageVisit) -> ConsolePage {
     };
     let calls = visit.ask(ListTraces { only: kind, ..ListTraces::default() }).await;
     let views = [("All", ""), ("Failed", "failed"), ("Slow", "slow")];
-    let slow = calls.as_ref().map(|calls| format!(" A call is slow from {}.", words::duration(calls.slow_ms as f64)));
+    let slow = calls.as_ref().map(|calls| format!(" A call is slow from {}.", human::millis(calls.slow_ms as f64)));
     ConsolePage::new("traces", "/traces", "Slow and failed calls")
         .lead(format!("Those of the last 15 minutes, or a sample if there are many.{}", slow.unwrap_or_default()))
         .tools(tabs(views.map(|(label, view)| (label, url("/traces", &[("only", view)]), view == only))))
@@ -45,11 +45,11 @@ fn call_table(calls: &NotableCalls) -> Markup {
     let mut table = DataTable::new(&["Call", "*Result", "Came in at", ">Took", ">When"]);
     for call in &calls.calls {
         let result = match &call.error {
-            Some(error) => badge(Tone::Bad, "failed").and(inline("dim", words::shortened(brief(error), 2 * CELL_TEXT))),
+            Some(error) => badge(Tone::Bad, "failed").and(inline("dim", human::shortened(brief(error), 2 * CELL_TEXT))),
             None => badge(Tone::Warn, "slow"),
         };
         let name = link("mono", &call.name, url("/trace", &[("id", call.trace.as_str())]));
-        let took = plain(words::duration(call.took_ms));
+        let took = plain(human::millis(call.took_ms));
         let cells = [name.note(unusual(&call.namespace)), result, plain(&call.node), took, moment(&call.at)];
         table.row(&call.trace, Tone::Plain, cells);
     }
@@ -96,13 +96,13 @@ fn waterfall(visit: &PageVisit, trace: &Waterfall, nodes: &NodesAnswer) -> Marku
         };
         let time = bar(&class, step.start_ms, step.took_ms, took);
         let node = inline(&format!("swatch {colour}"), &step.node);
-        table.row(at, Tone::Plain, [name, node, time, plain(words::duration(step.took_ms))]);
+        table.row(at, Tone::Plain, [name, node, time, plain(human::millis(step.took_ms))]);
     }
     let has_failed = steps.iter().any(|step| step.error.is_some());
     let time = trace.at.get(..19).map_or_else(|| trace.at.clone(), |time| format!("{} UTC", time.replace('T', " ")));
     let summary = facts(vec![
         ("Result", if has_failed { badge(Tone::Bad, "a step has failed") } else { badge(Tone::Good, "no error") }),
-        ("Took", plain(words::duration(took))),
+        ("Took", plain(human::millis(took))),
         ("Began", plain(time)),
         ("Nodes", plain(used.len())),
     ]);

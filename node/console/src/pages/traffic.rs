@@ -2,6 +2,7 @@
 
 use callboard_admin::stats::{CallFigures, ClusterStats, MethodStats, OTHER_NAMES, StatsPoint};
 use callboard_base::clock;
+use callboard_engine::human;
 
 use super::parts::{row_key, type_url, unusual};
 use crate::drawings::chart;
@@ -26,17 +27,17 @@ pub fn cells(mut first: Vec<Markup>, figures: Option<&CallFigures>) -> Vec<Marku
     match figures.filter(|figures| figures.calls > 0) {
         None => first.extend([dash(), dash(), dash(), dash()]),
         Some(figures) => first.extend([
-            plain(words::rounded(figures.calls_per_second)),
+            plain(human::rounded(figures.calls_per_second)),
             inline(if figures.errors > 0 { "bad" } else { "dim" }, failed_share(figures)),
-            plain(words::duration(figures.p50_ms)),
-            plain(words::duration(figures.p99_ms)),
+            plain(human::millis(figures.p50_ms)),
+            plain(human::millis(figures.p99_ms)),
         ]),
     }
     first
 }
 
 pub fn failed_share(figures: &CallFigures) -> String {
-    format!("{}%", words::rounded(100.0 * figures.errors as f64 / figures.calls.max(1) as f64))
+    format!("{}%", human::rounded(100.0 * figures.errors as f64 / figures.calls.max(1) as f64))
 }
 
 /// Four charts, each with its value of the last minute. They begin with the first call of the last five minutes.
@@ -50,7 +51,7 @@ pub fn tiles(stats: &ClusterStats) -> Markup {
     }
     let idle = history.iter().position(|point| point.figures.calls > 0).unwrap_or(0);
     let history = &history[idle.min(history.len().saturating_sub(FEWEST_POINTS))..];
-    let period = words::duration(history.len() as f64 * POINT_MS);
+    let period = human::millis(history.len() as f64 * POINT_MS);
     let tile = |class: &str, label: &str, note: &str, of: fn(&CallFigures) -> f64, show: fn(f64) -> String| {
         let point = |point: &StatsPoint| {
             let time = point.at.get(11..19).unwrap_or_default();
@@ -72,10 +73,10 @@ pub fn tiles(stats: &ClusterStats) -> Markup {
         _ => (format!("{} of calls \u{b7} ", failed_share(total)), "tile bad"),
     };
     let tiles = [
-        tile("tile", "Calls a second", "", |figures| figures.calls_per_second, words::rounded),
-        tile(errors, "Errors a second", &failed, |figures| figures.errors_per_second, words::rounded),
-        tile("tile", "Median duration (p50)", "", |figures| figures.p50_ms, words::duration),
-        tile("tile", "Slowest 1% (p99)", "", |figures| figures.p99_ms, words::duration),
+        tile("tile", "Calls a second", "", |figures| figures.calls_per_second, human::rounded),
+        tile(errors, "Errors a second", &failed, |figures| figures.errors_per_second, human::rounded),
+        tile("tile", "Median duration (p50)", "", |figures| figures.p50_ms, human::millis),
+        tile("tile", "Slowest 1% (p99)", "", |figures| figures.p99_ms, human::millis),
     ];
     panel("traffic", "").class("bare").body(tiles.into_iter().collect::<Markup>().within("tiles"))
 }

@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use callboard_engine::human;
 use callboard_machine::meta::ClusterSecret;
 use callboard_types::Timestamp;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
@@ -131,10 +132,7 @@ fn unix(at: Timestamp) -> UnixTime {
 
 /// Describes why a certificate is refused, and a possible cause.
 fn describe(why: &webpki::Error) -> String {
-    let between = |one: &UnixTime, other: &UnixTime| {
-        let minutes = one.as_secs().abs_diff(other.as_secs()).div_ceil(60);
-        if minutes < 120 { format!("{minutes} minutes") } else { format!("{} hours", minutes / 60) }
-    };
+    let between = |one: &UnixTime, other: &UnixTime| human::seconds(one.as_secs().abs_diff(other.as_secs()));
     // The second error means an authority with the same name but another key.
     if matches!(why, webpki::Error::UnknownIssuer | webpki::Error::InvalidSignatureForPublicKey) {
         return "its certificate is of an authority that is not known here: if the keys of the cluster were changed, the \

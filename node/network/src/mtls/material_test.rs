@@ -72,9 +72,9 @@ fn a_certificate_is_valid_if_a_clock_is_a_day_off_and_it_expires() {
         assert!(judged(&one, &other, hours * HOUR).is_ok(), "{hours}");
     }
     let ended = judged(&one, &other, 75 * HOUR).unwrap_err();
-    assert!(ended.contains("expired 3 hours ago"), "{ended}");
+    assert!(ended.contains("expired 3 h ago"), "{ended}");
     let early = judged(&one, &other, -26 * HOUR).unwrap_err();
-    assert!(early.contains("becomes valid in 2 hours"), "{early}");
+    assert!(early.contains("becomes valid in 2 h,"), "{early}");
     assert_eq!(one.ends(NOW), Some(Timestamp::from_secs(1_800_000_000 + 72 * HOUR)));
     assert_eq!(one.ends(Timestamp::from_secs(1_900_000_000)), None);
 }

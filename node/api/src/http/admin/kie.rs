@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use callboard_admin::data::{SettingHistory, SettingLine, SettingPage, SettingVersion};
 use callboard_admin::requests::{DeleteKieValue, GetKieHistory, ListKieValues, SetKieValue};
 use callboard_base::clock;
+use callboard_engine::human::rfc3339;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_registry_core::kie::overview::{KieListing, KieOverview, value_id};
 use callboard_registry_core::{RegistryRequest, Tenant, Verb};
@@ -17,7 +18,6 @@ use serde_json::{Value, json};
 
 use super::errors::try_later;
 use super::pages::{cursor_of, cursor_parts};
-use super::texts::rfc3339;
 use crate::context::NodeContext;
 
 /// How many values of one key a page has. Their long texts are read from a replica.

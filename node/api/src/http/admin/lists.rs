@@ -5,6 +5,7 @@ use callboard_actors::protocol::scan::{ActorFilter, ListedRow, PAGE_BYTES, Remin
 use callboard_actors::{Error, GatheredRows};
 use callboard_admin::data::{GivenUpFiring, ReminderListing, RemindersAnswer, StoredActorLine, StoredActorPage};
 use callboard_admin::requests::{ListActors, ListReminders};
+use callboard_engine::human::rfc3339;
 use callboard_engine::placement::bucket::namespace_of_apps;
 use callboard_http::error::ApiError;
 use callboard_machine::partition::DroppedFiring;
@@ -13,7 +14,6 @@ use callboard_types::ActorKey;
 
 use super::errors::unavailable;
 use super::pages::{bounds, cursor, cursor_at, cursor_parts, position_after};
-use super::texts::rfc3339;
 use crate::context::NodeContext;
 use crate::filtered_scan::{ActorRows, FilteredRows, NamespaceRows, before, behind_namespace, judge_from_start, walk};
 

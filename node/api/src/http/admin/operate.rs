@@ -25,13 +25,13 @@ use callboard_cluster::status::{
     ClusterProblem, ClusterSurvey, GroupLine, MoveLine, NodeLine, NodeState, ReplicaLine, ReplicaSeat, group_name,
 };
 use callboard_cluster::{SHARED_STORE, SLOW_SYNC, keyring, operators, recovery};
+use callboard_engine::human::rfc3339;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_machine::meta::StoredRole;
 use callboard_raft::ReplicaRole;
 use callboard_types::{GroupId, NodeId};
 
 use super::errors::try_later;
-use super::texts::rfc3339;
 use crate::context::{NodeContext, NodePhase};
 
 /// How long `ready` tries before it answers 503.

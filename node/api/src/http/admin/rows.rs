@@ -14,6 +14,7 @@ use callboard_admin::data::{MoreLines, StateAnswer, StateListing};
 use callboard_admin::requests::GetState;
 use callboard_backup::BackupRecord;
 use callboard_cluster::operators::OperatorRole;
+use callboard_engine::human::rfc3339;
 use callboard_engine::placement::bucket::{StateBucket, has_secret_values, namespace_of_apps};
 use callboard_engine::reminder::job;
 use callboard_http::error::{ApiCode, ApiError};
@@ -25,7 +26,6 @@ use serde::Serialize;
 
 use super::errors::{no_state, unavailable, unencodable};
 use super::pages::{bounds, cursor, cursor_at, cursor_parts, position_after};
-use super::texts::rfc3339;
 use crate::context::NodeContext;
 use crate::filtered_scan::{
     ActorRows, FilteredRows, NamespaceRows, PrefixRows, StateRowsByPrefix, before, judge_from_start, walk,

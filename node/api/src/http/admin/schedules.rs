@@ -10,6 +10,7 @@ use callboard_actors::{Error, ExtraFiring, GatheredRows, WriteSource};
 use callboard_admin::data::{DroppedLine, DroppedPage, ScheduleChanges, ScheduleLine, SchedulePage};
 use callboard_admin::parameters::PageLimit;
 use callboard_admin::requests::{DeleteReminders, FireReminders, ListDroppedFirings, ListFirings, ListJobs};
+use callboard_engine::human::rfc3339;
 use callboard_engine::reminder::job;
 use callboard_engine::reminder::missed::FiringStep;
 use callboard_http::error::{ApiCode, ApiError};
@@ -21,7 +22,6 @@ use futures_util::future::join_all;
 use super::errors::unavailable;
 use super::namespaces::{choose_namespace, namespace_of_type};
 use super::pages::{bounds, cursor, cursor_at, cursor_parts, invalid_cursor, position_after};
-use super::texts::rfc3339;
 use crate::context::NodeContext;
 use crate::filtered_scan::{
     ActorRows, FilterVerdict, FilteredRows, NamespaceRows, RowFilter, before, judge_from_start, walk,

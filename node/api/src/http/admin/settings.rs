@@ -16,6 +16,7 @@ use callboard_admin::data::{SettingHistory, SettingLine, SettingPage, SettingSto
 use callboard_admin::requests::{DeleteSetting, GetSettingHistory, ListSettingStores, ListSettings, SetSetting};
 use callboard_base::clock;
 use callboard_cluster::operators::OperatorRole;
+use callboard_engine::human::rfc3339;
 use callboard_engine::parse::json::quoted;
 use callboard_engine::placement::bucket::{HISTORY_BUCKET, StateBucket};
 use callboard_http::error::{ApiCode, ApiError};
@@ -26,7 +27,7 @@ use callboard_types::ActorKey;
 use super::errors::unavailable;
 use super::namespaces::choose_namespace;
 use super::pages::{cursor, cursor_parts};
-use super::texts::{rfc3339, shown};
+use super::texts::shown;
 use crate::configuration_stores::{DefinedStore, DefinedStoresQuestion};
 use crate::context::NodeContext;
 use crate::operations::actors::errors::common;

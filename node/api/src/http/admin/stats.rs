@@ -10,6 +10,7 @@ use callboard_admin::stats::{
     PastTurn, StatsPoint, TypeStats, Waterfall, WaterfallStep,
 };
 use callboard_base::clock;
+use callboard_engine::human::rfc3339;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_telemetry::stats::waterfall::NodeStep;
 use callboard_telemetry::stats::{
@@ -18,7 +19,6 @@ use callboard_telemetry::stats::{
 };
 use callboard_types::{NodeId, Timestamp};
 
-use super::texts::rfc3339;
 use crate::context::NodeContext;
 use crate::statistics::{
     ASKED_TOGETHER, CalleeFilter, CountsQuestion, LastTurnsQuestion, NotableQuestion, StepsQuestion,

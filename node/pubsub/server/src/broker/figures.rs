@@ -4,19 +4,14 @@ use std::collections::BTreeMap;
 
 use callboard_admin::topics::{ConsumerGroupLine, TopicLine, TopicList};
 use callboard_base::problems::{Problem, ProblemKind};
+use callboard_engine::human::rfc3339;
 use callboard_machine::partition::topic::{GroupRecord, ShardProgress};
 use callboard_pubsub_core::shard::directory::SubscriberDirectory;
 use callboard_raft::PartitionReader;
 use callboard_types::{ShardKey, Timestamp, TopicKey};
-use chrono::{DateTime, SecondsFormat};
 
 /// A group without a subscriber is a problem when an event has waited this long.
 const ABSENT_AFTER_SECS: i64 = 3_600;
-
-/// RFC 3339 of a fixed length, so these texts sort like their times.
-pub(super) fn time_text(time: Timestamp) -> String {
-    DateTime::from_timestamp_micros(time.as_micros()).unwrap_or_default().to_rfc3339_opts(SecondsFormat::Millis, true)
-}
 
 /// A topic without events or groups.
 pub(super) fn topic_line(topic: &TopicKey) -> TopicLine {
@@ -45,7 +40,7 @@ pub(super) fn shard_line(
             group: group.clone(),
             subscribers: 0,
             lag,
-            oldest_at: oldest.map(|stored| time_text(stored.published_at)),
+            oldest_at: oldest.map(|stored| rfc3339(stored.published_at)),
             retrying: progress.attempts.len() as u64,
             parked: progress.parked,
         });
@@ -76,7 +71,7 @@ pub(super) fn bounded(lines: Vec<TopicLine>, directory: &SubscriberDirectory, li
 
 /// The groups that will lose events unless they come back.
 pub(super) fn absent_groups(list: &TopicList, now: Timestamp) -> Vec<Problem> {
-    let long_ago = time_text(Timestamp::from_secs(now.as_secs() - ABSENT_AFTER_SECS));
+    let long_ago = rfc3339(Timestamp::from_secs(now.as_secs() - ABSENT_AFTER_SECS));
     let is_absent = |group: &&ConsumerGroupLine| {
         group.subscribers == 0 && group.oldest_at.as_ref().is_some_and(|oldest| *oldest <= long_ago)
     };
@@ -127,7 +122,7 @@ mod tests {
     #[test]
     fn the_shards_of_a_topic_are_added_up_and_the_oldest_time_counts() {
         let line = |name: &str, lag: u64, oldest: Option<i64>| {
-            let oldest_at = oldest.map(|seconds| time_text(Timestamp::from_secs(seconds)));
+            let oldest_at = oldest.map(|seconds| rfc3339(Timestamp::from_secs(seconds)));
             let groups = vec![ConsumerGroupLine { group: "g".into(), lag, oldest_at, ..ConsumerGroupLine::default() }];
             TopicLine { events: lag, groups, ..topic_line(&TopicKey::new("prod", "p", name)) }
         };

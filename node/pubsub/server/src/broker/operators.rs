@@ -9,6 +9,7 @@ use callboard_actors::Error;
 use callboard_actors::owner::{Error as OwnerError, OwnedEpoch};
 use callboard_actors::protocol::ServiceRequest;
 use callboard_admin::topics::{EventContent, EventLine, EventPage, TopicChange, TopicLine, TopicList};
+use callboard_engine::human::rfc3339;
 use callboard_machine::limits::MAX_PARTITIONS;
 use callboard_machine::partition::topic::{ParkedRecord, StoredEvent, TopicOp};
 use callboard_raft::PartitionReader;
@@ -19,7 +20,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::context::BrokerContext;
-use super::figures::{self, time_text};
+use super::figures;
 use super::shard_log::ShardLog;
 
 /// The name of the broker among the services of the owners.
@@ -303,17 +304,17 @@ fn lines(
     let kept = |stored: StoredEvent| {
         let line = EventLine {
             event: EventAddress { shard: shard.number, position: stored.position }.text(),
-            published_at: time_text(stored.published_at),
+            published_at: rfc3339(stored.published_at),
             key: stored.event.key.clone(),
             size: stored.event.data.len() as u64,
-            expires_at: stored.event.expires_at.map(time_text),
+            expires_at: stored.event.expires_at.map(rfc3339),
             ..EventLine::default()
         };
         (stored, line)
     };
     let parked = |ParkedRecord { stored, attempts, parked_at, reason }: ParkedRecord| {
         let (stored, line) = kept(stored);
-        (stored, EventLine { parked_at: Some(time_text(parked_at)), attempts, reason, ..line })
+        (stored, EventLine { parked_at: Some(rfc3339(parked_at)), attempts, reason, ..line })
     };
     Ok(match parked_of {
         Some(group) => reader.parked(shard, group, from, limit)?.into_iter().map(parked).collect(),
