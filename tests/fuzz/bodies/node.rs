@@ -136,6 +136,7 @@ pub fn api_admin_query(data: &[u8]) {
     let Ok(query) = QueryParameters::parse(&text) else { return };
     check::<2>(query.get("after"));
     check::<3>(query.get("after"));
+    check::<5>(query.get("after"));
 }
 
 /// Any bytes on a connection, in any protocol. The connection ends after the client has closed its side.

@@ -36,11 +36,13 @@ async fn a_new_cluster_has_no_upgrade_to_finish() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_upgrade_and_the_way_back_fail_no_call() {
     let mut loaded = LoadedCluster::start(|setup| setup).await;
-    for (node, latest) in [(0, NEXT), (0, CURRENT), (0, NEXT), (1, NEXT)] {
+    // The way back is open also after all nodes have had the later version.
+    for (node, latest) in [(0, NEXT), (1, NEXT), (2, NEXT), (2, CURRENT)] {
         loaded.restart(node, |setup| speaking(setup, latest)).await;
     }
     // Node 2 lacks the next protocol. It refuses, too.
     let lacking = loaded.cluster.node(2).peer().to_string();
+    loaded.cluster.settled().await;
     for node in [1, 2] {
         let refusal = loaded.cluster.node(node).post(UPGRADE).send().await.expect(409).text();
         assert!(refusal.contains("earlier version") && refusal.contains(&lacking), "{refusal}");

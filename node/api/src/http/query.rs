@@ -15,20 +15,16 @@ impl QueryParameters {
     ///
     /// 400 if a name or a value has an invalid escape.
     pub fn parse(text: &str) -> Result<Self, ApiError> {
-        let mut values = BTreeMap::new();
-        for pair in text.split('&').filter(|pair| !pair.is_empty()) {
-            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            let decode = |text: &str| query_unescape(text).map(|text| text.into_owned()).map_err(ApiError::bad_request);
-            values.insert(decode(name)?, decode(value)?);
-        }
-        Ok(Self(values))
+        // The library lets malformed escapes pass.
+        query_unescape(text).map_err(ApiError::bad_request)?;
+        Ok(Self(form_urlencoded::parse(text.as_bytes()).into_owned().collect()))
     }
 
     /// All values of a parameter that may occur more than once, in their order.
     pub(crate) fn every(text: &str, name: &str) -> Result<Vec<String>, ApiError> {
-        let pairs = text.split('&').filter_map(|pair| pair.split_once('='));
-        let values = pairs.filter(|(other, _)| *other == name).map(|(_, value)| query_unescape(value));
-        values.map(|value| value.map(|text| text.into_owned()).map_err(ApiError::bad_request)).collect()
+        query_unescape(text).map_err(ApiError::bad_request)?;
+        let pairs = form_urlencoded::parse(text.as_bytes()).filter(|(other, _)| other == name);
+        Ok(pairs.map(|(_, value)| value.into_owned()).collect())
     }
 
     /// The value of a parameter. `None` if it is absent; an empty value is `Some`.

@@ -72,7 +72,7 @@ impl IssuerKeys {
     async fn fetch(&self, now: Instant) -> Option<Vec<WebKey>> {
         let mut running = self.running.lock().await;
         // The answer to a fetch that was left long ago may be out of date.
-        running.take_if(|fetch| now.saturating_since(fetch.begun) >= KeyCache::PAUSE);
+        running.take_if(|fetch| now.saturating_since(fetch.begun) >= TIMEOUT);
         let start = || KeyFetch { begun: now, keys: Box::pin(fetch_in_time(self.issuer.clone(), self.url.clone())) };
         let fetched = running.get_or_insert_with(start).keys.as_mut().await;
         *running = None;
@@ -169,6 +169,13 @@ mod tests {
     use callboard_tests::app::App;
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_slow_fetch_goes_on_after_its_client_has_left() {
+        let keys = IssuerKeys::new("http://127.0.0.1:1", None).unwrap();
+        *keys.running.lock().await = Some(KeyFetch { begun: Instant::ZERO, keys: Box::pin(async { Ok(Vec::new()) }) });
+        assert!(keys.fetch(Instant::ZERO.saturating_add(TIMEOUT - Duration::from_secs(1))).await.is_some());
+    }
 
     #[tokio::test]
     async fn keys_are_fetched_seldom_and_do_not_count_for_ever() {

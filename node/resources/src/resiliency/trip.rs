@@ -230,7 +230,7 @@ mod tests {
             "requests", "(", ")", "&&", "||", "!", "-", "?", ":", "1", "0", "2.5", "/", "%", "*", ">", "==", "int", "é",
         ];
         let mut seed = 1_u64;
-        for _ in 0..2_000 {
+        for _ in 0..50_000 {
             let mut text = String::new();
             for _ in 0..7 {
                 seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
