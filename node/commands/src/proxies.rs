@@ -120,7 +120,7 @@ pub async fn run(context: ClientContext<'_>, command: ProxyCommand, out: &mut im
         ProxyCommand::Environment { file, node } => {
             // The cluster gets the texts of certificates and keys, not the names of files on this machine.
             // `{file: PATH}` and `{env: NAME}` stay as they are: each ingress reads them itself.
-            let environment = read_environment(Some(&file)).map_err(anyhow::Error::msg)?;
+            let environment = read_environment(Some(&file))?;
             let text = serde_json::to_vec_pretty(&environment.settings)?;
             context.at(node).send(SetEnvironment {}, text.into()).await.map_err(only_message)?;
             writeln!(out, "The cluster has the environment of {}", file.display())?;
@@ -178,7 +178,7 @@ async fn place_of(context: &ClientContext<'_>, given: Option<String>) -> anyhow:
 }
 
 async fn deploy(context: &ClientContext<'_>, path: &Path, place: &str, out: &mut impl Write) -> anyhow::Result<u8> {
-    let BundleSource { kind, name, files, .. } = read_bundle(path).map_err(anyhow::Error::msg)?;
+    let BundleSource { kind, name, files, .. } = read_bundle(path)?;
     let kind = match kind {
         BundleKind::Proxy => "apis",
         BundleKind::SharedFlow => "sharedflows",
@@ -220,7 +220,7 @@ async fn deploy_revision(
 /// Bundles that the user names must be able to run together. Those that are found in a folder are checked one by one,
 /// because unrelated bundles often have the same path.
 fn check(paths: &[PathBuf], environment: Option<&Path>, out: &mut impl Write) -> anyhow::Result<u8> {
-    let environment = read_environment(environment).map_err(anyhow::Error::msg)?;
+    let environment = read_environment(environment)?;
     let with_found = paths.iter().flat_map(|path| match bundles_below(path) {
         found if found.is_empty() => vec![path.clone()],
         found => found,
@@ -238,7 +238,7 @@ fn check(paths: &[PathBuf], environment: Option<&Path>, out: &mut impl Write) ->
     for (path, bundle) in &read {
         let mut problems = ProblemList::default();
         let failure = match bundle {
-            Err(error) => Some(error.clone()),
+            Err(error) => Some(error.to_string()),
             Ok(bundle) if bundle.kind == BundleKind::SharedFlow => {
                 let mut shared = shared.clone();
                 shared.insert(bundle.name.clone(), bundle.files.clone());

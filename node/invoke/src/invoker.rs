@@ -38,6 +38,17 @@ use super::target::{self, RequestedTarget};
 use super::{headers, identity};
 use crate::metrics::{CallKind, InvocationCalls};
 
+/// Why a server outside the cluster gave no answer. It has no path or query of a URL: these may contain secrets.
+#[derive(Debug, thiserror::Error)]
+pub enum EndpointCallError {
+    /// The URL of the request or of a redirect is invalid.
+    #[error("invalid URL")]
+    InvalidUrl,
+    /// The request could not be sent, or its answer did not arrive.
+    #[error(transparent)]
+    Failed(external::Error),
+}
+
 /// Invokes services; clones share it.
 #[derive(Clone)]
 pub struct ServiceInvoker {
@@ -89,10 +100,18 @@ impl ServiceInvoker {
     ///
     /// # Errors
     ///
-    /// There is no answer. The text says why, and has no path or query of a URL: these may contain secrets.
-    pub async fn call_endpoint(&self, to: &HttpEndpoint, request: Request<Body>) -> Result<Response<Body>, String> {
+    /// There is no answer.
+    pub async fn call_endpoint(
+        &self,
+        to: &HttpEndpoint,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, EndpointCallError> {
         self.inner.external.call_endpoint(to, request).await.map_err(|error| {
-            if matches!(error, external::Error::Url(_)) { "invalid URL".to_owned() } else { error.to_string() }
+            if matches!(error, external::Error::Url(_)) {
+                EndpointCallError::InvalidUrl
+            } else {
+                EndpointCallError::Failed(error)
+            }
         })
     }
 

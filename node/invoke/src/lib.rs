@@ -52,5 +52,5 @@ mod shares;
 pub mod target;
 mod timed;
 
-pub use invoker::ServiceInvoker;
+pub use invoker::{EndpointCallError, ServiceInvoker};
 pub use shares::CallShares;

@@ -268,7 +268,7 @@ pub(super) fn split(text: &str) -> Vec<&str> {
 
 impl ResourceDocument {
     /// Reads a document of a resource folder. Returns `None` if it has only comments.
-    pub fn parse(text: &str) -> Result<Option<Self>, String> {
+    pub(crate) fn parse(text: &str) -> Result<Option<Self>, String> {
         let Some(document) = Self::parse_configuration(text)? else { return Ok(None) };
         if document.kind.is_empty() {
             return Err("a resource without a kind".to_owned());
@@ -364,7 +364,7 @@ impl ResourceValue {
 
     /// The value as text, from the file or from an environment variable. A number or a boolean becomes text in its
     /// usual form: `1.10` is `1.1`. A list or a map becomes JSON.
-    pub fn text(&self, env: EnvVars) -> Result<Option<String>, String> {
+    pub(crate) fn text(&self, env: EnvVars) -> Result<Option<String>, String> {
         if self.secret().is_some() {
             return Err("a secretKeyRef is not supported here".to_owned());
         }

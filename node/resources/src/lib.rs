@@ -65,6 +65,6 @@ pub use files::{ResourceFiles, read_text};
 pub use misspelling::{may_have_rules, resembles};
 pub use resources::current::{LiveResources, ResourcePart};
 pub use resources::{ResourceCheck, Resources, reload};
-pub use secrets::{SecretStores, SecretTexts};
-pub use startup_config::{has_access_list, metrics, tracing, trust_domain, wants_mtls};
+pub use secrets::{SecretLookupError, SecretStores, SecretTexts};
+pub use startup_config::{TracingSpecError, has_access_list, metrics, tracing, trust_domain, wants_mtls};
 pub use store::{StateComponent, StateOutbox};

@@ -129,6 +129,20 @@ pub(super) fn is_known(document: &ResourceDocument) -> bool {
     document.spec_type().is_some_and(|kind| [ENV, FILE].contains(&kind))
 }
 
+/// Why a store gives no secret. The message contains no secret.
+#[derive(Debug, thiserror::Error)]
+pub enum SecretLookupError {
+    /// No store has this name.
+    #[error("there is no such store")]
+    UnknownStore,
+    /// The store could not be loaded, for this reason.
+    #[error("{0}")]
+    UnusableStore(String),
+    /// The store has no secret of this name.
+    #[error("secret {0} not found")]
+    NotFound(String),
+}
+
 impl SecretStores {
     pub(crate) fn take(&mut self, document: ResourceDocument, env: EnvVars, read: ReadFile<'_>) -> Result<(), String> {
         let name = document.metadata.name.clone();
@@ -160,15 +174,22 @@ impl SecretStores {
     ///
     /// # Errors
     ///
-    /// The store does not exist or cannot be used, or its file has no such secret. The text contains no secret.
-    pub fn get(&self, store: &str, name: &str, env: impl Fn(&str) -> Option<String>) -> Result<SecretTexts, String> {
+    /// The store does not exist or cannot be used, or its file has no such secret.
+    pub fn get(
+        &self,
+        store: &str,
+        name: &str,
+        env: impl Fn(&str) -> Option<String>,
+    ) -> Result<SecretTexts, SecretLookupError> {
         match self.usable(store)? {
             SecretStore::Env { prefix } => {
                 let variable = format!("{prefix}{name}");
                 let text = if may_be_read(&variable) { env(&variable) } else { None };
                 Ok(SecretTexts::from([(name.to_owned(), text.unwrap_or_default())]))
             }
-            SecretStore::File(secrets) => secrets.get(name).cloned().ok_or_else(|| format!("secret {name} not found")),
+            SecretStore::File(secrets) => {
+                secrets.get(name).cloned().ok_or_else(|| SecretLookupError::NotFound(name.to_owned()))
+            }
         }
     }
 
@@ -181,7 +202,7 @@ impl SecretStores {
         &self,
         store: &str,
         variables: impl Iterator<Item = (String, String)>,
-    ) -> Result<BTreeMap<String, SecretTexts>, String> {
+    ) -> Result<BTreeMap<String, SecretTexts>, SecretLookupError> {
         match self.usable(store)? {
             SecretStore::Env { prefix } => {
                 let secret = |(variable, text): (String, String)| {
@@ -194,8 +215,9 @@ impl SecretStores {
         }
     }
 
-    fn usable(&self, store: &str) -> Result<&SecretStore, String> {
-        self.stores.get(store).ok_or("there is no such store")?.as_ref().map_err(Clone::clone)
+    fn usable(&self, store: &str) -> Result<&SecretStore, SecretLookupError> {
+        let store = self.stores.get(store).ok_or(SecretLookupError::UnknownStore)?;
+        store.as_ref().map_err(|why| SecretLookupError::UnusableStore(why.clone()))
     }
 
     /// The value of a secret for another resource. It is never empty.

@@ -74,15 +74,26 @@ pub(super) fn trust_domain_of(access_control: &Value) -> Option<String> {
     (!domain.trim().is_empty()).then(|| domain.to_owned())
 }
 
+/// Why `spec.tracing` cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum TracingSpecError {
+    /// A file cannot be read, or is not a Configuration.
+    #[error(transparent)]
+    File(#[from] Error),
+    /// The settings have the wrong form.
+    #[error("spec.tracing: {0}")]
+    Form(serde_yaml_ng::Error),
+}
+
 /// `spec.tracing` of the last file that has it.
 ///
 /// # Errors
 ///
 /// A file cannot be read, or is not a Configuration, or the settings have the wrong form.
-pub fn tracing(configurations: &[PathBuf], env: EnvVars) -> Result<TracingSpec, String> {
-    let specs = read::<StartupSpec>(configurations, env).map_err(|error| error.to_string())?;
+pub fn tracing(configurations: &[PathBuf], env: EnvVars) -> Result<TracingSpec, TracingSpecError> {
+    let specs = read::<StartupSpec>(configurations, env)?;
     let last = specs.into_iter().filter_map(|spec| spec.tracing).next_back();
-    last.map_or(Ok(TracingSpec::default()), serde_yaml_ng::from_value).map_err(|error| format!("spec.tracing: {error}"))
+    last.map_or(Ok(TracingSpec::default()), serde_yaml_ng::from_value).map_err(TracingSpecError::Form)
 }
 
 /// `spec.metrics`: each setting of the last file that has it. Those that cannot be read are ignored; see

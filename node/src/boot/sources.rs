@@ -25,6 +25,6 @@ pub(crate) fn source(config: &Config) -> ResourceSource {
 /// Where traces go. Nowhere: the node exports none.
 pub(crate) fn read_traces(config: &Config) -> anyhow::Result<Vec<ExportSettings>> {
     let env = |name: &str| std::env::var(name).ok();
-    let spec = callboard_resources::tracing(&config.configurations, env).map_err(anyhow::Error::msg)?;
+    let spec = callboard_resources::tracing(&config.configurations, env)?;
     settings::of(&spec, env, &config.app_id, &config.node_name).map_err(|why| anyhow::anyhow!("traces: {why}"))
 }

@@ -11,7 +11,7 @@ use super::sources::read_traces;
 /// Registers all metrics of the node, and begins to export traces where its configuration says so.
 pub fn start(node: &Arc<NodeContext>) -> Arc<Metrics> {
     let metrics = Metrics::new(&node.config.app_id, &node.config.metrics);
-    let start = |traces| export::start(traces, &metrics, node.tasks()).map_err(anyhow::Error::msg);
+    let start = |traces| export::start(traces, &metrics, node.tasks()).map_err(anyhow::Error::from);
     if let Err(error) = read_traces(&node.config).and_then(start) {
         tracing::warn!("traces are not exported: {error:#}");
     }

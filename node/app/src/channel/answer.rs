@@ -46,7 +46,7 @@ impl AppAnswer {
     /// # Errors
     ///
     /// The answer came over HTTP/1.
-    pub fn into_body(self, slot: Option<AppSlot>) -> Result<Body, &'static str> {
+    pub(crate) fn into_body(self, slot: Option<AppSlot>) -> Result<Body, &'static str> {
         match self {
             AppAnswer::Http1(_) => Err("gRPC needs HTTP/2"),
             AppAnswer::Http2(answer) => Ok(answer.into_body(slot)),

@@ -282,18 +282,30 @@ pub struct CalloutOptions {
     pub max_concurrent: Option<NonZeroU32>,
 }
 
+/// Why a text is not an environment. The message contains no secret.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidEnvironment {
+    /// The text is not YAML, or a field is unknown or has the wrong form.
+    #[error("{0}")]
+    Syntax(String),
+    /// An API product is invalid.
+    #[error("{0}")]
+    Product(String),
+}
+
 impl IngressEnvironment {
     /// # Errors
     ///
     /// The text is no YAML, has a field that does not exist, or has an invalid API product.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, InvalidEnvironment> {
         if text.trim().is_empty() {
             return Ok(Self::default());
         }
         // The log must not show lines of the file, because they may have keys.
         let options = serde_saphyr::options! { with_snippet: false };
-        let read: Self = serde_saphyr::from_str_with_options(text, options).map_err(|error| without_secrets(&error))?;
-        read.api_products.iter().try_for_each(ApiProduct::check)?;
+        let read: Self = serde_saphyr::from_str_with_options(text, options)
+            .map_err(|error| InvalidEnvironment::Syntax(without_secrets(&error)))?;
+        read.api_products.iter().try_for_each(ApiProduct::check).map_err(InvalidEnvironment::Product)?;
         Ok(read)
     }
 
@@ -371,10 +383,11 @@ mod tests {
         for wrong in ["targets: []", "name: [", "targetServers: [{name: a}]"] {
             assert!(IngressEnvironment::parse(wrong).is_err(), "{wrong}");
         }
-        let error = IngressEnvironment::parse("name: prod\napiKeys:\n- {key: s3cret, ap: web}\n").unwrap_err();
+        let error =
+            IngressEnvironment::parse("name: prod\napiKeys:\n- {key: s3cret, ap: web}\n").unwrap_err().to_string();
         assert!(error.contains("line 3") && !error.contains("s3cret"), "{error}");
         for wrong in ["apiKeys: [{key:s3cret}]", "apiKeys: [{s3cret: web}]", "apiKeys: [s3cret]"] {
-            let error = IngressEnvironment::parse(wrong).unwrap_err();
+            let error = IngressEnvironment::parse(wrong).unwrap_err().to_string();
             assert!(!error.contains("s3cret"), "{error}");
         }
     }

@@ -19,7 +19,8 @@ const SECRET: &str = "a-secret-of-more-than-thirty-two-bytes";
 
 fn try_route(settings: &str) -> Result<Arc<CompiledProxy>, String> {
     let keys = "apiKeys: [{key: a}, {key: b, proxies: [/cart]}, {key: c, proxies: [other]}]";
-    let environment = IngressEnvironment::parse(&format!("{keys}\nroutes:\n  /cart: {settings}"))?;
+    let environment = IngressEnvironment::parse(&format!("{keys}\nroutes:\n  /cart: {settings}"))
+        .map_err(|error| error.to_string())?;
     // The cluster gets the file as JSON.
     assert_eq!(IngressEnvironment::parse(&serde_json::to_string(&environment).unwrap()).as_ref(), Ok(&environment));
     compile_route("/cart", &environment.routes["/cart"], &environment).map(Arc::new)

@@ -9,7 +9,8 @@ use crate::message::HttpMessage;
 use crate::testing::{TestBundle, TestIngress};
 
 fn value(yaml: &str) -> Result<EnvironmentValue, String> {
-    let environment = IngressEnvironment::parse(&format!("propertySets:\n  set:\n    key: {yaml}\n"))?;
+    let environment = IngressEnvironment::parse(&format!("propertySets:\n  set:\n    key: {yaml}\n"))
+        .map_err(|error| error.to_string())?;
     Ok(environment.property_sets["set"]["key"].clone())
 }
 

@@ -181,7 +181,7 @@ async fn checked(
 /// # Errors
 ///
 /// The environment has no such keys, or they are not valid.
-pub fn tls_target(choice: &TlsChoice, host: &str, environment: &LoadedEnvironment) -> Result<TlsTarget, String> {
+pub(crate) fn tls_target(choice: &TlsChoice, host: &str, environment: &LoadedEnvironment) -> Result<TlsTarget, String> {
     let trust_store = choice.trust_store.clone().filter(|_| !choice.ignores_errors);
     let keys = environment.tls(&TlsChoice { trust_store, ..choice.clone() })?;
     let config = tls::endpoint(&keys).map_err(|error| error.to_string())?;

@@ -36,8 +36,8 @@ impl LoadedEnvironment {
     /// # Errors
     ///
     /// The text is no environment, or a file that it names cannot be read.
-    pub fn parse(text: &str, source: &str, folder: Option<&Path>) -> Result<Self, String> {
-        let mut settings = IngressEnvironment::parse(text)?;
+    pub(crate) fn parse(text: &str, source: &str, folder: Option<&Path>) -> Result<Self, String> {
+        let mut settings = IngressEnvironment::parse(text).map_err(|error| error.to_string())?;
         for (named, _) in settings.named_secrets() {
             check_source(named).map_err(|why| format!("{named} cannot be a secret: {why}"))?;
         }
@@ -81,7 +81,7 @@ impl LoadedEnvironment {
     /// # Errors
     ///
     /// The environment has no such store or key, or this node lacks its named secret.
-    pub fn tls(&self, choice: &TlsChoice) -> Result<ClientTls, String> {
+    pub(crate) fn tls(&self, choice: &TlsChoice) -> Result<ClientTls, String> {
         let settings = &self.settings;
         let mut tls = ClientTls::default();
         if let Some(name) = &choice.trust_store {

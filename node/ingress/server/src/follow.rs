@@ -95,7 +95,7 @@ impl LiveDeployments {
         let local = sources::local(&self.config, None, &self.secrets, &WantedDeployments::default());
         if let Some(path) = &self.config.environment {
             // Without it, proxies would run without their keys and limits.
-            sources::read_environment(Some(path)).map_err(anyhow::Error::msg)?;
+            sources::read_environment(Some(path))?;
         }
         local.problems.iter().for_each(|problem| tracing::error!(problem, "a bundle is not served"));
         let served = compile_all(&local, &self.served(), &self.config);

@@ -5,12 +5,26 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use callboard_config::IngressConfig;
-use callboard_ingress_core::bundle::{BundleFiles, BundleKind, XmlElement};
+use callboard_ingress_core::bundle::{BundleError, BundleFiles, BundleKind, XmlElement};
 
 pub use super::bundle::BundleSource;
 use super::environment::LoadedEnvironment;
 use super::secrets::NodeSecrets;
 use super::store::{ClusterEnvironment, ClusterOrganization};
+
+/// Why the bundle or the environment at a path cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum IngressFileError {
+    /// The file or folder cannot be read.
+    #[error("{0}: {1}")]
+    Read(PathBuf, std::io::Error),
+    /// The files are not a bundle.
+    #[error("{0}: {1}")]
+    Bundle(PathBuf, BundleError),
+    /// The environment is invalid, or a file that it names cannot be read.
+    #[error("{0}: {1}")]
+    Environment(PathBuf, String),
+}
 
 /// The environment and the bundles of this node. `cluster`: the cluster's environment file, used if the command line
 /// names none. `last`: replaces what cannot be read now, and gives the organization.
@@ -25,7 +39,7 @@ pub(crate) fn local(
             let source = "the cluster's environment";
             LoadedEnvironment::parse(&file.text, source, None).map_err(|error| format!("{source}: {error}"))
         }
-        (path, _) => read_environment(path.as_deref()),
+        (path, _) => read_environment(path.as_deref()).map_err(|error| error.to_string()),
     };
     let organization = last.organization.clone();
     let mut wanted = WantedDeployments { of_cluster: cluster, organization, ..WantedDeployments::default() };
@@ -43,7 +57,7 @@ pub(crate) fn local(
         match read {
             Ok(bundle) => wanted.bundles.push(bundle),
             Err(problem) => {
-                wanted.problems.push(problem);
+                wanted.problems.push(problem.to_string());
                 wanted.bundles.extend(last.bundles.iter().filter(|known| known.origin == path).cloned());
             }
         }
@@ -54,16 +68,17 @@ pub(crate) fn local(
 /// # Errors
 ///
 /// The file cannot be read, or is no environment.
-pub fn read_environment(path: Option<&Path>) -> Result<LoadedEnvironment, String> {
+pub fn read_environment(path: Option<&Path>) -> Result<LoadedEnvironment, IngressFileError> {
     let Some(path) = path else { return Ok(LoadedEnvironment::default()) };
     let shown = path.display().to_string();
-    let text = std::fs::read_to_string(path).map_err(|error| format!("{shown}: {error}"))?;
+    let text = std::fs::read_to_string(path).map_err(|error| IngressFileError::Read(path.to_owned(), error))?;
     let folder = path.parent().unwrap_or(Path::new("."));
-    LoadedEnvironment::parse(&text, &shown, Some(folder)).map_err(|error| format!("{shown}: {error}"))
+    LoadedEnvironment::parse(&text, &shown, Some(folder))
+        .map_err(|why| IngressFileError::Environment(path.to_owned(), why))
 }
 
 /// The bundles of a folder, by path. The folder is a bundle itself, or has bundles as folders and zips.
-fn of_folder(folder: &Path) -> Vec<(PathBuf, Result<BundleSource, String>)> {
+fn of_folder(folder: &Path) -> Vec<(PathBuf, Result<BundleSource, IngressFileError>)> {
     let read = |path: PathBuf| {
         let bundle = read_with(&path, FollowedLinks::All);
         (path, bundle)
@@ -73,7 +88,7 @@ fn of_folder(folder: &Path) -> Vec<(PathBuf, Result<BundleSource, String>)> {
     }
     let entries = match std::fs::read_dir(folder) {
         Ok(entries) => entries,
-        Err(error) => return vec![(folder.to_owned(), Err(format!("{}: {error}", folder.display())))],
+        Err(error) => return vec![(folder.to_owned(), Err(IngressFileError::Read(folder.to_owned(), error)))],
     };
     let mut paths: Vec<PathBuf> = entries.filter_map(|entry| Some(entry.ok()?.path())).collect();
     paths.sort();
@@ -136,18 +151,18 @@ enum FollowedLinks {
 /// # Errors
 ///
 /// It is no bundle, or a symbolic link leaves its folder.
-pub fn read_bundle(path: &Path) -> Result<BundleSource, String> {
+pub fn read_bundle(path: &Path) -> Result<BundleSource, IngressFileError> {
     read_with(path, FollowedLinks::Inner)
 }
 
-fn read_with(path: &Path, links: FollowedLinks) -> Result<BundleSource, String> {
+fn read_with(path: &Path, links: FollowedLinks) -> Result<BundleSource, IngressFileError> {
     let given = path;
     let outer = inner_kind(path).and_then(|_kind| Some(std::path::absolute(path).ok()?.parent()?.to_owned()));
     let path = outer.as_deref().unwrap_or(path);
-    let failed = |error: &dyn std::fmt::Display| format!("{}: {error}", path.display());
+    let unreadable = |error| IngressFileError::Read(path.to_owned(), error);
     let files = if path.is_dir() {
         let mut found = Vec::new();
-        collect(path, path, links, &mut found).map_err(|error| failed(&error))?;
+        collect(path, path, links, &mut found).map_err(unreadable)?;
         // A folder with both kinds means its proxy, unless the user names the inner folder.
         let has_proxy = path.join(BundleKind::Proxy.folder()).is_dir();
         if let Some(kind) = inner_kind(given).or(has_proxy.then_some(BundleKind::Proxy)) {
@@ -155,9 +170,9 @@ fn read_with(path: &Path, links: FollowedLinks) -> Result<BundleSource, String> 
         }
         BundleFiles::from_paths(found)
     } else {
-        BundleFiles::from_zip(&std::fs::read(path).map_err(|error| failed(&error))?)
+        BundleFiles::from_zip(&std::fs::read(path).map_err(unreadable)?)
     };
-    let files = files.map_err(|error| failed(&error))?;
+    let files = files.map_err(|error| IngressFileError::Bundle(path.to_owned(), error))?;
     let (name, kind) = (name_of(&files).unwrap_or_else(|| name_of_path(path)), files.kind);
     let (environment, files, origin) = (String::new(), Arc::new(files), given.to_owned());
     Ok(BundleSource { kind, name, revision: 1, environment, files, origin, listing: Vec::new() })

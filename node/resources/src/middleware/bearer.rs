@@ -54,7 +54,7 @@ enum BearerAudience {
 }
 
 impl BearerCheck {
-    pub fn new(settings: &MiddlewareSettings) -> Result<Self, String> {
+    pub(crate) fn new(settings: &MiddlewareSettings) -> Result<Self, String> {
         let given = |name: &str| settings.get(name).filter(|value| !value.is_empty());
         let issuer = given("issuer").or(given("issuerURL")).ok_or("metadata property 'issuer' is required")?;
         let audience = given("audience").or(given("clientID")).ok_or("metadata property 'audience' is required")?;

@@ -56,7 +56,7 @@ impl fmt::Debug for IssuerKeys {
 }
 
 impl IssuerKeys {
-    pub fn new(issuer: &str, url: Option<&str>) -> Result<Self, String> {
+    pub(crate) fn new(issuer: &str, url: Option<&str>) -> Result<Self, String> {
         let url = url.map(url_of).transpose()?;
         if url.is_none() {
             discovery_of(issuer)?;

@@ -32,7 +32,7 @@ pub(super) struct ClientRates {
 }
 
 impl ClientRates {
-    pub fn new(settings: &MiddlewareSettings) -> Result<Self, String> {
+    pub(crate) fn new(settings: &MiddlewareSettings) -> Result<Self, String> {
         let per_second = match (settings.get(RATE), settings.0.first()) {
             (Some(text), _) => text.trim().parse::<f64>().ok().filter(|rate| rate.is_finite() && *rate > 0.0),
             (None, Some((other, _))) => return Err(format!("there is no setting {other}: write {RATE}")),

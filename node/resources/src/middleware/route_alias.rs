@@ -28,7 +28,7 @@ struct RouteAlias {
 
 impl RouteAliases {
     /// The setting `routes` is a map in JSON or YAML. In the older form, each setting is one route.
-    pub fn new(settings: &MiddlewareSettings) -> Result<Self, String> {
+    pub(crate) fn new(settings: &MiddlewareSettings) -> Result<Self, String> {
         let Some(text) = settings.get("routes").filter(|_| settings.0.len() == 1) else {
             let aliases = settings.0.iter().map(|(route, target)| RouteAlias::new(route, target));
             return aliases.collect::<Result<_, _>>().map(Self);

@@ -98,13 +98,30 @@ pub(super) fn record(record: SpanRecord) {
     add(last, record);
 }
 
+/// Why the export of spans does not start.
+#[derive(Debug, thiserror::Error)]
+pub enum ExportStartError {
+    /// The host of a collector is not a valid name for TLS.
+    #[error("{0:?} is not a host name")]
+    Host(String),
+    /// The path of a collector is invalid.
+    #[error("{0:?} is not a valid path of a collector")]
+    Path(String),
+    /// The host and port of a collector cannot be written in a request.
+    #[error("{0}")]
+    Authority(http::Error),
+    /// The process records spans already.
+    #[error("spans are exported already")]
+    AlreadyStarted,
+}
+
 /// Starts to record spans, if there is a collector. Fails if the process records them already. The metrics page shows
 /// the counters.
 ///
 /// # Errors
 ///
-/// A text for the user: the host or the path of a collector is not valid, or the process records spans already.
-pub fn start(collectors: Vec<ExportSettings>, metrics: &Metrics, tasks: &Tasks) -> Result<(), String> {
+/// The host or the path of a collector is not valid, or the process records spans already.
+pub fn start(collectors: Vec<ExportSettings>, metrics: &Metrics, tasks: &Tasks) -> Result<(), ExportStartError> {
     let Some(rate) = collectors.first().map(|settings| settings.rate) else { return Ok(()) };
     let (mut queues, mut exports) = (Vec::new(), Vec::new());
     for settings in collectors {
@@ -122,7 +139,7 @@ pub fn start(collectors: Vec<ExportSettings>, metrics: &Metrics, tasks: &Tasks) 
         refused: counter("callboard_spans_refused_total", "Spans that the collector did not take."),
     };
     if EXPORTER.set(exporter).is_err() {
-        return Err("spans are exported already".to_owned());
+        return Err(ExportStartError::AlreadyStarted);
     }
     for export in exports {
         tasks.spawn(TaskKind::Service, "spans", export);
@@ -221,20 +238,21 @@ enum CollectorConnection {
 }
 
 impl SpanCollector {
-    fn new(settings: ExportSettings, tasks: &Tasks) -> Result<Self, String> {
+    fn new(settings: ExportSettings, tasks: &Tasks) -> Result<Self, ExportStartError> {
         let ExportSettings { format, host, port, path, is_secure, mut headers, timeout, rate: _, resource } = settings;
         let tls = match is_secure {
             false => None,
             true => {
                 let bare = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-                let name = bare.clone().try_into().map_err(|_| format!("{bare:?} is not a host name"))?;
+                let name = bare.clone().try_into().map_err(|_| ExportStartError::Host(bare))?;
                 let config = if format == CollectorFormat::Grpc { tls::public_http2() } else { tls::public() };
                 Some(TlsTarget { config, name })
             }
         };
         let address = ServerAddress { host, port, tls, timeout, is_external: false };
-        let uri = path.parse().map_err(|_| format!("{path:?} is not a valid path of a collector"))?;
-        let host = HeaderValue::try_from(address.authority()).map_err(|error| error.to_string())?;
+        let uri = path.parse().map_err(|_| ExportStartError::Path(path))?;
+        let host =
+            HeaderValue::try_from(address.authority()).map_err(|error| ExportStartError::Authority(error.into()))?;
         headers.insert(HOST, host);
         let kind = match format {
             CollectorFormat::Grpc => GRPC,
@@ -246,7 +264,8 @@ impl SpanCollector {
             CollectorFormat::Grpc => {
                 headers.insert(TE, HeaderValue::from_static("trailers"));
                 CollectorConnection::Http2(
-                    Http2Pool::new(address, HEAD, Duration::MAX, tasks.clone()).map_err(|error| error.to_string())?,
+                    Http2Pool::new(address, HEAD, Duration::MAX, tasks.clone())
+                        .map_err(|error| ExportStartError::Authority(error.into()))?,
                 )
             }
             CollectorFormat::Http | CollectorFormat::Zipkin => {

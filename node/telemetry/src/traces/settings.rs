@@ -55,17 +55,46 @@ pub struct ExportSettings {
     pub resource: TelemetryResource,
 }
 
+/// Which setting of the export of traces is invalid.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidTraceSetting {
+    /// A sampling rate: the name of the setting, and its value.
+    #[error("{0} is {1:?}, not a number from 0 to 1")]
+    Rate(&'static str, String),
+    /// The sampler is unknown.
+    #[error("OTEL_TRACES_SAMPLER is {0:?}: write always_on, always_off or traceidratio")]
+    Sampler(String),
+    /// The protocol is unknown.
+    #[error("the protocol of a collector is grpc or http, not {0:?}")]
+    Protocol(String),
+    /// The address of a collector.
+    #[error("{0:?} is not the address of a collector: write host:port")]
+    Address(String),
+    /// The name of a header.
+    #[error("{0:?} is not a valid header name for the collector")]
+    HeaderName(String),
+    /// The value of this header. It may be a secret, so it is not shown.
+    #[error("the value of the header {0} for the collector has characters that are not allowed")]
+    HeaderValue(HeaderName),
+    /// The timeout in the file.
+    #[error("otel.timeout is not a duration: write for example 10s")]
+    Timeout,
+    /// The timeout in the environment.
+    #[error("OTEL_EXPORTER_OTLP_TIMEOUT is a number of milliseconds")]
+    TimeoutVariable,
+}
+
 /// Returns the settings for each collector, all with the same rate. None: no spans are recorded.
 ///
 /// # Errors
 ///
-/// A text for the user that says which setting is wrong.
+/// A setting is invalid.
 pub fn of(
     spec: &TracingSpec,
     env: impl Fn(&str) -> Option<String>,
     app_id: &str,
     node: &str,
-) -> Result<Vec<ExportSettings>, String> {
+) -> Result<Vec<ExportSettings>, InvalidTraceSetting> {
     let env = |name: &str| env(name).filter(|value| !value.trim().is_empty());
     // A variable for traces comes before the general one.
     let otlp = |name: &str| {
@@ -90,7 +119,7 @@ pub fn of(
             add(&mut headers, &name, &value)?;
         }
         let timeout = otel.timeout().as_deref().map(parse_go_duration).transpose();
-        let timeout = timeout.map_err(|_| "otel.timeout is not a duration: write for example 10s".to_owned())?;
+        let timeout = timeout.map_err(|_| InvalidTraceSetting::Timeout)?;
         let address = CollectorAddress::of(&endpoint, format, otel.is_secure.unwrap_or(true))?;
         let (timeout, rate) = (timeout.unwrap_or(DEFAULT_TIMEOUT), rate.unwrap_or(DEFAULT_RATE));
         collectors.push(address.settings(format, headers, timeout, rate, resource.clone()));
@@ -118,7 +147,7 @@ pub fn of(
     let timeout = match otlp("TIMEOUT").map(|text| text.trim().parse()) {
         None => DEFAULT_TIMEOUT,
         Some(Ok(milliseconds)) => Duration::from_millis(milliseconds),
-        Some(Err(_)) => return Err("OTEL_EXPORTER_OTLP_TIMEOUT is a number of milliseconds".to_owned()),
+        Some(Err(_)) => return Err(InvalidTraceSetting::TimeoutVariable),
     };
     let rate = match rate {
         Some(rate) => rate,
@@ -127,22 +156,22 @@ pub fn of(
     Ok(vec![address.settings(format, headers, timeout, rate, resource)])
 }
 
-fn rate(text: &str, what: &str) -> Result<f64, String> {
+fn rate(text: &str, what: &'static str) -> Result<f64, InvalidTraceSetting> {
     let rate = text.trim().parse::<f64>().ok().filter(|rate| (0.0..=1.0).contains(rate));
-    rate.ok_or_else(|| format!("{what} is {text:?}, not a number from 0 to 1"))
+    rate.ok_or_else(|| InvalidTraceSetting::Rate(what, text.to_owned()))
 }
 
-fn sampler(name: Option<&str>, argument: Option<&str>) -> Result<f64, String> {
+fn sampler(name: Option<&str>, argument: Option<&str>) -> Result<f64, InvalidTraceSetting> {
     match name.map(|name| name.trim().trim_start_matches("parentbased_")) {
         None | Some("always_on") => Ok(1.0),
         Some("always_off") => Ok(0.0),
         Some("traceidratio") => argument.map_or(Ok(1.0), |argument| rate(argument, "OTEL_TRACES_SAMPLER_ARG")),
-        Some(other) => Err(format!("OTEL_TRACES_SAMPLER is {other:?}: write always_on, always_off or traceidratio")),
+        Some(other) => Err(InvalidTraceSetting::Sampler(other.to_owned())),
     }
 }
 
 /// The format by the protocol's name, else by the usual port and path of each protocol.
-fn format(protocol: Option<&str>, endpoint: &str) -> Result<CollectorFormat, String> {
+fn format(protocol: Option<&str>, endpoint: &str) -> Result<CollectorFormat, InvalidTraceSetting> {
     match protocol.map(str::trim).filter(|protocol| !protocol.is_empty()) {
         Some("grpc") => Ok(CollectorFormat::Grpc),
         Some("http" | "http/protobuf" | "http/json") => Ok(CollectorFormat::Http),
@@ -152,7 +181,7 @@ fn format(protocol: Option<&str>, endpoint: &str) -> Result<CollectorFormat, Str
             let is_http = host.ends_with(":4318") || endpoint.contains("/v1/traces");
             Ok(if is_http { CollectorFormat::Http } else { CollectorFormat::Grpc })
         }
-        Some(other) => Err(format!("the protocol of a collector is grpc or http, not {other:?}")),
+        Some(other) => Err(InvalidTraceSetting::Protocol(other.to_owned())),
     }
 }
 
@@ -166,8 +195,8 @@ struct CollectorAddress {
 
 impl CollectorAddress {
     /// Parses `host`, `host:port` or a URL. The scheme of a URL counts more than `is_secure`.
-    fn of(endpoint: &str, format: CollectorFormat, is_secure: bool) -> Result<Self, String> {
-        let wrong = || format!("{endpoint:?} is not the address of a collector: write host:port");
+    fn of(endpoint: &str, format: CollectorFormat, is_secure: bool) -> Result<Self, InvalidTraceSetting> {
+        let wrong = || InvalidTraceSetting::Address(endpoint.to_owned());
         let endpoint = endpoint.trim();
         let (is_url, is_secure) = match endpoint.split_once("://") {
             Some(("https", _)) => (true, true),
@@ -207,11 +236,9 @@ impl CollectorAddress {
     }
 }
 
-fn add(headers: &mut HeaderMap, name: &str, value: &str) -> Result<(), String> {
-    let name =
-        HeaderName::try_from(name).map_err(|_| format!("{name:?} is not a valid header name for the collector"))?;
-    let value = HeaderValue::try_from(value)
-        .map_err(|_| format!("the value of the header {name} for the collector has characters that are not allowed"))?;
+fn add(headers: &mut HeaderMap, name: &str, value: &str) -> Result<(), InvalidTraceSetting> {
+    let name = HeaderName::try_from(name).map_err(|_| InvalidTraceSetting::HeaderName(name.to_owned()))?;
+    let value = HeaderValue::try_from(value).map_err(|_| InvalidTraceSetting::HeaderValue(name.clone()))?;
     headers.insert(name, value);
     Ok(())
 }

@@ -5,7 +5,7 @@ use super::*;
 fn all(yaml: &str, variables: &[(&str, &str)]) -> Result<Vec<ExportSettings>, String> {
     let spec: TracingSpec = serde_yaml_ng::from_str(yaml).unwrap();
     let env = |name: &str| variables.iter().find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned());
-    of(&spec, env, "shop", "shop-1")
+    of(&spec, env, "shop", "shop-1").map_err(|error| error.to_string())
 }
 
 /// The settings of the only collector.

@@ -37,7 +37,7 @@ pub struct ApiDocument {
 
 impl ApiDocument {
     /// Reads JSON or YAML.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let text = text.trim_start_matches('\u{feff}');
         let options = serde_saphyr::options! { with_snippet: false, strict_booleans: true };
         let root: Value = match serde_json::from_str(text) {
@@ -131,7 +131,7 @@ impl<'a> SchemaCheck<'a> {
         Self { document, budget, kind, steps_left: Cell::new(MAX_STEPS) }
     }
 
-    pub fn check(&self, schema: &Value, value: &Value) -> Result<(), String> {
+    pub(crate) fn check(&self, schema: &Value, value: &Value) -> Result<(), String> {
         let checked = self.fits(schema, value, 0);
         // `not` and `oneOf` would take the end of the steps for a value that does not fit.
         if self.steps_left.get() == 0 { Err("it needs too many steps to check".to_owned()) } else { checked }
