@@ -292,7 +292,8 @@ mod tests {
 
     #[test]
     fn a_host_that_is_not_reached_for_long_gets_no_actors_if_another_one_can_have_them() {
-        let (first, second) = (NodeId(1), NodeId(2));
+        let first = NodeId(1);
+        let second = NodeId(2);
         let left = |unreached: &UnreachedNodes, seconds: u64, hosted_here| {
             let mut hosts = vec![first, second];
             unreached.leave_out(Instant(seconds * 1_000_000), &mut hosts, hosted_here);

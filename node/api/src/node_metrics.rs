@@ -99,7 +99,8 @@ fn store_and_actors(node: &NodeContext) -> Vec<MetricFamily> {
         by_type("dapr_runtime_actor_pending_actor_calls", "Calls that wait for a turn at this node.", waiting),
         by_type("dapr_runtime_actor_timers", "Timers of the actors in this node's app.", node.actors.timers()),
     ];
-    let (replicas, topics) = (replicas(&groups.statuses(), owners), topics(broker));
+    let replicas = replicas(&groups.statuses(), owners);
+    let topics = topics(broker);
     [log.into(), gauges.into(), by_type.into(), replicas, health(member), backup(node), topics].concat()
 }
 

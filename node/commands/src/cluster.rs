@@ -192,7 +192,8 @@ pub fn show_reminders(all: RemindersAnswer, out: &mut impl Write) -> io::Result<
 
 /// Removes the units that are zero from a duration such as `0h0m5s0ms0μs`. Other texts do not change.
 fn without_zeros(period: &str) -> String {
-    let (mut left, mut short) = (period, String::new());
+    let mut left = period;
+    let mut short = String::new();
     while let Some(unit) = left.find(|c: char| !c.is_ascii_digit()).filter(|_| period.ends_with("μs")) {
         let end = left[unit..].find(|c: char| c.is_ascii_digit()).map_or(left.len(), |next| unit + next);
         if &left[..unit] != "0" {

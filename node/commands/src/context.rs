@@ -233,7 +233,9 @@ fn any_of(several: &[RunningNode], about: CommandScope) -> Option<anyhow::Result
 fn ask_which(several: &[RunningNode]) -> String {
     let line = |entry: &RunningNode| {
         let is_only_one = several.iter().filter(|other| other.app_id == entry.app_id).count() == 1;
-        let (id, address, node) = (&entry.app_id, &entry.http_address, &entry.node_name);
+        let id = &entry.app_id;
+        let address = &entry.http_address;
+        let node = &entry.node_name;
         match is_only_one {
             true => format!("\n  --app-id {id}  (node {node} at {address})"),
             false => format!("\n  --address {address}  (node {node} of app id {id})"),

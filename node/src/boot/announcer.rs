@@ -54,7 +54,9 @@ impl StartupAnnouncer {
     pub fn starts(&self, config: &Config, ports: &BoundPorts) {
         match (self.style, &config.app) {
             (AnnounceStyle::Dapr, _) => {
-                let (app_id, http, grpc) = (&config.app_id, ports.http, ports.grpc);
+                let app_id = &config.app_id;
+                let http = ports.http;
+                let grpc = ports.grpc;
                 let where_to = match &config.http.unix_dir {
                     Some(dir) => format!("Sockets: {}", dir.display()),
                     None => format!("HTTP Port: {http}. gRPC Port: {grpc}"),
@@ -63,7 +65,8 @@ impl StartupAnnouncer {
             }
             // Editors start the app when they have read these lines.
             (AnnounceStyle::Log, Some(app)) => {
-                let (protocol, port) = (app.protocol.as_str(), app.port);
+                let protocol = app.protocol.as_str();
+                let port = app.port;
                 tracing::info!("Starting Dapr Runtime -- version {DAPR_VERSION}");
                 tracing::info!(
                     "application protocol: {protocol}. waiting on port {port}.  This will block until the app is listening on that port."

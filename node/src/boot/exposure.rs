@@ -24,7 +24,8 @@ impl LinkProtection {
 pub fn log(config: &Config, ports: &BoundPorts, links: LinkProtection) {
     let reachable: Vec<_> = PortPurpose::ALL.into_iter().filter(|purpose| config.is_reachable(*purpose)).collect();
     let describe = |purpose: &PortPurpose| {
-        let ((name, numbers), guard) = (ports_for(*purpose, config, ports), guard(*purpose, config, links));
+        let (name, numbers) = ports_for(*purpose, config, ports);
+        let guard = guard(*purpose, config, links);
         let numbers: Vec<String> = numbers.iter().flatten().map(u16::to_string).collect();
         let is_of_operators = matches!(purpose, PortPurpose::Api | PortPurpose::Console);
         let tls = if is_of_operators && config.api_tls.is_some() { ", only over https" } else { "" };

@@ -72,7 +72,8 @@ fn url_host(node: &NodeContext, listens: &[IpAddr]) -> String {
 }
 
 fn register_app(node: &Arc<NodeContext>, endpoint: Option<String>, contract: Option<String>) {
-    let (config, scope) = (&node.config, node.config.registry.scope.clone());
+    let config = &node.config;
+    let scope = node.config.registry.scope.clone();
     let app = SidecarApp {
         tenant: Tenant { domain: scope.domain, project: scope.project },
         environment: scope.environment,
@@ -82,7 +83,8 @@ fn register_app(node: &Arc<NodeContext>, endpoint: Option<String>, contract: Opt
         host_name: config.node_name.clone(),
         endpoint,
     };
-    let (tenant, instance_id) = (app.tenant.clone(), app.instance_id.clone());
+    let tenant = app.tenant.clone();
+    let instance_id = app.instance_id.clone();
     let contract = contract.map(|text| SidecarContract::new(&app.name, text));
     let registered = app.clone();
     let registration = move |status, now| registered.registration(status, now);
@@ -109,8 +111,10 @@ fn register_port(node: &Arc<NodeContext>, endpoint: String) {
 
 /// Keeps up to date what the registry knows of the cluster.
 async fn follow_cluster(node: Arc<NodeContext>, host: String) {
-    let (mut view, mut meta) = (node.cluster.gossip.view(), node.cluster.joined.meta.watch());
-    let (groups, registry) = (node.cluster.joined.groups(), GroupId::Partition(PartitionId::REGISTRY));
+    let mut view = node.cluster.gossip.view();
+    let mut meta = node.cluster.joined.meta.watch();
+    let groups = node.cluster.joined.groups();
+    let registry = GroupId::Partition(PartitionId::REGISTRY);
     let mut groups_change = groups.changes();
     let [registry_url, kie_url] = urls(&host, &node.ports, node.config.registry.tls.is_some());
     loop {

@@ -55,7 +55,8 @@ impl RunningServers {
         let bindings = node.bindings.get_or_init(|| bindings).clone();
         start_ticks(config, node.app(), &node.actors, node.tasks(), bindings);
         // Each kind of port has a server with connections of its own, so that a flood on one leaves the others usable.
-        let (budget, head) = (descriptors::budget(), config.http.read_buffer + HEAD_ROOM);
+        let budget = descriptors::budget();
+        let head = config.http.read_buffer + HEAD_ROOM;
         let limits = |connections| ServerLimits { connections, head, ..ServerLimits::default() };
         held::limit(config.http.body_memory);
         let protocols = if config.http.h2c { ServerProtocols::Http1AndH2c } else { ServerProtocols::Http1 };
@@ -64,12 +65,14 @@ impl RunningServers {
         let ports = [Some(node.ports.http), node.ports.registry, node.ports.configuration];
         let ports = ports.into_iter().flatten().chain(of_app.map(|address| address.port())).collect();
         let sites = Arc::new(SiteRules::new(&config.http.allowed_origins, &config.http.allowed_hosts, ports));
-        let (limit, client) = (config.http.max_body, Ipv4Addr::LOCALHOST.into());
+        let limit = config.http.max_body;
+        let client = Ipv4Addr::LOCALHOST.into();
         let registry = node.registry.clone();
         let endpoint = AppEndpoint { invoker: invoker.clone(), registry, limit, sites: sites.clone(), client };
         let invoker_of_ingress = invoker.clone();
         let api = HttpApi::new(node.clone(), invoker, sites, metrics.clone());
-        let (grpc_api, admission) = (api.grpc(), api.admission());
+        let grpc_api = api.grpc();
+        let admission = api.admission();
         let registry = api.registry();
         let [http, public, registry_server, endpoint_server] =
             [budget.api, budget.monitoring, budget.registry, budget.app_endpoint]

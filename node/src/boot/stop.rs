@@ -87,7 +87,8 @@ impl SupervisedApp {
         env.push((supervisor::GRACE_MS.to_owned(), grace.as_millis().to_string()));
         let running = command.start(&env)?;
         if let (Some(port), Some(group)) = (node.config.app.as_ref().map(|app| app.port), running.group()) {
-            let (app, stopping) = (node.app().clone(), node.tasks().clone());
+            let app = node.app().clone();
+            let stopping = node.tasks().clone();
             node.tasks().spawn(TaskKind::Work, "app-port", async move {
                 tokio::select! {
                     biased;
@@ -98,7 +99,9 @@ impl SupervisedApp {
         }
         let told = CancellationToken::new();
         let (ended, end) = oneshot::channel();
-        let (drained, shutdown, app) = (told.clone(), node.shutdown().clone(), node.app().clone());
+        let drained = told.clone();
+        let shutdown = node.shutdown().clone();
+        let app = node.app().clone();
         let heard = running.heard();
         node.tasks().spawn(TaskKind::Work, "child", async move {
             let how = running.until(&drained, &shutdown, grace).await;
@@ -199,7 +202,8 @@ pub async fn end_tasks(tasks: &Tasks) {
 
 /// Waits until no request has come for [`NO_REQUESTS_FOR`].
 async fn no_requests(admission: &RequestAdmission) {
-    let (mut served, mut since) = (admission.served(), clock::monotonic());
+    let mut served = admission.served();
+    let mut since = clock::monotonic();
     while clock::monotonic().saturating_since(since) < NO_REQUESTS_FOR {
         tokio::time::sleep(POLL_INTERVAL).await;
         let now_served = admission.served();

@@ -271,7 +271,8 @@ fn do_without_folder(launch: &mut resolve::NodeLaunch) {
 
 /// Logs notes about the settings. Called after logging has started.
 fn log_notices(launch: &resolve::NodeLaunch) {
-    let (usual, temporary) = (std::env::temp_dir(), callboard_os::discovery::temporary());
+    let usual = std::env::temp_dir();
+    let temporary = callboard_os::discovery::temporary();
     if usual != temporary {
         let (usual, temporary) = (usual.display(), temporary.display());
         tracing::warn!("{usual} cannot be written: commands and other nodes find this one with TMPDIR={temporary}");

@@ -117,7 +117,9 @@ impl GroupsInner {
             let handle = PartitionReplica::new(partition, self.config.node, replica.clone(), live, db);
             self.partitions.send_modify(|held| drop(Arc::make_mut(held).insert(partition, handle)));
         }
-        let (followed, failure, changes) = (replica.clone(), self.failure.clone(), self.changes.clone());
+        let followed = replica.clone();
+        let failure = self.failure.clone();
+        let changes = self.changes.clone();
         let mut tasks = self.tasks.lock();
         // Removes the finished tasks of dropped replicas.
         while tasks.try_join_next().is_some() {}

@@ -51,7 +51,8 @@ impl ConsoleBackend for ConsoleGateway {
     }
 
     fn log_in(&self, given: &str) -> Option<String> {
-        let (secret, now) = (self.secret()?, clock::wall().as_secs());
+        let secret = self.secret()?;
+        let now = clock::wall().as_secs();
         let of_token =
             OperatorRole::ALL.into_iter().find(|role| same(given.as_bytes(), role.token(&secret).as_bytes()));
         let role = of_token.or_else(|| self.0.node.login_tickets.redeem(given, &secret, now))?;

@@ -81,10 +81,12 @@ pub fn map(edges: &[CallEdge]) -> Markup {
             None => ("invocations".to_owned(), String::new()),
         };
         let to = if edge.to.is_empty() { "(no app)".to_owned() } else { edge.to.clone() };
-        let (rate, failed) = (human::rounded(figures.calls_per_second), traffic::failed_share(figures));
+        let rate = human::rounded(figures.calls_per_second);
+        let failed = traffic::failed_share(figures);
         let label = if figures.errors == 0 { format!("{rate}/s") } else { format!("{rate}/s \u{b7} {failed} fail") };
         let tone = if figures.errors > figures.calls / RED_FROM_ONE_IN { Tone::Bad } else { Tone::Plain };
-        let (median, namespace) = (human::millis(figures.p50_ms), unusual(&edge.namespace));
+        let median = human::millis(figures.p50_ms);
+        let namespace = unusual(&edge.namespace);
         let tooltip = format!("{} calls {to}, {target}: {label}, p50 {median} {namespace}", edge.from);
         MapArrow { from: edge.from.clone(), to, target, href, rate: figures.calls_per_second, label, tooltip, tone }
     };

@@ -31,7 +31,8 @@ pub struct ServerLimits {
 
 impl Default for ServerLimits {
     fn default() -> Self {
-        let (head_time, idle) = (Duration::from_secs(10), Duration::from_secs(180));
+        let head_time = Duration::from_secs(10);
+        let idle = Duration::from_secs(180);
         Self { connections: 10_000, head: 4 << 10, head_time, idle, unread: Duration::MAX }
     }
 }

@@ -181,7 +181,9 @@ impl SubscriberSync {
     }
 
     async fn follow(&self) {
-        let (me, mut view, mut own) = (self.node, self.gossip.view(), self.published.subscribe());
+        let me = self.node;
+        let mut view = self.gossip.view();
+        let mut own = self.published.subscribe();
         let mut known = BTreeMap::<NodeId, (u64, Vec<SubscriberOffer>)>::new();
         let mut answers = FuturesUnordered::<BoxFuture<'static, AnsweredOffers>>::new();
         let mut asked = BTreeSet::<NodeId>::new();

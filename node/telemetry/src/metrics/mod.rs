@@ -153,7 +153,8 @@ pub fn computed_by<const LABELS: usize>(
     let metric = |(labels, value): ([_; LABELS], f64)| {
         let mut metric = Metric::from_label(labels.map(pair).into());
         // The page shows only the one that `kind` selects.
-        let (mut counter, mut gauge) = (Counter::default(), Gauge::default());
+        let mut counter = Counter::default();
+        let mut gauge = Gauge::default();
         counter.set_value(value);
         gauge.set_value(value);
         metric.set_counter(counter);

@@ -552,7 +552,8 @@ fn start_with(node: u64, node_start: u64, protocol: u32) -> MetaCommand {
 
 #[test]
 fn an_upgrade_is_finished_only_when_every_registered_node_has_the_protocol() {
-    let (mut state, finish) = (cluster(), MetaCommand::FinishUpgrade { protocol: NEXT_PROTOCOL });
+    let mut state = cluster();
+    let finish = MetaCommand::FinishUpgrade { protocol: NEXT_PROTOCOL };
     for node in 1..=4 {
         assert_eq!(refuse(&mut state, &finish), MetaRejection::OlderNode(NodeId(node)));
         accept(&mut state, &start_with(node, 2, NEXT_PROTOCOL));

@@ -42,7 +42,8 @@ impl MessageLog for RequestOutside {
 
 impl RequestOutside {
     fn start_delivery(&self, server: SyslogServer, mut lines: mpsc::Receiver<String>) {
-        let (ingress, environment) = (self.ingress.clone(), self.served.environment.clone());
+        let ingress = self.ingress.clone();
+        let environment = self.served.environment.clone();
         self.ingress.context.tasks.spawn(TaskKind::Work, "syslog", async move {
             let delivery = async {
                 if let Err(error) = deliver(&server, &environment, &mut lines).await {
