@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use callboard_base::shares::FairPlace;
+use callboard_base::shares::FairPermit;
 use tokio::sync::Notify;
 
 /// Counts open connections or requests, up to a limit. Each one holds an [`OpenCount`] until it ends.
@@ -18,7 +18,7 @@ pub struct OpenCounter {
 #[derive(Debug)]
 pub struct OpenCount {
     counter: Arc<OpenCounter>,
-    _place: Option<Box<FairPlace>>,
+    _permit: Option<Box<FairPermit>>,
 }
 
 impl OpenCounter {
@@ -30,7 +30,7 @@ impl OpenCounter {
     /// Counts one more. `None` if the limit is reached.
     pub fn take(self: &Arc<Self>) -> Option<OpenCount> {
         if self.open.fetch_add(1, Ordering::AcqRel) < self.most {
-            return Some(OpenCount { counter: self.clone(), _place: None });
+            return Some(OpenCount { counter: self.clone(), _permit: None });
         }
         self.release();
         None
@@ -62,10 +62,10 @@ impl OpenCounter {
 }
 
 impl OpenCount {
-    /// Holds a place in another limit for as long as this counts.
+    /// Holds a permit in another limit for as long as this counts.
     #[must_use]
-    pub fn holding(mut self, place: FairPlace) -> Self {
-        self._place = Some(Box::new(place));
+    pub fn holding(mut self, permit: FairPermit) -> Self {
+        self._permit = Some(Box::new(permit));
         self
     }
 }

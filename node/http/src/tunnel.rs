@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use callboard_base::descriptors;
-use callboard_base::shares::{FairPlace, FairShares};
+use callboard_base::shares::{FairPermit, FairShares};
 use callboard_base::tasks::{TaskKind, Tasks};
 use futures_util::future::{Either, select};
 use http::header::{CONNECTION, HeaderName, HeaderValue, UPGRADE};
@@ -61,7 +61,7 @@ pub enum TunnelEntry {
 /// # Errors
 ///
 /// The user or the entry has its share of the websockets.
-pub fn admit(entry: TunnelEntry, user: &str) -> Result<FairPlace, TooMany> {
+pub fn admit(entry: TunnelEntry, user: &str) -> Result<FairPermit, TooMany> {
     PLACES.take_within(entry, user).ok_or(TooMany)
 }
 

@@ -3,7 +3,7 @@
 
 use callboard_app::call::REENTRANCY_ID;
 use callboard_base::descriptors;
-use callboard_base::shares::{RequestPlace, RequestShares};
+use callboard_base::shares::{RequestPermit, RequestShares};
 use callboard_http::error::{ApiCode, ApiError, SOON};
 use callboard_http::rare_headers::RareHeaders;
 use http::{HeaderMap, Version};
@@ -23,7 +23,7 @@ impl CallShares {
     /// # Errors
     ///
     /// The type has its share of the calls.
-    pub fn of_actor_type(&self, version: Version, actor_type: &str) -> Result<RequestPlace, ApiError> {
+    pub fn of_actor_type(&self, version: Version, actor_type: &str) -> Result<RequestPermit, ApiError> {
         self.take(version, "actor type", actor_type)
     }
 
@@ -37,7 +37,7 @@ impl CallShares {
         version: Version,
         headers: &HeaderMap,
         actor_type: &str,
-    ) -> Result<Option<RequestPlace>, ApiError> {
+    ) -> Result<Option<RequestPermit>, ApiError> {
         (!headers.has_rare(&REENTRANCY_ID)).then(|| self.of_actor_type(version, actor_type)).transpose()
     }
 
@@ -46,11 +46,11 @@ impl CallShares {
     /// # Errors
     ///
     /// The target has its share of the calls.
-    pub fn of_target(&self, version: Version, target: &str) -> Result<RequestPlace, ApiError> {
+    pub fn of_target(&self, version: Version, target: &str) -> Result<RequestPermit, ApiError> {
         self.take(version, "target", callee(target))
     }
 
-    fn take(&self, version: Version, kind: &str, name: &str) -> Result<RequestPlace, ApiError> {
+    fn take(&self, version: Version, kind: &str, name: &str) -> Result<RequestPermit, ApiError> {
         self.0.take(version, (kind, name)).ok_or_else(|| {
             let why = format!("too many calls of the {kind} {name} are in progress on this node");
             ApiError::new(ApiCode::Overloaded, why).retry_after(SOON).unsent(true)

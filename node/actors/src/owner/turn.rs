@@ -15,7 +15,7 @@ use callboard_app::Error as AppError;
 use callboard_app::call::AppCall;
 use callboard_base::clock;
 use callboard_base::held::HeldMemory;
-use callboard_base::shares::{FairPlace, FairShares};
+use callboard_base::shares::{FairPermit, FairShares};
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_engine::Instant;
 use callboard_engine::actor::actor_config::ActorTypeConfig;
@@ -129,7 +129,7 @@ impl TurnRunner {
     }
 
     /// The checks before the mailbox. Returns the configuration of the actor's type, and the call's permit.
-    fn accept(&self, turn: &ActorTurn) -> Result<(ActorTypeConfig, Option<FairPlace>), Error> {
+    fn accept(&self, turn: &ActorTurn) -> Result<(ActorTypeConfig, Option<FairPermit>), Error> {
         let hosts = self.hosts.catalog();
         let last_config = || turn.last_host.and_then(|_| hosts.last_config(&turn.actor));
         let config = hosts.type_config(&turn.actor).or_else(last_config).ok_or(Error::NoHost)?;

@@ -4,13 +4,13 @@
 //! There are two kinds of limits. A request that cannot get a place is refused ([`FairShares`]), or it waits
 //! ([`PermitShares`]). In both, a user that is alone gets most of the limit, so no user needs a setting of its own.
 
+mod fair;
 mod permits;
-mod places;
 
 use std::net::{IpAddr, Ipv6Addr};
 
+pub use fair::{FairPermit, FairShares, RequestPermit, RequestShares, SHARE};
 pub use permits::PermitShares;
-pub use places::{FairPlace, FairShares, RequestPlace, RequestShares, SHARE};
 
 /// The addresses that count as one client. A machine with IPv6 may use all addresses of its /64 network.
 pub fn client_network(address: IpAddr) -> IpAddr {

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use callboard_base::clock;
-use callboard_base::shares::{FairPlace, FairShares};
+use callboard_base::shares::{FairPermit, FairShares};
 use callboard_engine::Instant;
 use http::header::{HeaderValue, TRANSFER_ENCODING};
 use http::{Method, Request, Response};
@@ -125,7 +125,7 @@ struct Http1Connection {
     answers: u8,
     /// It is kept alive, and its last answer came a moment ago: the kernel is not asked whether it is still open.
     is_warm: bool,
-    _place: Option<FairPlace>,
+    _place: Option<FairPermit>,
 }
 
 /// The connection's future. It must not be polled after its end.

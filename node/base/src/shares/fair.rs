@@ -1,4 +1,4 @@
-//! A limit that refuses a user who has many more places than are free.
+//! A limit that refuses a user who has many more permits than are free.
 //!
 //! The users are not in a table, which would need a lock and a limit of its own. Each user counts in two counters that
 //! its hash selects, and the lower one is its count: a count-min sketch. Two users share both counters once in a
@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 
 use http::Version;
 
-/// A user may have this many times as many places as are free. So one user leaves a quarter of all places, and several
+/// A user may have this many times as many permits as are free. So one user leaves a quarter of all permits, and several
 /// of them leave some, too.
 pub const SHARE: usize = 3;
 /// The same for all users of a group together: they leave an eighth.
@@ -18,7 +18,7 @@ const GROUP_SHARE: usize = 7;
 /// How many counters each of the two rows has.
 const ROW: usize = 1_024;
 
-/// A number of places, of which no user gets all.
+/// A number of permits, of which no user gets all.
 #[derive(Debug)]
 pub struct FairShares {
     most: usize,
@@ -27,9 +27,9 @@ pub struct FairShares {
     hasher: RandomState,
 }
 
-/// One place. It is free again when this is dropped.
+/// One permit. It is free again when this is dropped.
 #[derive(Debug)]
-pub struct FairPlace {
+pub struct FairPermit {
     shares: Arc<FairShares>,
     /// The hashes under which it counts.
     user: u64,
@@ -37,38 +37,38 @@ pub struct FairPlace {
 }
 
 impl FairShares {
-    /// `most`: the number of places.
+    /// `most`: the number of permits.
     pub fn new(most: usize) -> Arc<Self> {
         let counters = (0..2 * ROW).map(|_| AtomicU32::new(0)).collect();
         Arc::new(Self { most, taken: AtomicUsize::new(0), counters, hasher: RandomState::new() })
     }
 
-    /// A place for `user`. `None`: it has its share, or all places are taken.
-    pub fn take(self: &Arc<Self>, user: impl Hash) -> Option<FairPlace> {
-        self.place(self.hasher.hash_one(user), None)
+    /// A permit for `user`. `None`: it has its share, or all permits are taken.
+    pub fn take(self: &Arc<Self>, user: impl Hash) -> Option<FairPermit> {
+        self.permit(self.hasher.hash_one(user), None)
     }
 
-    /// Like [`take`](Self::take), for one of the users of a group. The group as a whole leaves places, too.
-    pub fn take_within(self: &Arc<Self>, group: impl Hash, user: impl Hash) -> Option<FairPlace> {
+    /// Like [`take`](Self::take), for one of the users of a group. The group as a whole leaves permits, too.
+    pub fn take_within(self: &Arc<Self>, group: impl Hash, user: impl Hash) -> Option<FairPermit> {
         let group = self.hasher.hash_one(group);
-        self.place(self.hasher.hash_one((group, user)), Some(group))
+        self.permit(self.hasher.hash_one((group, user)), Some(group))
     }
 
-    /// Whether less than an eighth of the places is free. A single user does not cause that.
+    /// Whether less than an eighth of the permits is free. A single user does not cause that.
     pub fn is_crowded(&self) -> bool {
         self.most.saturating_sub(self.taken.load(Ordering::Relaxed)) < self.most / 8
     }
 
-    fn place(self: &Arc<Self>, user: u64, group: Option<u64>) -> Option<FairPlace> {
-        // The wanted place is one of the free ones.
+    fn permit(self: &Arc<Self>, user: u64, group: Option<u64>) -> Option<FairPermit> {
+        // The wanted permit is one of the free ones.
         let free = self.most.saturating_sub(self.taken.fetch_add(1, Ordering::Relaxed));
         let (of_user, of_group) = (self.count(user), group.map_or(0, |group| self.count(group)));
         // If it is refused, dropping it lowers the counts again.
-        let place = FairPlace { shares: self.clone(), user, group };
-        (of_user <= free.saturating_mul(SHARE) && of_group <= free.saturating_mul(GROUP_SHARE)).then_some(place)
+        let permit = FairPermit { shares: self.clone(), user, group };
+        (of_user <= free.saturating_mul(SHARE) && of_group <= free.saturating_mul(GROUP_SHARE)).then_some(permit)
     }
 
-    /// Counts one more place under `hash`, and returns how many it has then.
+    /// Counts one more permit under `hash`, and returns how many it has then.
     fn count(&self, hash: u64) -> usize {
         let [first, second] = self.counters_of(hash).map(|counter| counter.fetch_add(1, Ordering::Relaxed));
         first.min(second) as usize + 1
@@ -79,7 +79,7 @@ impl FairShares {
     }
 }
 
-impl Drop for FairPlace {
+impl Drop for FairPermit {
     fn drop(&mut self) {
         for hash in std::iter::once(self.user).chain(self.group) {
             for counter in self.shares.counters_of(hash) {
@@ -98,11 +98,11 @@ pub struct RequestShares {
     connections: Arc<FairShares>,
 }
 
-/// The places of one request. They are free again when this is dropped.
+/// The permits of one request. They are free again when this is dropped.
 #[derive(Debug)]
-pub struct RequestPlace {
-    _request: FairPlace,
-    _connection: Option<FairPlace>,
+pub struct RequestPermit {
+    _request: FairPermit,
+    _connection: Option<FairPermit>,
 }
 
 impl RequestShares {
@@ -113,20 +113,20 @@ impl RequestShares {
     }
 
     /// See [`FairShares::take`]. `version` is that of the request.
-    pub fn take(&self, version: Version, user: impl Hash) -> Option<RequestPlace> {
+    pub fn take(&self, version: Version, user: impl Hash) -> Option<RequestPermit> {
         self.both(version, self.requests.hasher.hash_one(user), None)
     }
 
     /// See [`FairShares::take_within`].
-    pub fn take_within(&self, version: Version, group: impl Hash, user: impl Hash) -> Option<RequestPlace> {
+    pub fn take_within(&self, version: Version, group: impl Hash, user: impl Hash) -> Option<RequestPermit> {
         let group = self.requests.hasher.hash_one(group);
         self.both(version, self.requests.hasher.hash_one((group, user)), Some(group))
     }
 
     /// Both limits count under the same hashes.
-    fn both(&self, version: Version, user: u64, group: Option<u64>) -> Option<RequestPlace> {
-        let connection = if version == Version::HTTP_2 { None } else { Some(self.connections.place(user, group)?) };
-        Some(RequestPlace { _request: self.requests.place(user, group)?, _connection: connection })
+    fn both(&self, version: Version, user: u64, group: Option<u64>) -> Option<RequestPermit> {
+        let connection = if version == Version::HTTP_2 { None } else { Some(self.connections.permit(user, group)?) };
+        Some(RequestPermit { _request: self.requests.permit(user, group)?, _connection: connection })
     }
 }
 
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn users_that_hang_leave_places_for_others() {
+    fn users_that_hang_leave_permits_for_others() {
         let shares = FairShares::new(100);
         let first = as_many_as_possible(|| shares.take("hangs"));
         assert!(!shares.is_crowded());
@@ -152,14 +152,14 @@ mod tests {
     }
 
     #[test]
-    fn many_users_get_no_more_than_all_places() {
+    fn many_users_get_no_more_than_all_permits() {
         let shares = FairShares::new(10);
         let taken: Vec<_> = (0..20).filter_map(|user| shares.take(user)).collect();
         assert_eq!(taken.len(), 10);
     }
 
     #[test]
-    fn a_user_leaves_places_to_its_group_and_a_group_to_other_groups() {
+    fn a_user_leaves_permits_to_its_group_and_a_group_to_other_groups() {
         let shares = FairShares::new(100);
         let first = as_many_as_possible(|| shares.take_within("hangs", 0));
         let others: Vec<_> = (1..100).filter_map(|client| shares.take_within("hangs", client)).collect();
