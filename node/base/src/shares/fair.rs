@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 
 use http::Version;
 
-/// A user may have this many times as many permits as are free. So one user leaves a quarter of all permits, and several
-/// of them leave some, too.
+/// A user may have this many times as many permits as are free. So one user leaves a quarter of all permits, and
+/// several of them leave some, too.
 pub const SHARE: usize = 3;
 /// The same for all users of a group together: they leave an eighth.
 const GROUP_SHARE: usize = 7;

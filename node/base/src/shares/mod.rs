@@ -1,7 +1,7 @@
 //! Keeps one user from taking all of a limit that several share. A user is an actor type, an app, a proxy, a server or
 //! a client.
 //!
-//! There are two kinds of limits. A request that cannot get a place is refused ([`FairShares`]), or it waits
+//! There are two kinds of limits. A request that cannot get a permit is refused ([`FairShares`]), or it waits
 //! ([`PermitShares`]). In both, a user that is alone gets most of the limit, so no user needs a setting of its own.
 
 mod fair;
