@@ -100,7 +100,9 @@ soak: build ## what takes long: services come and go, bits rot, a million actors
 		$(PROGRESS) cargo test --locked -p callboard-tests --test cluster -- --ignored --nocapture upgrades::
 	@CALLBOARD_BIN=$(RELEASE) $(PROGRESS) cargo test --locked -p callboard-tests --test faults -- --ignored --nocapture hour::
 
-demo: binaries ## a cluster under load loses a node, grows and shrinks, in a minute; it runs on after it (KEEP=0 stops it)
+# With `--workspace`, the libraries get the same features as in `binaries`, so the tests compile none of them again.
+demo: tools ## a cluster under load loses a node, grows and shrinks, in a minute; it runs on after it (KEEP=0 stops it)
+	@$(PROGRESS) cargo build --locked --workspace --bin callboard --bin callboard-demo
 	@KEEP=$(KEEP) $(CARGO_TARGET_DIR)/debug/callboard-demo
 
 bench: dist ## speed of the shipped binary: a node, three nodes and the ingress beside a plain proxy, pub/sub beside NATS; a link
