@@ -196,6 +196,11 @@ async fn random_requests_come_back_as_they_were_in_both_forms() {
                 assert_eq!(answer.json()["errorCode"], "ERR_DIRECT_INVOKE", "{what}");
                 continue;
             };
+            // Some servers read a name such as `%20..` as `..`. The path could then lead to a callback of the app.
+            if callboard_engine::policy::path_readings::climbs(expected) {
+                assert_eq!((answer.status, calls.len()), (403, 0), "{what}");
+                continue;
+            }
             assert_eq!(answer.status, 200, "{what}: {}", answer.text());
             assert_eq!(answer.body, body, "{what}");
             let [seen] = calls.as_slice() else { panic!("{what}: {} calls", calls.len()) };

@@ -323,6 +323,8 @@ fn is_an_answer(answer: &Whole, what: &str) {
     let kind = answer.header("content-type").unwrap_or_default();
     match answer.status {
         200 | 204 => {}
+        // Only the cluster API tells a wrong method from a wrong path.
+        405 if what.contains("/cluster/") => assert!(answer.header("allow").is_some(), "{what}: {text}"),
         // Its answers have no body to check.
         400 | 404 | 500 if what.starts_with("HEAD ") => {}
         // dapr.md 0.1: the node refuses an invalid escape with a plain text.
