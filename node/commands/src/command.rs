@@ -8,6 +8,7 @@ use std::path::Path;
 use callboard_os::env::ProcessEnv;
 use callboard_os::program_name::ProgramName;
 use clap::Subcommand;
+use futures_util::future::LocalBoxFuture;
 
 use crate::context::{ClientContext, NodeSelector, ReportArgs};
 use crate::operate::NodeOperation;
@@ -138,7 +139,12 @@ impl ClientCommand {
     /// # Errors
     ///
     /// If the command fails. The text is for the user.
-    pub async fn run(self, env: &ProcessEnv, program: ProgramName, out: &mut impl Write) -> anyhow::Result<u8> {
+    pub fn run(self, env: &ProcessEnv, program: ProgramName) -> LocalBoxFuture<'_, anyhow::Result<u8>> {
+        // With the box, all commands compile in this crate. An `async fn` compiles in the crate that awaits it.
+        Box::pin(async move { self.dispatch(env, program, &mut std::io::stdout()).await })
+    }
+
+    async fn dispatch(self, env: &ProcessEnv, program: ProgramName, out: &mut impl Write) -> anyhow::Result<u8> {
         let context = ClientContext::new(env, program);
         match self {
             Self::Stop(args) => local::stop(&context, &args, out).await,

@@ -10,6 +10,7 @@ use callboard_admin::requests::GetConsole;
 use callboard_http::body::Body;
 use callboard_http::error::{json, no_content, text};
 use callboard_http::server::{RequestHandler, ServedAnswer};
+use futures_util::future::BoxFuture;
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, LOCATION};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
@@ -60,7 +61,7 @@ impl RequestHandler for ConsoleServer {
     async fn handle(&self, request: Request<Incoming>) -> Response<ServedAnswer> {
         let (head, incoming) = request.into_parts();
         let (body, _until_answer) = Body::received(incoming, head.version, MAX_FORM);
-        Box::pin(self.answer(head, body)).await.map(ServedAnswer::from)
+        self.boxed_answer(head, body).await.map(ServedAnswer::from)
     }
 
     fn connected(&self, client: SocketAddr) -> Self {
@@ -69,6 +70,11 @@ impl RequestHandler for ConsoleServer {
 }
 
 impl ConsoleServer {
+    /// With the box, the pages compile in this crate, and not in the one that serves them.
+    fn boxed_answer(&self, head: Parts, body: Body) -> BoxFuture<'_, Response<Body>> {
+        Box::pin(self.answer(head, body))
+    }
+
     /// `allowed_hosts`: the names by which a browser on this machine may ask for the console, beside the machine's own.
     pub fn new(backend: Arc<dyn ConsoleBackend>, allowed_hosts: &[String]) -> Self {
         let guard = OriginGuard::new(allowed_hosts, format!("{:032x}", rand::random::<u128>()));

@@ -110,10 +110,7 @@ fn perform(action: CliAction, env: &ProcessEnv, program: ProgramName) -> anyhow:
             let shutdown = ShutdownSignal::default();
             until_signal(env, &shutdown, kubernetes::injector::run(args, &shutdown))
         }
-        CliAction::Client(command) => {
-            let mut out = std::io::stdout();
-            runtime()?.block_on(command.run(env, program, &mut out))
-        }
+        CliAction::Client(command) => runtime()?.block_on(command.run(env, program)),
         CliAction::Bench(words) => Err(bench(&words)),
         CliAction::Page(page) => {
             let text = markdown::render(page, TerminalScreen::of_stdout(env));
