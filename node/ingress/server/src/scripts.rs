@@ -27,7 +27,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use self::process::{FRESH_BYTES, ScriptProcess};
-use self::step::{AdmittedScript, RequestRealm, ScriptRequest};
+use self::step::{AdmittedScript, RequestRealm, ScriptedRequest};
 
 /// So many processes are allowed, however small the node is.
 const FEWEST_PROCESSES: usize = 16;
@@ -53,7 +53,7 @@ pub struct ScriptLease(pub SyncSender<QueuedScript>);
 /// What a thread gets with a request.
 struct ScriptSession {
     steps: Receiver<QueuedScript>,
-    outside: Arc<dyn ScriptRequest>,
+    outside: Arc<dyn ScriptedRequest>,
     runtime: Handle,
     _places: [OwnedSemaphorePermit; 2],
 }
@@ -80,7 +80,7 @@ impl ScriptPool {
     }
 
     /// Gives the request to an idle thread, or starts one. `None`: that has failed.
-    pub fn lease(&self, outside: Arc<dyn ScriptRequest>, places: [OwnedSemaphorePermit; 2]) -> Option<ScriptLease> {
+    pub fn lease(&self, outside: Arc<dyn ScriptedRequest>, places: [OwnedSemaphorePermit; 2]) -> Option<ScriptLease> {
         let (lease, steps) = sync_channel(1);
         let session = ScriptSession { steps, outside, runtime: Handle::current(), _places: places };
         let waiting = self.idle.lock().pop();

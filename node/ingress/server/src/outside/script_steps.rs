@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::RequestOutside;
 use crate::scripts::QueuedScript;
-use crate::scripts::step::{AdmittedScript, ScriptRequest};
+use crate::scripts::step::{AdmittedScript, ScriptedRequest};
 
 /// The longest wait for a process and a permit.
 const LONGEST_WAIT: Duration = Duration::from_secs(10);
@@ -50,7 +50,7 @@ impl ScriptOutside for RequestOutside {
     }
 }
 
-impl ScriptRequest for RequestOutside {
+impl ScriptedRequest for RequestOutside {
     fn tasks(&self) -> &Tasks {
         &self.ingress.context.tasks
     }

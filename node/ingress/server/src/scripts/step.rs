@@ -31,7 +31,7 @@ const TIME_SLICE: Duration = Duration::from_millis(250);
 type EndedScriptCall = (u32, Result<HttpMessage, CallError>);
 
 /// What scripts need from the request in which they run.
-pub trait ScriptRequest: Send + Sync {
+pub trait ScriptedRequest: Send + Sync {
     /// Runs their calls, and has the compute pool.
     fn tasks(&self) -> &Tasks;
 
@@ -58,7 +58,7 @@ pub struct RequestRealm {
     /// `None`: the realm waits for a call or for its next step.
     processor: RefCell<Option<ComputePermit>>,
     /// Sends the calls, and accounts for the memory of their answers.
-    outside: Arc<dyn ScriptRequest>,
+    outside: Arc<dyn ScriptedRequest>,
     runtime: Handle,
     calls: Cell<u32>,
     /// It has a place for the answer to every call.
@@ -67,7 +67,7 @@ pub struct RequestRealm {
 }
 
 impl RequestRealm {
-    pub(super) fn new(process: Rc<ScriptProcess>, outside: Arc<dyn ScriptRequest>, runtime: Handle) -> Rc<Self> {
+    pub(super) fn new(process: Rc<ScriptProcess>, outside: Arc<dyn ScriptedRequest>, runtime: Handle) -> Rc<Self> {
         let (sender, answers) = mpsc::channel(MAX_CALLS as usize);
         Rc::new(Self {
             process,
