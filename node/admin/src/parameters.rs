@@ -20,6 +20,9 @@ pub enum InvalidParameter {
         /// What the route takes.
         known: Vec<&'static str>,
     },
+    /// This parameter has two different values.
+    #[error("{0} is given twice")]
+    Repeated(String),
     /// This parameter must not be empty.
     #[error("{0} is empty: give it a value, or leave it out")]
     Empty(String),
@@ -159,6 +162,9 @@ pub(crate) fn given(
     for (name, value) in form_urlencoded::parse(query.as_bytes()).into_owned() {
         if !known.contains(&name.as_str()) {
             return Err(InvalidParameter::Unknown { name, known });
+        }
+        if given.get(&name).is_some_and(|earlier| *earlier != value) {
+            return Err(InvalidParameter::Repeated(name));
         }
         given.insert(name, value);
     }

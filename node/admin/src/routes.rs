@@ -97,8 +97,8 @@ routes! {
         GetActor: GET "actor", Read, NoBody => Json<StoredActor>;
         DeleteActor: DELETE "actor", Change, NoBody => NoBody;
         CallActor: POST "actor/call", Change, Binary => Json<MethodAnswer>;
-        SetActorValue: PUT "actor/state", Change, JsonLike<Value> => NoBody;
-        DeleteActorValue: DELETE "actor/state", Change, NoBody => NoBody;
+        SetActorValue: PUT "actor/state", Change, JsonLike<Value> => NoBody, refuses_empty = true;
+        DeleteActorValue: DELETE "actor/state", Change, NoBody => NoBody, refuses_empty = true;
         GetState: GET "state", Read, NoBody => StateAnswer,
             held_by_restore = true, keeps_empty = &["prefix", "key", "type", "id"];
     }
@@ -274,11 +274,10 @@ pub trait AdminRequest: Serialize + DeserializeOwned + Send + Sync + 'static {
     }
 
     /// For a node: reads the parameters. `segments` are as for [`AdminRoute::find`], and `query` is the text behind `?`.
-    /// If a name occurs more than once, its last value counts.
     ///
     /// # Errors
     ///
-    /// A parameter is unknown, missing or not valid. The status for that is 400.
+    /// A parameter is unknown, repeated, missing or not valid. The status for that is 400.
     fn decode(segments: &[&str], query: &str) -> Result<Self, InvalidParameter> {
         let rules = Self::ROUTE.rules();
         let mut given = parameters::given(Self::ROUTE.path(), parameters::names::<Self>(), segments, query)?;

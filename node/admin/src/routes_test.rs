@@ -46,9 +46,11 @@ fn a_refusal_names_the_parameter() {
 }
 
 #[test]
-fn an_empty_filter_is_none_and_the_last_value_counts() {
+fn an_empty_filter_is_none_and_a_name_has_one_value() {
     assert_eq!(read("type=&limit=&&after"), Ok(ListActors::default()));
-    assert_eq!(read::<ListActors>("type=x&type=a+b%2B").unwrap().actor_type.as_deref(), Some("a b+"));
+    assert_eq!(read::<DrainNode>("node=&node=a"), Err(InvalidParameter::Repeated("node".into())));
+    assert_eq!(read::<SetActorValue>("type=a&id=b&key=c&etag="), Err(InvalidParameter::Empty("etag".into())));
+    assert_eq!(read::<ListActors>("type=a+b%2B").unwrap().actor_type.as_deref(), Some("a b+"));
     assert_eq!(read("prefix=&namespace="), Ok(GetState { prefix: Some(String::new()), ..GetState::default() }));
     assert_eq!(read("sizes=1"), Ok(ListNodes { sizes: false }));
     assert_eq!(read("sizes=true"), Ok(ListNodes { sizes: true }));

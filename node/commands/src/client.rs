@@ -38,7 +38,7 @@ impl ApiEndpoint {
     ///
     /// The text has none of these forms.
     pub fn parse(text: &str) -> anyhow::Result<Self> {
-        let Some(rest) = text.strip_prefix("https://") else {
+        let Some((_, rest)) = text.split_once("://").filter(|(scheme, _)| scheme.eq_ignore_ascii_case("https")) else {
             return Ok(Self { authority: api_authority(text)?, is_tls: false });
         };
         let authority = tls::authority(rest).with_context(|| format!("{text}: write https://host:port"))?;

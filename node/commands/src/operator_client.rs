@@ -55,7 +55,7 @@ pub enum ClusterApiError {
     Unanswered(anyhow::Error),
     #[error("{}", refusal_text(.0))]
     Refused(AdminRefusal),
-    #[error("the node's answer cannot be read")]
+    #[error("the node's answer cannot be read; if the node has another version, use the command of that version")]
     Unreadable(#[source] InvalidBody),
 }
 
@@ -84,6 +84,9 @@ pub fn refusal_text(refusal: &AdminRefusal) -> String {
         }
         _ => "",
     };
+    if refusal.code.is_none() && refusal.message.starts_with('<') {
+        return format!("the server answered {} with a web page: name the HTTP port of a node", refusal.status);
+    }
     printable(&refusal.to_string()) + hint
 }
 

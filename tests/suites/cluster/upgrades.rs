@@ -61,7 +61,7 @@ async fn a_rolling_upgrade_and_the_way_back_fail_no_call() {
     }
 
     // From here on this version neither joins nor runs on the data, and it does no harm to the data.
-    let refusal = format!("the cluster uses protocol {NEXT}");
+    let refusal = format!("uses protocol {NEXT}, and");
     let join = format!("--join={}", cluster.node(0).peer());
     Setup::new("late").arg(join).spawn().wait_log(&refusal, TIMEOUT).await;
     let node = cluster.node_mut(2);

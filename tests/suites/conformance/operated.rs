@@ -46,6 +46,8 @@ async fn the_cluster_api_serves_its_description_and_refuses_what_is_not_in_it() 
     for way in ["drain", "leave", "remove"] {
         let answer = node.post(&format!("/cluster/v1/{way}?node=")).send().await;
         answer.expect_error(400, "ERR_BAD_REQUEST", "node is empty");
+        let answer = node.post(&format!("/cluster/v1/{way}")).body(r#"{"node":"other"}"#).send().await;
+        answer.expect_error(400, "ERR_BAD_REQUEST", "takes no body");
     }
     assert_eq!(node.post("/cluster/v1/replicas").send().await.expect(405).header("allow"), Some("GET, PUT"));
     node.get("/cluster/v1/unknown").send().await.expect_error(404, "ERR_NOT_FOUND", "openapi.json");

@@ -172,8 +172,8 @@ pub(super) fn common_protocol(own: &NodeIdentity, theirs: &wire::Hello) -> Resul
         return Ok(());
     }
     let text = format!(
-        "the cluster uses protocol {needed}, and one of the two nodes speaks only up to {spoken}: give that node a \
-         later version of Callboard"
+        "one node uses protocol {needed}, and the other speaks only up to {spoken}: it needs a later version of \
+         Callboard. See `callboard help upgrades`"
     );
     Err(HelloRefusal { reason: Reason::Version, text, recovery_generation: own.recovery_generation })
 }
