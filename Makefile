@@ -24,7 +24,7 @@ help: ## this list
 	@echo
 	@echo "  A goal installs what it lacks, and names it first: Debian packages with apt-get, most tools into ~/.cache/callboard."
 	@echo
-	@echo "  The first build of a machine takes 13 minutes on two cores; 4 of them are for RocksDB."
+	@echo "  The first build of a machine takes 16 minutes on two cores; 4 of them are for RocksDB."
 
 tools:
 	@.ci/packages python3
