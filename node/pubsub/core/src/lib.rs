@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   component      a Component `pubsub.*`: its settings, and which app may use which topic
+//!   broker_kind    the broker that the type of a Component names
 //!   envelope       makes the event that is stored out of what an app publishes
 //!   bulk           reads the entries of a bulk publish
 //!   received       reads a stored event for a subscriber
@@ -12,6 +13,7 @@
 //!   shard          which event of a shard goes out next, and what its outcome changes
 //! ```
 
+pub mod broker_kind;
 pub mod bulk;
 pub mod component;
 pub mod delivery;
