@@ -49,7 +49,7 @@ use callboard_engine::Instant;
 use callboard_engine::work::LARGE_BODY;
 use callboard_http::body::Body;
 use callboard_http::error::{ApiCode, text};
-use callboard_http::grpc::headers::read_trace;
+use callboard_http::grpc::headers::{is_grpc, read_trace};
 use callboard_http::grpc::{Code, GrpcStatus, frame, status};
 use callboard_http::observed::ReadFrame;
 use callboard_http::server::{RequestHandler, ServedAnswer};
@@ -180,12 +180,6 @@ impl Drop for CalledRpc {
             self.span.set_error(&format_args!("{status:?}"));
         }
     }
-}
-
-/// Whether the content type is `application/grpc`, with or without a format behind it.
-fn is_grpc(kind: &HeaderValue) -> bool {
-    let rest = kind.as_bytes().strip_prefix(b"application/grpc");
-    rest.is_some_and(|rest| matches!(rest.first(), None | Some(b'+' | b';')))
 }
 
 impl GrpcApiInner {
@@ -375,19 +369,4 @@ fn unauthenticated(denied: AccessDenied) -> GrpcStatus {
         AccessDenied::WrongToken | AccessDenied::OtherRights => "authentication error: api token mismatch",
     };
     GrpcStatus::of_http(StatusCode::UNAUTHORIZED, why)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_content_types_of_grpc_are_accepted() {
-        for kind in ["application/grpc", "application/grpc+proto", "application/grpc;charset=x"] {
-            assert!(is_grpc(&HeaderValue::from_static(kind)), "{kind}");
-        }
-        for kind in ["application/grpc-web", "application/json", ""] {
-            assert!(!is_grpc(&HeaderValue::from_static(kind)), "{kind}");
-        }
-    }
 }

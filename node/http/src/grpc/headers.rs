@@ -16,6 +16,12 @@ use crate::trace_context::TRACEPARENT;
 pub(crate) const TRACE_BIN: HeaderName = HeaderName::from_static("grpc-trace-bin");
 const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 
+/// Whether the content type is `application/grpc`, with or without a format behind it.
+pub fn is_grpc(kind: &HeaderValue) -> bool {
+    let rest = kind.as_bytes().strip_prefix(b"application/grpc");
+    rest.is_some_and(|rest| matches!(rest.first(), None | Some(b'+' | b';')))
+}
+
 /// How long the caller waits, if it has sent `grpc-timeout`: at most eight digits and a unit.
 pub fn timeout(metadata: &HeaderMap) -> Option<Duration> {
     let text = metadata.get(GRPC_TIMEOUT)?.to_str().ok()?;
@@ -168,5 +174,15 @@ mod tests {
         wrong.insert(TRACE_BIN, HeaderValue::from_static("AAAK"));
         read_trace(&mut wrong).unwrap();
         assert!(!wrong.contains_key(TRACEPARENT));
+    }
+
+    #[test]
+    fn only_content_types_of_grpc_are_accepted() {
+        for kind in ["application/grpc", "application/grpc+proto", "application/grpc;charset=x"] {
+            assert!(is_grpc(&HeaderValue::from_static(kind)), "{kind}");
+        }
+        for kind in ["application/grpc-web", "application/json", ""] {
+            assert!(!is_grpc(&HeaderValue::from_static(kind)), "{kind}");
+        }
     }
 }
