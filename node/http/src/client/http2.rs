@@ -32,6 +32,7 @@ use parking_lot::{Mutex, MutexGuard};
 use super::http1::{ReadError, SendError, WriteGate};
 use super::net::{DialError, ServerAddress, describe};
 use crate::body::Body;
+use crate::grpc::headers::is_grpc;
 use crate::{CONNECTION_WINDOW, body, tunnel_mark};
 
 /// How many calls share a connection before another one is opened.
@@ -172,6 +173,9 @@ impl Http2Pool {
     pub async fn send(&self, request: Request<Body>, gate: WriteGate<'_>) -> Result<Response<Http2Answer>, SendError> {
         let calls = self.calls_of(&request);
         let (mut request, failure) = notice_failure(self.absolute(request));
+        if !self.to_node && request.headers().get(http::header::CONTENT_TYPE).is_some_and(is_grpc) {
+            request = without_length(request);
+        }
         // A connection may have ended since it was last used. Nothing was sent then, and the second try opens another
         // one.
         for _ in 0..2 {
@@ -346,6 +350,29 @@ impl http_body::Body for NoticedBody {
 
     fn size_hint(&self) -> SizeHint {
         self.body.size_hint()
+    }
+}
+
+/// Makes a gRPC call go out without `content-length`. The server would show the header to its app as metadata. If the app
+/// passed its metadata on to another call, the length would be wrong there (RFC 9113, section 8.1.1).
+fn without_length(mut request: Request<Body>) -> Request<Body> {
+    request.headers_mut().remove(http::header::CONTENT_LENGTH);
+    request.map(|body| Body::stream(UnsizedBody(body)))
+}
+
+/// A body without a size hint. hyper would write the hint into a header.
+struct UnsizedBody(Body);
+
+impl http_body::Body for UnsizedBody {
+    type Data = Bytes;
+    type Error = body::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, body::Error>>> {
+        Pin::new(&mut self.0).poll_frame(cx)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.0.is_end_stream()
     }
 }
 
