@@ -1,4 +1,4 @@
-//! Decodes escapes in URLs, and cleans paths.
+//! Writes and decodes escapes in URLs, and cleans paths.
 //!
 //! Source: RFC 3986, section 2.1 (escapes) and section 5.2.4 (`.` and `..`).
 
@@ -70,6 +70,32 @@ pub fn percent_decode(text: &[u8], plus: PlusMeaning) -> Result<Vec<u8>, Unescap
     };
     let decoded: Cow<'_, [u8]> = percent_encoding::percent_decode(&text).into();
     Ok(decoded.into_owned())
+}
+
+/// Escapes the bytes of a path with its query that Go accepts and [`http::Uri`] refuses: `<`, `>`, a backtick in the path,
+/// `"` in the query, and bytes that are not UTF-8. All other bytes stay as they are.
+pub fn escape_target(target: &[u8]) -> String {
+    let mut escaped = String::with_capacity(target.len());
+    let mut is_query = false;
+    for chunk in target.utf8_chunks() {
+        for letter in chunk.valid().chars() {
+            is_query |= letter == '?';
+            match letter {
+                '<' => escaped.push_str("%3C"),
+                '>' => escaped.push_str("%3E"),
+                '"' if is_query => escaped.push_str("%22"),
+                '`' if !is_query => escaped.push_str("%60"),
+                _ => escaped.push(letter),
+            }
+        }
+        escaped.extend(chunk.invalid().iter().copied().map(percent_encoding::percent_encode_byte));
+    }
+    escaped
+}
+
+/// Whether [`escape_target`] changes this byte in some place.
+pub(crate) fn may_need_escape(byte: u8) -> bool {
+    matches!(byte, b'<' | b'>' | b'"' | b'`' | 0x80..)
 }
 
 /// Whether the text begins with `%` and two hexadecimal digits.

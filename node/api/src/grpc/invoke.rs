@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use callboard_http::body::Body;
 use callboard_http::error::ApiError;
+use callboard_http::escaping::escape_target;
 use callboard_http::grpc::{GrpcStatus, frame, headers};
 use callboard_http::internal_headers;
 use callboard_http::internal_headers::TypeUrl;
@@ -84,7 +85,8 @@ fn request(message: InvokeRequest, mut metadata: HeaderMap) -> Result<Request<Bo
     *request.method_mut() = verb(extension.verb());
     *request.headers_mut() = metadata;
     if !extension.querystring.is_empty() {
-        *request.uri_mut() = Uri::try_from(format!("/?{}", extension.querystring))?;
+        let target = format!("/?{}", extension.querystring);
+        *request.uri_mut() = Uri::try_from(escape_target(target.as_bytes()))?;
     }
     Ok(request)
 }

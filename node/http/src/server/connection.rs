@@ -26,6 +26,7 @@ use super::header_guard::PREFACE;
 use super::shared::ServerShared;
 use super::stream::ServerStream;
 use super::table::ConnectionPlace;
+use super::target_escaper::TargetEscaper;
 use super::unread::{RequestTasks, WaitingAnswer};
 use super::{HeaderGuard, OpenCount, OpenCounter, RequestHandler, ServedAnswer, ServerProtocols, upgrade};
 use crate::client::egress;
@@ -132,9 +133,13 @@ pub(super) async fn opening<S: ServerStream>(
 
 async fn serve_http1<S: ServerStream, H: RequestHandler>(
     shared: &Arc<ServerShared>,
-    stream: WatchedStream<S>,
+    mut stream: WatchedStream<S>,
     handler: H,
 ) -> Result<(), BoxError> {
+    // A port for strangers stays strict.
+    if !H::IS_PUBLISHED {
+        stream.escape_targets();
+    }
     let activity = stream.activity.clone();
     let service = {
         let (shared, activity) = (shared.clone(), activity.clone());
@@ -357,8 +362,10 @@ impl http_body::Body for ServedBody {
 
 /// A stream that first returns the data that was read to recognise the protocol, and that records when bytes pass.
 pub(super) struct WatchedStream<S: ServerStream> {
+    /// The reader gets these bytes before any more of `inner`.
     first: Bytes,
     inner: S,
+    escaper: Option<TargetEscaper>,
     activity: Arc<ConnectionActivity>,
     /// The stream holds it, so that the connection also counts after an upgrade.
     _place: Option<ConnectionPlace>,
@@ -374,7 +381,14 @@ impl<S: ServerStream> Drop for WatchedStream<S> {
 
 impl<S: ServerStream> WatchedStream<S> {
     pub(super) fn new(inner: S, activity: Arc<ConnectionActivity>, place: Option<ConnectionPlace>) -> Self {
-        Self { first: Bytes::new(), inner, activity, _place: place }
+        Self { first: Bytes::new(), inner, escaper: None, activity, _place: place }
+    }
+
+    /// Escapes the targets of all requests. Call it before the first read.
+    fn escape_targets(&mut self) {
+        if let Some(rewritten) = self.escaper.insert(TargetEscaper::default()).rewrite(&self.first) {
+            self.first = rewritten.into();
+        }
     }
 
     fn written<T>(&self, polled: Poll<T>) -> Poll<T> {
@@ -385,18 +399,23 @@ impl<S: ServerStream> WatchedStream<S> {
 
 impl<S: ServerStream> AsyncRead for WatchedStream<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        if !self.first.is_empty() {
-            let length = self.first.len().min(buf.remaining());
-            buf.put_slice(&self.first[..length]);
-            self.first.advance(length);
-            return Poll::Ready(Ok(()));
+        while self.first.is_empty() {
+            let before = buf.filled().len();
+            std::task::ready!(Pin::new(&mut self.inner).poll_read(cx, buf))?;
+            let read = &buf.filled()[before..];
+            if !read.is_empty() {
+                self.activity.on_read(clock::monotonic);
+            }
+            let Some(rewritten) = self.escaper.as_mut().and_then(|escaper| escaper.rewrite(read)) else {
+                return Poll::Ready(Ok(()));
+            };
+            buf.set_filled(before);
+            self.first = rewritten.into();
         }
-        let before = buf.filled().len();
-        let polled = Pin::new(&mut self.inner).poll_read(cx, buf);
-        if buf.filled().len() > before {
-            self.activity.on_read(clock::monotonic);
-        }
-        polled
+        let length = self.first.len().min(buf.remaining());
+        buf.put_slice(&self.first[..length]);
+        self.first.advance(length);
+        Poll::Ready(Ok(()))
     }
 }
 

@@ -7,7 +7,7 @@
 //! in which a head must arrive, and the time that a connection may be idle. The handler decides how long an answer may
 //! take: during a request, a connection is cut only if its client does not read. If an HTTP/2 client does not read one
 //! of its answers, only this one ends (`unread`). Compressed headers are measured before they are decoded
-//! (`header_guard`).
+//! (`header_guard`). Over HTTP/1.1, a path or a query may have all bytes that Dapr accepts (`target_escaper`).
 //!
 //! A server that has as many connections as it may closes idle ones before it refuses a client (`table`).
 //!
@@ -24,6 +24,7 @@ mod limits;
 mod shared;
 mod stream;
 mod table;
+mod target_escaper;
 pub mod tls;
 mod unread;
 pub(crate) mod upgrade;

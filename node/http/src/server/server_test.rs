@@ -522,3 +522,16 @@ async fn http2_connections_share_one_limit_of_requests_and_each_keeps_a_few() {
     drop(stream);
     rig.end().await;
 }
+
+#[tokio::test]
+async fn a_target_may_have_the_bytes_that_go_accepts_in_each_request_of_a_connection() {
+    for protocols in [ServerProtocols::Http1, ServerProtocols::Http1AndH2c] {
+        let rig = ServerRig::new(protocols, ServerLimits::default());
+        let mut stream = rig.connect().await;
+        stream.write_all(b"PUT /?q={\"a\":1} HTTP/1.1\r\ncontent-length: 4\r\n\r\n ?\"<GET /<").await.unwrap();
+        read_until(&mut stream, "PUT /?q={%22a%22:1} HTTP/1.1  ?\"<").await;
+        stream.write_all(b"?\xff HTTP/1.1\r\n\r\n").await.unwrap();
+        read_until(&mut stream, "GET /%3C?%FF HTTP/1.1 ").await;
+        rig.end().await;
+    }
+}
