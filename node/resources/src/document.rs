@@ -9,7 +9,7 @@ use callboard_os::own_files::OwnFiles;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use super::misspelling;
+use super::{misspelling, unquoted};
 
 /// Looks up an environment variable.
 pub type EnvVars = fn(&str) -> Option<String>;
@@ -292,6 +292,7 @@ impl ResourceDocument {
         }
         merge_keys(&mut value).map_err(|error| error.to_string())?;
         spell(&mut value);
+        unquoted::quote_names(&mut value);
         let whole = misspelling::without_anchors(&value, text);
         let mut document: Self = serde_yaml_ng::from_value(value).map_err(|error| error.to_string())?;
         document.whole = whole;

@@ -3,6 +3,7 @@
 //! ```text
 //!   files            finds and reads the files
 //!   document         the fields that all kinds of resources have
+//!   unquoted         names that YAML reads as numbers or booleans
 //!   misspelling      finds rules under a wrong name or in a wrong place
 //!   endpoint         HTTPEndpoint: a name for an external URL
 //!   store            state stores: names for the built-in one
@@ -53,6 +54,7 @@ mod secrets;
 mod startup_config;
 mod store;
 mod telemetry_parts;
+mod unquoted;
 
 pub use binding::{
     BINDING_TYPES, BindingComponent, BindingTarget, CronBinding, FolderBinding, HttpBinding, SmtpBinding,
