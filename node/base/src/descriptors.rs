@@ -1,7 +1,8 @@
 //! Divides the file descriptors of the process among the parts of the node.
 //!
 //! A store that cannot open a file ends the node. So every port, and every kind of connection that a client can make
-//! the node open, has a fixed share of the process's limit. A flood fills only the share that it reaches.
+//! the node open, has a fixed share of the process's limit. A port may borrow what other ports do not use, until they
+//! need it. So a flood takes no share away from another part.
 //!
 //! An eighth of the limit is for the store. Three sixteenths are for what no client controls or what lasts only for a
 //! moment: listeners, logs, links to other nodes, name look-ups, refusals, and the nearly empty store of a node beside
@@ -19,7 +20,7 @@ const ENOUGH: u64 = 1 << 20;
 /// Below this limit the node warns.
 const FEW: usize = 4_096;
 /// The most connections of a port, or to all servers together. They need memory, too.
-const MOST_CONNECTIONS: usize = 20_000;
+pub const MOST_CONNECTIONS: usize = 20_000;
 /// A store with so large a share keeps all its files open. They hold more than 100 GiB.
 const ALL_FILES: usize = 2_048;
 

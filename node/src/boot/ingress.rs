@@ -7,7 +7,7 @@ use anyhow::Context;
 use callboard_api::{NodeContext, actor_caller};
 use callboard_base::clock;
 use callboard_base::sockets::BoundTcp;
-use callboard_http::server::{HttpServer, ServerLimits, ServerProtocols};
+use callboard_http::server::{HttpServer, PortGroup, ServerLimits, ServerProtocols};
 use callboard_ingress_server::quotas::{QuotaCounts, SharedQuotas};
 use callboard_ingress_server::server::IngressServer;
 use callboard_ingress_server::{Ingress, IngressContext, tls};
@@ -28,11 +28,12 @@ pub fn start(
     metrics: Arc<Metrics>,
     counts: QuotaCounts,
     limits: ServerLimits,
+    group: &PortGroup,
     (plain, secured): (Vec<BoundTcp>, Vec<BoundTcp>),
 ) -> anyhow::Result<HttpServer> {
     let config = &node.config;
     let limits = ServerLimits { head: limits.head.max(LARGEST_HEAD), unread: LONGEST_UNREAD, ..limits };
-    let http = HttpServer::new(node.tasks().clone(), ServerProtocols::Http1AndH2c, limits);
+    let http = HttpServer::in_group(node.tasks().clone(), ServerProtocols::Http1AndH2c, limits, group);
     let ingress = Ingress::start(IngressContext {
         config: config.ingress.clone(),
         invoker: invoker.for_ingress(),

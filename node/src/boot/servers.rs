@@ -11,7 +11,7 @@ use callboard_console::ConsoleServer;
 use callboard_http::error::text;
 use callboard_http::server::tls::{self, TlsAcceptor};
 use callboard_http::server::{
-    ConnectionTransport, HttpServer, RequestHandler, ServedAnswer, ServerLimits, ServerProtocols,
+    ConnectionTransport, HttpServer, PortGroup, RequestHandler, ServedAnswer, ServerLimits, ServerProtocols,
 };
 use callboard_http::sites::{LinkUse, SiteRules};
 use callboard_ingress_server::quotas::QuotaCounts;
@@ -74,9 +74,14 @@ impl RunningServers {
         let grpc_api = api.grpc();
         let admission = api.admission();
         let registry = api.registry();
-        let [http, public, registry_server, endpoint_server] =
-            [budget.api, budget.monitoring, budget.registry, budget.app_endpoint]
-                .map(|connections| HttpServer::new(node.tasks().clone(), protocols, limits(connections)));
+        let group = PortGroup::default();
+        let server = |protocols, limits| HttpServer::in_group(node.tasks().clone(), protocols, limits, &group);
+        // The budget has no descriptors for an optional port that is closed, so that port has nothing to lend.
+        let optional = |listeners: usize, share| limits(if listeners == 0 { 0 } else { share });
+        let http = server(protocols, limits(budget.api));
+        let public = server(protocols, limits(budget.monitoring));
+        let registry_server = server(protocols, optional(listeners.registry.len(), budget.registry));
+        let endpoint_server = server(protocols, optional(listeners.app_endpoint.len(), budget.app_endpoint));
         for listener in listeners.http {
             http.serve_optional_tls("http", listener, api_tls, api.clone())?;
         }
@@ -95,8 +100,9 @@ impl RunningServers {
             }
         }
         let ports = (listeners.ingress, listeners.ingress_tls);
-        let of_ingress = limits(budget.ingress);
-        let ingress = super::ingress::start(node, &invoker_of_ingress, metrics.clone(), counts, of_ingress, ports)?;
+        let of_ingress = optional(ports.0.len() + ports.1.len(), budget.ingress);
+        let ingress =
+            super::ingress::start(node, &invoker_of_ingress, metrics.clone(), counts, of_ingress, &group, ports)?;
         for listener in listeners.app_endpoint {
             endpoint_server.serve("app-endpoint", listener, endpoint.clone())?;
         }
@@ -113,7 +119,7 @@ impl RunningServers {
             sockets.push(socket);
         }
         let limits_of_grpc = ServerLimits { head: config.http.metadata(), ..limits(budget.grpc) };
-        let grpc = HttpServer::new(node.tasks().clone(), ServerProtocols::H2c, limits_of_grpc);
+        let grpc = server(ServerProtocols::H2c, limits_of_grpc);
         for listener in listeners.grpc {
             grpc.serve("grpc", listener, grpc_api.clone())?;
         }
@@ -121,7 +127,7 @@ impl RunningServers {
             grpc.serve_unix("grpc-unix", socket.listener.try_clone()?, grpc_api)?;
             sockets.push(socket);
         }
-        let metrics_server = HttpServer::new(node.tasks().clone(), ServerProtocols::Http1, limits(budget.monitoring));
+        let metrics_server = server(ServerProtocols::Http1, limits(budget.monitoring));
         for listener in listeners.metrics {
             let handler = MonitoringPort { handler: MetricsPort(metrics.clone()), sites: sites.clone(), client };
             metrics_server.serve("metrics", listener, handler)?;

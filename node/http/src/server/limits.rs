@@ -17,6 +17,7 @@ pub enum ServerProtocols {
 #[derive(Debug, Clone, Copy)]
 pub struct ServerLimits {
     /// The most open connections of all its listeners together, with those that have become websockets.
+    /// A server in a group may borrow more.
     pub connections: usize,
     /// The largest head of a request in bytes.
     pub head: usize,

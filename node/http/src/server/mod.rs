@@ -36,7 +36,7 @@ use std::time::Duration;
 use callboard_base::sockets::BoundTcp;
 use callboard_base::tasks::{TaskKind, Tasks};
 pub use header_guard::HeaderGuard;
-pub use table::{ConnectionPlace, ConnectionTable};
+pub use table::{ConnectionPlace, ConnectionTable, PortGroup};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixListener;
 use tokio_rustls::TlsAcceptor;
@@ -70,8 +70,14 @@ const REFUSAL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\ncontent-type: appli
 impl HttpServer {
     /// A server without listeners. Its connections are tasks of `tasks`.
     pub fn new(tasks: Tasks, protocols: ServerProtocols, limits: ServerLimits) -> Self {
+        Self::in_group(tasks, protocols, limits, &PortGroup::default())
+    }
+
+    /// Like [`new`](Self::new). The server lends connections to the others of `group`, and borrows from them.
+    pub fn in_group(tasks: Tasks, protocols: ServerProtocols, limits: ServerLimits, group: &PortGroup) -> Self {
         let (closing, cut) = (CancellationToken::new(), CancellationToken::new());
-        let (table, connections) = (ConnectionTable::new(limits.connections), OpenCounter::new(usize::MAX));
+        let table = ConnectionTable::in_group(limits.connections, group);
+        let connections = OpenCounter::new(usize::MAX);
         let refusals = OpenCounter::new((limits.connections / 16).clamp(1, REFUSALS));
         let streams = OpenCounter::new(connection::STREAMS as usize);
         let shared = ServerShared { tasks, limits, protocols, closing, cut, table, connections, refusals, streams };

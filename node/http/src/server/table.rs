@@ -7,17 +7,21 @@
 //! 3. If there is none, one is cut of a client that has many more connections than the new client.
 //! 4. Otherwise the new client is refused.
 //!
+//! A port has room within its own share, and beyond it while the other ports of its [`PortGroup`] do not use theirs. When
+//! one of them needs its share, a port that has borrowed loses a connection: an idle one, or else its newest one.
+//!
 //! The table is locked when a connection begins and ends. Requests do not touch it.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::ops::ControlFlow;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use callboard_base::clock;
+use callboard_base::descriptors::MOST_CONNECTIONS;
 use callboard_base::shares::{SHARE, client_network};
 use callboard_engine::Instant;
 use parking_lot::Mutex;
@@ -36,10 +40,29 @@ const BATCH_PART: usize = 32;
 /// How often, and how long each time, a new connection waits for room.
 const TRIES: usize = 100;
 const TRY_TIME: Duration = Duration::from_millis(10);
+/// The last free places of a group are not lent. Otherwise a flood would take each place again that it has given back.
+const NEVER_LENT: usize = 8;
+
+/// Ports that lend each other the connections that they do not use. Clones are the same group.
+#[derive(Clone, Default)]
+pub struct PortGroup {
+    /// Locked while a port takes a place, and before any table.
+    tables: Arc<Mutex<Vec<Weak<ConnectionTable>>>>,
+}
+
+/// Why a new connection has no place yet.
+enum PlaceShortage {
+    /// The port uses its share, and cannot borrow more.
+    Full,
+    /// Another port has borrowed the place, and must close this connection.
+    Lent(Arc<ConnectionTable>, Arc<ConnectionActivity>),
+}
 
 /// The connections that one or several listeners have accepted.
 pub struct ConnectionTable {
-    most: usize,
+    /// The port can always have so many connections.
+    share: usize,
+    group: PortGroup,
     open: Mutex<HashMap<u64, (IpAddr, Arc<ConnectionActivity>)>>,
     last_id: AtomicU64,
     freed: Notify,
@@ -57,20 +80,41 @@ pub struct ConnectionPlace {
 impl ConnectionTable {
     /// An empty table for `most` connections.
     pub fn new(most: usize) -> Arc<Self> {
-        let (last_id, has_warned) = (AtomicU64::new(0), AtomicBool::new(false));
-        Arc::new(Self { most, open: Mutex::default(), last_id, freed: Notify::new(), has_warned })
+        Self::in_group(most, &PortGroup::default())
+    }
+
+    /// An empty table that adds `share` places to `group`.
+    pub(super) fn in_group(share: usize, group: &PortGroup) -> Arc<Self> {
+        let table = Arc::new(Self {
+            share,
+            group: group.clone(),
+            open: Mutex::default(),
+            last_id: AtomicU64::new(0),
+            freed: Notify::new(),
+            has_warned: AtomicBool::new(false),
+        });
+        group.tables.lock().push(Arc::downgrade(&table));
+        table
     }
 
     /// A place for a connection of `client`. If the table is full, this waits until other connections have made room,
     /// for a second at most. The listener must accept nothing in that time. `None`: there is no room.
     pub async fn admit(self: &Arc<Self>, client: IpAddr) -> Option<ConnectionPlace> {
+        let client = client_network(client);
         for _ in 0..TRIES {
             // Created before the table is read, so that no end is missed.
             let freed = self.freed.notified();
-            if let ControlFlow::Break(place) = self.try_admit(client_network(client)) {
-                return place;
+            match self.try_admit(client) {
+                Ok(place) => return Some(place),
+                Err(PlaceShortage::Lent(borrower, connection)) => borrower.give_back(&connection).await,
+                Err(PlaceShortage::Full) => {
+                    if self.make_room(client).is_break() {
+                        // A connection may have ended since the last try.
+                        return self.try_admit(client).ok();
+                    }
+                    let _elapsed = tokio::time::timeout(TRY_TIME, freed).await;
+                }
             }
-            let _elapsed = tokio::time::timeout(TRY_TIME, freed).await;
         }
         None
     }
@@ -86,19 +130,51 @@ impl ConnectionTable {
         }
     }
 
-    fn try_admit(self: &Arc<Self>, client: IpAddr) -> ControlFlow<Option<ConnectionPlace>> {
-        let now = clock::monotonic();
-        let mut open = self.open.lock();
-        if open.len() < self.most / 2 {
+    fn count(&self) -> usize {
+        self.open.lock().len()
+    }
+
+    fn try_admit(self: &Arc<Self>, client: IpAddr) -> Result<ConnectionPlace, PlaceShortage> {
+        let group = self.group.tables.lock();
+        let tables = || group.iter().filter_map(Weak::upgrade);
+        let places: usize = tables().map(|table| table.share).sum();
+        let free = places.saturating_sub(tables().map(|table| table.count()).sum());
+        let count = self.count();
+        if count >= self.share && (free <= NEVER_LENT || count >= MOST_CONNECTIONS) {
+            return Err(PlaceShortage::Full);
+        }
+        // Websockets cannot be taken back. They have their own limit, and the port gets its share beside them.
+        if free == 0
+            && let Some((borrower, connection)) = cheapest_loan(tables())
+        {
+            return Err(PlaceShortage::Lent(borrower, connection));
+        }
+        if count < self.share / 2 {
             self.has_warned.store(false, Ordering::Relaxed);
         }
-        if open.len() < self.most {
-            let (id, activity) = (self.last_id.fetch_add(1, Ordering::Relaxed), ConnectionActivity::new(now));
-            open.insert(id, (client, activity.clone()));
-            return ControlFlow::Break(Some(ConnectionPlace { table: self.clone(), id, activity }));
+        let id = self.last_id.fetch_add(1, Ordering::Relaxed);
+        let activity = ConnectionActivity::new(clock::monotonic());
+        self.open.lock().insert(id, (client, activity.clone()));
+        Ok(ConnectionPlace { table: self.clone(), id, activity })
+    }
+
+    /// Closes a connection of this table for another port, and waits a moment for its end.
+    async fn give_back(&self, connection: &ConnectionActivity) {
+        let freed = self.freed.notified();
+        if matches!(connection.state(), ConnectionState::Idle(_)) {
+            connection.close_if_idle();
+        } else {
+            connection.cut();
         }
+        let _elapsed = tokio::time::timeout(TRY_TIME, freed).await;
+    }
+
+    /// Tells connections of this table to make room for `client`. Breaks if none has to.
+    fn make_room(&self, client: IpAddr) -> ControlFlow<()> {
+        let now = clock::monotonic();
+        let open = self.open.lock();
         if !self.has_warned.swap(true, Ordering::Relaxed) {
-            tracing::warn!(%client, most = self.most, "a port is full: idle connections are closed to make room");
+            tracing::warn!(%client, most = open.len(), "a port is full: idle connections are closed to make room");
         }
         let seen: Vec<_> = open
             .iter()
@@ -113,10 +189,37 @@ impl ConnectionTable {
             RoomPlan::Close(ids) => ids.iter().filter_map(|id| open.get(id)).for_each(|(_, idle)| idle.close_if_idle()),
             RoomPlan::Cut(id) => open.get(&id).into_iter().for_each(|(_, busy)| busy.cut()),
             RoomPlan::Wait => {}
-            RoomPlan::Refuse => return ControlFlow::Break(None),
+            RoomPlan::Refuse => return ControlFlow::Break(()),
         }
         ControlFlow::Continue(())
     }
+}
+
+/// The connection that the tables above their share miss least: the one that is idle longest, or else the newest.
+fn cheapest_loan(
+    tables: impl Iterator<Item = Arc<ConnectionTable>>,
+) -> Option<(Arc<ConnectionTable>, Arc<ConnectionActivity>)> {
+    let cost = |connection: &ConnectionActivity| match connection.state() {
+        ConnectionState::Idle(since) => Some(ClosingCost::Idle(since)),
+        ConnectionState::Unread(_) | ConnectionState::Busy => Some(ClosingCost::Busy(Reverse(connection.opened))),
+        ConnectionState::Kept => None,
+    };
+    let loans = tables.filter(|table| table.count() > table.share).filter_map(|table| {
+        let open = table.open.lock();
+        let costs = open.values().filter_map(|(_, connection)| Some((cost(connection)?, connection)));
+        let (least, connection) = costs.min_by_key(|(cost, _)| *cost)?;
+        Some((least, table.clone(), connection.clone()))
+    });
+    loans.min_by_key(|(cost, ..)| *cost).map(|(_, table, connection)| (table, connection))
+}
+
+/// Orders connections by what their clients lose when they close.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum ClosingCost {
+    /// Idle since then.
+    Idle(Instant),
+    /// Opened then.
+    Busy(Reverse<Instant>),
 }
 
 impl ConnectionPlace {
@@ -247,5 +350,30 @@ mod tests {
         assert_eq!(plan(&of(1)), RoomPlan::Cut(1));
         assert_eq!(plan(&of(9)), RoomPlan::Refuse);
         assert_eq!(plan(&of(1)[..3]), RoomPlan::Refuse);
+    }
+
+    #[tokio::test]
+    async fn a_port_borrows_free_places_and_gives_them_back_even_if_they_are_busy() {
+        let client = IpAddr::from([192, 0, 2, 1]);
+        let group = PortGroup::default();
+        let flooded = ConnectionTable::in_group(10, &group);
+        let lender = ConnectionTable::in_group(30, &group);
+        let mut flood = tokio::task::JoinSet::new();
+        while let Some(place) = flooded.admit(client).await {
+            let request = place.activity.on_request();
+            flood.spawn(async move {
+                place.dismissed().await;
+                drop(request);
+            });
+        }
+        assert_eq!(flooded.count(), 40 - NEVER_LENT);
+        let mut own = Vec::new();
+        for _ in 0..30 {
+            own.push(lender.admit(client).await.expect("a port gets its whole share"));
+            assert!(flooded.count() + lender.count() <= 40);
+            assert!(flooded.admit(client).await.is_none());
+        }
+        assert_eq!(flooded.count(), 10);
+        assert!(matches!(lender.try_admit(client), Err(PlaceShortage::Full)));
     }
 }
