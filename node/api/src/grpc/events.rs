@@ -29,8 +29,6 @@ use super::{streams, unary};
 use crate::context::NodeContext;
 use crate::large_requests::API_USER;
 
-/// How long to wait for the first message.
-const FIRST_WITHIN: Duration = Duration::from_secs(30);
 /// The answers have their own share of the compute pool, so they never wait behind the app's requests.
 const ANSWERS_USER: &str = "actor-answers";
 
@@ -38,10 +36,9 @@ pub async fn subscribe(node: &Arc<NodeContext>, body: Body) -> Response<Body> {
     // Messages have the same limit as the answers of HTTP apps.
     let mut messages = GrpcMessages::new(body, ChannelLimits::of(&node.config).body);
     let pool = node.tasks().compute();
-    let first = match tokio::time::timeout(FIRST_WITHIN, messages.next::<FromApp>(pool, API_USER)).await {
-        Ok(Ok(first)) => first.and_then(|first| first.request_type),
-        Ok(Err(error)) => return unary::ended(error.into()),
-        Err(_) => return unary::ended(GrpcStatus::new(Code::DeadlineExceeded, "the initial request did not come")),
+    let first = match streams::first_message(node, messages.next::<FromApp>(pool, API_USER)).await {
+        Ok(first) => first.and_then(|first| first.request_type),
+        Err(status) => return unary::ended(status),
     };
     let Some(RequestType::InitialRequest(initial)) = first else {
         return unary::ended(GrpcStatus::new(Code::InvalidArgument, "the first message must be the initial request"));

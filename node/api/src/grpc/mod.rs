@@ -3,7 +3,7 @@
 //! ```text
 //!   method       finds the method of a call
 //!   unary        decodes and encodes unary calls and their errors
-//!   streams      answers with many messages
+//!   streams      calls with many messages
 //!   actors       calls of actors, their state, reminders and timers
 //!   invoke       invocation of apps
 //!   metadata     the node's metadata
@@ -224,7 +224,10 @@ impl GrpcApiInner {
                 let why = format!("unknown method {name} for service dapr.proto.runtime.v1.Dapr");
                 unary::ended(GrpcStatus::new(Code::Unimplemented, why))
             }
-            CalledMethod::Reflection(version) => self.reflection.answer(version, request).await,
+            CalledMethod::Reflection(version) => {
+                let request = request.map(|messages| streams::until_draining(&self.node, messages));
+                self.reflection.answer(version, request).await
+            }
             CalledMethod::OfApp => Box::pin(self.invoker.proxy(request)).await.unwrap_or_else(unary::ended),
         };
         if let Some(CalledService { app_id, method }) = response.extensions().get().filter(|_| span.is_recorded()) {
@@ -249,10 +252,16 @@ impl GrpcApiInner {
             }
             return Box::pin(events::subscribe(node, body)).await;
         }
-        match frame::one(body, node.config.http.max_body).await {
+        let limit = node.config.http.max_body;
+        let message = if rpc == DaprMethod::SubscribeConfiguration {
+            Box::pin(streams::first_message(node, frame::one(body, limit))).await
+        } else {
+            frame::one(body, limit).await.map_err(GrpcStatus::from)
+        };
+        match message {
             Ok(body) if body.len() > LARGE_BODY => Box::pin(self.dispatch_large(rpc, head, body, span)).await,
             Ok(body) => self.dispatch(rpc, head, body, span).await,
-            Err(error) => unary::ended(error.into()),
+            Err(status) => unary::ended(status),
         }
     }
 

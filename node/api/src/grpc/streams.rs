@@ -1,7 +1,8 @@
-//! Answers with more than one message, which last until the node ends them.
+//! Calls with more than one message, which last until the node ends them.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_http::body;
@@ -12,7 +13,46 @@ use futures_util::{Stream, StreamExt};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, Response};
 use http_body::Frame;
+use http_body_util::{BodyStream, StreamBody};
 use prost::Message;
+use tokio::sync::watch;
+
+use crate::context::{NodeContext, NodePhase};
+
+/// How long to wait for the first message of an app.
+const FIRST_WITHIN: Duration = Duration::from_secs(30);
+/// The same while the node drains. The message of a new stream may be on its way.
+const FIRST_WHILE_DRAINING: Duration = Duration::from_secs(1);
+
+/// Waits until `read` has the first message of a subscription. A silent stream does not hold up the stop of the node.
+pub async fn first_message<M>(
+    node: &NodeContext,
+    read: impl Future<Output = Result<M, frame::Error>>,
+) -> Result<M, GrpcStatus> {
+    let stops = async {
+        draining(node.phase.subscribe()).await;
+        let closed = node.subscriptions.closed.cancelled();
+        let _elapsed = tokio::time::timeout(FIRST_WHILE_DRAINING, closed).await;
+    };
+    tokio::select! {
+        biased;
+        first = tokio::time::timeout(FIRST_WITHIN, read) => match first {
+            Ok(first) => first.map_err(GrpcStatus::from),
+            Err(_) => Err(GrpcStatus::new(Code::DeadlineExceeded, "the initial request did not come")),
+        },
+        () = stops => Err(node_ends()),
+    }
+}
+
+/// Ends the messages of a client when the node drains. Tools keep their stream open between their questions.
+pub fn until_draining(node: &NodeContext, messages: Body) -> Body {
+    Body::stream(StreamBody::new(BodyStream::new(messages).take_until(draining(node.phase.subscribe()))))
+}
+
+async fn draining(mut phase: watch::Receiver<NodePhase>) {
+    // After an error, the node is gone.
+    let _ = phase.wait_for(|phase| *phase == NodePhase::Draining).await;
+}
 
 /// An answer with the message `first`, then the messages of `next`. It ends with the first status in `next`, or with
 /// [`node_ends`] if there is none.

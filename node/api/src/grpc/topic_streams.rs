@@ -3,7 +3,6 @@
 //! The first message names the topic. Each later one answers an event. The codes and texts of the errors are Dapr's.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use callboard_base::compute::ComputePool;
 use callboard_base::tasks::TaskKind;
@@ -29,16 +28,12 @@ use crate::context::NodeContext;
 use crate::large_requests::API_USER;
 use crate::operations::publish;
 
-/// How long to wait for the first message.
-const FIRST_WITHIN: Duration = Duration::from_secs(30);
-
 pub async fn subscribe(node: &Arc<NodeContext>, limit: u64, body: Body) -> Response<Body> {
     let mut messages = GrpcMessages::new(body, limit);
     let pool = node.tasks().compute();
-    let first = match tokio::time::timeout(FIRST_WITHIN, messages.next::<FromApp>(pool, API_USER)).await {
-        Ok(Ok(first)) => first.and_then(|first| first.subscribe_topic_events_request_type),
-        Ok(Err(error)) => return unary::ended(error.into()),
-        Err(_) => return unary::ended(GrpcStatus::new(Code::DeadlineExceeded, "the initial request did not come")),
+    let first = match streams::first_message(node, messages.next::<FromApp>(pool, API_USER)).await {
+        Ok(first) => first.and_then(|first| first.subscribe_topic_events_request_type),
+        Err(status) => return unary::ended(status),
     };
     let subscription = match first {
         Some(Said::InitialRequest(initial)) => {

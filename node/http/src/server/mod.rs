@@ -155,11 +155,12 @@ impl HttpServer {
         self.shared.connections.count()
     }
 
-    /// Stops accepting, lets requests in flight end within `grace`, then cuts the rest. Returns how many were cut.
+    /// Stops accepting, lets requests in flight end within `grace`, then cuts the rest. Returns how many connections were
+    /// cut during a request.
     pub async fn close(&self, grace: Duration) -> usize {
         self.shared.closing.cancel();
         let ended = tokio::time::timeout(grace, self.shared.connections.ended()).await;
-        let left = if ended.is_ok() { 0 } else { self.shared.connections.count() };
+        let left = if ended.is_ok() { 0 } else { self.shared.table.busy() };
         self.shared.cut.cancel();
         left
     }

@@ -535,3 +535,13 @@ async fn a_target_may_have_the_bytes_that_go_accepts_in_each_request_of_a_connec
         rig.end().await;
     }
 }
+
+#[tokio::test]
+async fn a_silent_connection_without_a_request_does_not_count_as_cut() {
+    let rig = ServerRig::new(ServerProtocols::H2c, ServerLimits::default());
+    let mut stream = rig.connect().await;
+    stream.write_all(header_guard::PREFACE).await.unwrap();
+    stream.read_u8().await.unwrap();
+    assert_eq!(rig.server.close(Duration::from_millis(10)).await, 0);
+    rig.end().await;
+}

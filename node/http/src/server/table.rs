@@ -130,6 +130,13 @@ impl ConnectionTable {
         }
     }
 
+    /// How many connections have a request in flight, or an answer that is not sent yet.
+    pub(super) fn busy(&self) -> usize {
+        let open = self.open.lock();
+        let states = open.values().map(|(_, connection)| connection.state());
+        states.filter(|state| matches!(state, ConnectionState::Busy | ConnectionState::Unread(_))).count()
+    }
+
     fn count(&self) -> usize {
         self.open.lock().len()
     }
