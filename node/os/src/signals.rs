@@ -3,11 +3,12 @@
 //! (`ResourceSource::follow`).
 
 use std::io::{self, IsTerminal};
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use callboard_base::tasks::ShutdownSignal;
-use signal_hook::consts::SIGHUP;
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -17,6 +18,22 @@ use crate::program_name::ProgramName;
 /// Signals within this time count as one. A wrapper process may forward a signal that the whole process group has
 /// already received.
 const SAME_SIGNAL: Duration = Duration::from_millis(200);
+
+/// True until the process watches signals.
+static IS_STARTING: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| Arc::new(AtomicBool::new(true)));
+
+/// Makes SIGINT and SIGTERM end the process at once with exit code 0, until [`watch`] or [`watch_node`] is called. Before
+/// that, a server has neither an open store nor an app, so there is nothing to drain.
+///
+/// # Errors
+///
+/// If the handlers cannot be set.
+pub fn exit_while_starting() -> io::Result<()> {
+    for signal in [SIGINT, SIGTERM] {
+        signal_hook::flag::register_conditional_shutdown(signal, 0, Arc::clone(&IS_STARTING))?;
+    }
+    Ok(())
+}
 
 /// Watches signals until the result is dropped. The handlers are set when this returns.
 ///
@@ -58,6 +75,7 @@ pub fn watch_node(shutdown: &ShutdownSignal, program: ProgramName, reload: Arc<N
         has_window: has_window(program),
         reload,
     };
+    IS_STARTING.store(false, Ordering::SeqCst);
     let shutdown = shutdown.clone();
     let mut watcher = JoinSet::new();
     watcher.spawn(async move { relay(signals, &shutdown).await });

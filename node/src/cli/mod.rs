@@ -131,6 +131,7 @@ fn until_signal(
     server: impl Future<Output = anyhow::Result<u8>>,
 ) -> anyhow::Result<u8> {
     signals::outlive_hangup(ProgramName::Callboard)?;
+    signals::exit_while_starting()?;
     let level = resolve::resolve(flags::GivenFlags::default(), env, ProgramName::Callboard, None);
     level.map(|launch| logging::init(&launch.log)).ok();
     runtime()?.block_on(async {
@@ -149,6 +150,10 @@ fn node(mut run: command::RunCommand, env: &ProcessEnv, program: ProgramName) ->
         return wait::outbound(&run.given);
     }
     signals::outlive_hangup(program)?;
+    // A check that is interrupted must not look as if it had passed.
+    if !run.given.has("check") {
+        signals::exit_while_starting()?;
+    }
     // A check sends nothing.
     if run.given.has(kubernetes::zone::FLAG) && !run.given.has("check") {
         let zone = runtime()?.block_on(kubernetes::zone::find(&run.given, env))?;
