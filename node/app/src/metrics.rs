@@ -114,15 +114,15 @@ mod tests {
         let text = metrics.render();
         for line in [
             "dapr_grpc_io_client_sent_bytes_per_rpc_sum{\
-             grpc_client_method=\"/dapr.proto.runtime.v1.AppCallback/OnInvoke\",app_id=\"shop\"} 7"
+             app_id=\"shop\",grpc_client_method=\"/dapr.proto.runtime.v1.AppCallback/OnInvoke\"} 7"
                 .to_owned(),
-            "dapr_grpc_io_client_completed_rpcs{grpc_client_method=\"/dapr.proto.runtime.v1.AppCallback/OnInvoke\",\
-             grpc_client_status=\"NotFound\",app_id=\"shop\"} 1"
+            "dapr_grpc_io_client_completed_rpcs{app_id=\"shop\",grpc_client_method=\"/dapr.proto.runtime.v1.AppCallback/OnInvoke\",\
+             grpc_client_status=\"NotFound\"} 1"
                 .to_owned(),
-            "dapr_http_healthprobes_completed_count{status=\"200\",app_id=\"shop\"} 1".to_owned(),
-            "dapr_grpc_io_healthprobes_completed_count{grpc_client_status=\"Unavailable\",app_id=\"shop\"} 1"
+            "dapr_http_healthprobes_completed_count{app_id=\"shop\",status=\"200\"} 1".to_owned(),
+            "dapr_grpc_io_healthprobes_completed_count{app_id=\"shop\",grpc_client_status=\"Unavailable\"} 1"
                 .to_owned(),
-            format!("dapr_http_client_sent_bytes_sum{{method=\"_\",path=\"{path}\",app_id=\"shop\"}} 10"),
+            format!("dapr_http_client_sent_bytes_sum{{app_id=\"shop\",method=\"_\",path=\"{path}\"}} 10"),
         ] {
             assert!(text.lines().any(|other| other == line), "{line}\n{text}");
         }

@@ -190,9 +190,9 @@ async fn a_node_at_its_limit_refuses_calls_but_still_serves_the_requests_of_its_
     assert!(read(&mut waiting).await.starts_with("http/1.1 200 "));
     assert!(rig.ask("GET /x HTTP/1.1").await.starts_with("http/1.1 200 "));
     let text = rig.metrics.render();
-    let refused = "dapr_http_server_request_count{method=\"GET\",path=\"/x\",status=\"503\",app_id=\"own\"} 1";
+    let refused = "dapr_http_server_request_count{app_id=\"own\",method=\"GET\",path=\"/x\",status=\"503\"} 1";
     assert!(text.contains(refused), "{text}");
-    assert!(text.contains("error_code=\"ERR_OVERLOADED\",app_id=\"own\"} 1"), "{text}");
+    assert!(text.contains("error_code=\"ERR_OVERLOADED\"} 1"), "{text}");
     assert!(text.contains("callboard_http_requests_in_flight{app_id=\"own\"} 0"), "{text}");
     rig.end().await;
 }

@@ -191,7 +191,7 @@ mod tests {
         assert_eq!(metrics.served(), 2);
         let text = metrics.all.render();
         let counted =
-            "dapr_error_code_total{category=\"state\",error_code=\"ERR_STATE_STORE_NOT_FOUND\",app_id=\"shop\"} 2";
+            "dapr_error_code_total{app_id=\"shop\",category=\"state\",error_code=\"ERR_STATE_STORE_NOT_FOUND\"} 2";
         assert!(text.lines().any(|line| line == counted), "{text}");
         assert!(text.contains("process_start_time_seconds{app_id=\"shop\"} "), "{text}");
     }

@@ -415,7 +415,7 @@ async fn a_port_that_breaks_each_connection_is_probed_only_at_its_interval() {
     let rig = AppChannelRig::new(tasks, AppConfig { health: Some(health), ..config(&app) });
     let (metrics, probed) = (rig.metrics(), || count.load(Ordering::SeqCst));
     eventually(TIMEOUT, "the app is probed", async || (probed() > 0).then_some(())).await;
-    let failed = "dapr_http_healthprobes_completed_count{status=\"500\",app_id=\"own\"} 1";
+    let failed = "dapr_http_healthprobes_completed_count{app_id=\"own\",status=\"500\"} 1";
     eventually(TIMEOUT, failed, async || metrics.render().contains(failed).then_some(())).await;
     stays(Duration::from_millis(100), "the next probe waits", 1, async || probed()).await;
     rig.end().await;
@@ -448,7 +448,7 @@ async fn requests_without_an_answer_count_as_500_unless_the_node_has_refused_the
     assert!(matches!(rig.channel.forward(forwarded("/away")).await, Err(Error::NotSent(_))));
     let text = rig.metrics().render();
     for path in ["/lost", "/silent", "/away"] {
-        let labels = format!("method=\"PUT\",path=\"{path}\",status=\"500\",app_id=\"own\"");
+        let labels = format!("app_id=\"own\",method=\"PUT\",path=\"{path}\",status=\"500\"");
         let line = format!("dapr_http_client_completed_count{{{labels}}} 1");
         assert!(text.lines().any(|other| other == line), "{line}\n{text}");
     }

@@ -313,17 +313,17 @@ mod tests {
         let text = metrics.render();
         let labels = |method| format!("method=\"{method}\",path=\"{path}\",status=\"418\"");
         for line in [
-            format!("dapr_http_server_request_count{{{},app_id=\"shop\"}} 2", labels("GET")),
-            format!("dapr_http_server_response_count{{{},app_id=\"shop\"}} 1", labels("_")),
-            format!("dapr_http_server_latency_bucket{{{},app_id=\"shop\",le=\"5\"}} 0", labels("GET")),
-            format!("dapr_http_server_latency_bucket{{{},app_id=\"shop\",le=\"50\"}} 2", labels("GET")),
+            format!("dapr_http_server_request_count{{app_id=\"shop\",{}}} 2", labels("GET")),
+            format!("dapr_http_server_response_count{{app_id=\"shop\",{}}} 1", labels("_")),
+            format!("dapr_http_server_latency_bucket{{app_id=\"shop\",{},le=\"5\"}} 0", labels("GET")),
+            format!("dapr_http_server_latency_bucket{{app_id=\"shop\",{},le=\"50\"}} 2", labels("GET")),
             "dapr_http_server_response_bytes_bucket{app_id=\"shop\",le=\"1024\"} 0".to_owned(),
             "dapr_http_server_request_bytes_sum{app_id=\"shop\"} 30".to_owned(),
-            "dapr_grpc_io_server_completed_rpcs{grpc_server_method=\"/dapr.proto.runtime.v1.Dapr/GetState\",\
-             grpc_server_status=\"OK\",app_id=\"shop\"} 1"
+            "dapr_grpc_io_server_completed_rpcs{app_id=\"shop\",grpc_server_method=\"/dapr.proto.runtime.v1.Dapr/GetState\",\
+             grpc_server_status=\"OK\"} 1"
                 .to_owned(),
-            "dapr_grpc_io_server_sent_bytes_per_rpc_sum{grpc_server_method=\"/dapr.proto.runtime.v1.Dapr/GetState\",\
-             app_id=\"shop\"} 2000"
+            "dapr_grpc_io_server_sent_bytes_per_rpc_sum{app_id=\"shop\",\
+             grpc_server_method=\"/dapr.proto.runtime.v1.Dapr/GetState\"} 2000"
                 .to_owned(),
         ] {
             assert!(text.lines().any(|other| other == line), "{line}\n{text}");

@@ -143,7 +143,7 @@ rules:
         }
         let text = metrics.render();
         let counted = |method: &str, status: &str| {
-            format!("{{grpc_server_method=\"{method}\",grpc_server_status=\"{status}\",app_id=\"shop\"")
+            format!("{{app_id=\"shop\",grpc_server_method=\"{method}\",grpc_server_status=\"{status}\"")
         };
         for line in [
             format!("dapr_grpc_io_server_completed_rpcs{}}} 2", counted("/orders/", "OK")),

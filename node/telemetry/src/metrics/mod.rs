@@ -97,6 +97,12 @@ impl Metrics {
     pub fn render(&self) -> String {
         let mut page = self.registry.gather();
         self.rules.apply(&mut page);
+        // Dapr sorts labels by name, and scripts search its page for such lines. The library puts `app_id` last.
+        for family in page.iter_mut().filter(|family| family.name().starts_with("dapr_")) {
+            for sample in family.mut_metric() {
+                sample.mut_label().sort_by(|one, other| one.name().cmp(other.name()));
+            }
+        }
         let text = TextEncoder::new().encode_to_string(&page);
         text.expect("the registry leaves out metrics without samples")
     }

@@ -24,6 +24,8 @@ const MAX_LENGTH: usize = 512;
 pub(super) const OTHER: &str = "_";
 /// The only path with a label if paths that callers choose have none.
 const OF_THE_NODE: &str = "/dapr/config";
+/// The pattern for what an invocation has before the path of the app.
+const INVOCATION: &str = "/v1.0/invoke/{app_id}/method";
 
 pub(super) struct PathLabels {
     patterns: Option<Router<String>>,
@@ -134,17 +136,29 @@ impl LabelValues {
 }
 
 /// Reads patterns in the form of Go's `ServeMux`: one that ends with a slash matches everything below it.
+///
+/// As in Dapr, a pattern for a path of an app also matches the invocations of that path.
 fn patterns(texts: &[String]) -> Option<Router<String>> {
     let mut router = Router::new();
     for text in texts {
-        let below = text.ends_with('/').then(|| format!("{text}{{*below}}"));
-        for pattern in [Some(text.clone()), below].into_iter().flatten() {
-            if let Err(error) = router.insert(pattern, text.clone()) {
-                tracing::warn!(%error, "spec.metrics.http.pathMatching: {text:?} is ignored");
-            }
+        if let Err(error) = add_pattern(&mut router, text) {
+            tracing::warn!(%error, "spec.metrics.http.pathMatching: {text:?} is ignored");
         }
     }
+    for text in texts.iter().filter(|text| *text != "/" && text.starts_with('/') && !text.starts_with("/v1.0/invoke/"))
+    {
+        // If the user has written such a pattern, too, that one counts.
+        let _conflict = add_pattern(&mut router, &format!("{INVOCATION}{text}"));
+    }
     (!texts.is_empty()).then_some(router)
+}
+
+fn add_pattern(router: &mut Router<String>, text: &str) -> Result<(), matchit::InsertError> {
+    router.insert(text, text.to_owned())?;
+    if text.ends_with('/') {
+        router.insert(format!("{text}{{*below}}"), text.to_owned())?;
+    }
+    Ok(())
 }
 
 fn without_ids(path: &str) -> Cow<'_, str> {
@@ -209,10 +223,13 @@ mod tests {
         let path_matching = Some(patterns.into());
         let few = HttpMetricsSpec { increased_cardinality: Some(false), path_matching, ..HttpMetricsSpec::default() };
         let many = HttpMetricsSpec { increased_cardinality: None, ..few.clone() };
+        let invoked = "/v1.0/invoke/{app_id}/method/orders/{orderID}";
         for (path, by_few, by_many) in [
             ("/orders/1111", "/orders/{orderID}", "/orders/{orderID}"),
             ("/orders/1234", "/orders/1234", "/orders/1234"),
             ("/files/a/b", "/files/", "/files/"),
+            ("/v1.0/invoke/shop/method/orders/1", invoked, invoked),
+            ("/v1.0/invoke/shop/method/items/1", "_", "/v1.0/invoke/shop/method/items/1"),
             ("/items/1", "_", "/items/1"),
         ] {
             assert_eq!(labels(&http(few.clone()))(path), by_few, "{path}");
