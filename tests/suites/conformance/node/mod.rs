@@ -4,6 +4,7 @@ mod commands;
 mod cors;
 mod dapr;
 mod deploy;
+mod edges;
 mod flags;
 mod health;
 mod launch;
