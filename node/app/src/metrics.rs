@@ -116,7 +116,8 @@ mod tests {
             "dapr_grpc_io_client_sent_bytes_per_rpc_sum{\
              app_id=\"shop\",grpc_client_method=\"/dapr.proto.runtime.v1.AppCallback/OnInvoke\"} 7"
                 .to_owned(),
-            "dapr_grpc_io_client_completed_rpcs{app_id=\"shop\",grpc_client_method=\"/dapr.proto.runtime.v1.AppCallback/OnInvoke\",\
+            "dapr_grpc_io_client_completed_rpcs{app_id=\"shop\",\
+             grpc_client_method=\"/dapr.proto.runtime.v1.AppCallback/OnInvoke\",\
              grpc_client_status=\"NotFound\"} 1"
                 .to_owned(),
             "dapr_http_healthprobes_completed_count{app_id=\"shop\",status=\"200\"} 1".to_owned(),

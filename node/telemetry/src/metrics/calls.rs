@@ -319,7 +319,8 @@ mod tests {
             format!("dapr_http_server_latency_bucket{{app_id=\"shop\",{},le=\"50\"}} 2", labels("GET")),
             "dapr_http_server_response_bytes_bucket{app_id=\"shop\",le=\"1024\"} 0".to_owned(),
             "dapr_http_server_request_bytes_sum{app_id=\"shop\"} 30".to_owned(),
-            "dapr_grpc_io_server_completed_rpcs{app_id=\"shop\",grpc_server_method=\"/dapr.proto.runtime.v1.Dapr/GetState\",\
+            "dapr_grpc_io_server_completed_rpcs{app_id=\"shop\",\
+             grpc_server_method=\"/dapr.proto.runtime.v1.Dapr/GetState\",\
              grpc_server_status=\"OK\"} 1"
                 .to_owned(),
             "dapr_grpc_io_server_sent_bytes_per_rpc_sum{app_id=\"shop\",\

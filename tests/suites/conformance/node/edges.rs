@@ -50,7 +50,7 @@ async fn json_in_a_query_reaches_the_app() {
 #[tokio::test]
 async fn a_component_may_have_a_number_as_its_name_and_its_scope() {
     let store = "kind: Component\nmetadata: {name: 123}\nspec: {type: state.redis, version: v1}\nscopes: [7]\n";
-    let node = Setup::new("7").resource("store", store).ready().await;
+    let node = Setup::new("7").resource("store.yaml", store).ready().await;
     node.get("/v1.0/state/123/key").send().await.expect(204);
 }
 

@@ -218,9 +218,10 @@ async fn the_metrics_of_a_resiliency_have_its_namespace() {
     let policies = format!("kind: Resiliency\nmetadata: {{name: r, namespace: shop}}\n{policies}\n");
     let node = Setup::default().resource("policies.yaml", &policies).ready().await;
     let metrics = node.metrics_text().await;
-    for labels in ["loaded{name=\"r\",namespace=\"shop\"", "count{name=\"r\",policy=\"timeout\",namespace=\"shop\""] {
-        assert!(metrics.contains(&format!("dapr_resiliency_{labels}")), "{labels}: {metrics}");
-    }
+    let loaded = r#"dapr_resiliency_loaded{app_id="myapp",name="r",namespace="shop""#;
+    assert!(metrics.contains(loaded), "{metrics}");
+    let mut counts = metrics.lines().filter(|line| line.starts_with("dapr_resiliency_count{"));
+    assert!(counts.any(|line| line.contains(r#"name="r",namespace="shop",policy="timeout""#)), "{metrics}");
 }
 
 #[tokio::test]
