@@ -3,7 +3,7 @@
 //! ```text
 //!   method       finds the method of a call
 //!   unary        decodes and encodes unary calls and their errors
-//!   streams      answers with many messages
+//!   streams      calls with many messages
 //!   actors       calls of actors, their state, reminders and timers
 //!   invoke       invocation of apps
 //!   metadata     the node's metadata
@@ -49,7 +49,7 @@ use callboard_engine::Instant;
 use callboard_engine::work::LARGE_BODY;
 use callboard_http::body::Body;
 use callboard_http::error::{ApiCode, text};
-use callboard_http::grpc::headers::read_trace;
+use callboard_http::grpc::headers::{is_grpc, read_trace};
 use callboard_http::grpc::{Code, GrpcStatus, frame, status};
 use callboard_http::observed::ReadFrame;
 use callboard_http::server::{RequestHandler, ServedAnswer};
@@ -182,12 +182,6 @@ impl Drop for CalledRpc {
     }
 }
 
-/// Whether the content type is `application/grpc`, with or without a format behind it.
-fn is_grpc(kind: &HeaderValue) -> bool {
-    let rest = kind.as_bytes().strip_prefix(b"application/grpc");
-    rest.is_some_and(|rest| matches!(rest.first(), None | Some(b'+' | b';')))
-}
-
 impl GrpcApiInner {
     /// Answers an admitted call: trace, token, then the method itself. Begins its `span`.
     async fn admitted(
@@ -230,7 +224,10 @@ impl GrpcApiInner {
                 let why = format!("unknown method {name} for service dapr.proto.runtime.v1.Dapr");
                 unary::ended(GrpcStatus::new(Code::Unimplemented, why))
             }
-            CalledMethod::Reflection(version) => self.reflection.answer(version, request).await,
+            CalledMethod::Reflection(version) => {
+                let request = request.map(|messages| streams::until_draining(&self.node, messages));
+                self.reflection.answer(version, request).await
+            }
             CalledMethod::OfApp => Box::pin(self.invoker.proxy(request)).await.unwrap_or_else(unary::ended),
         };
         if let Some(CalledService { app_id, method }) = response.extensions().get().filter(|_| span.is_recorded()) {
@@ -255,10 +252,16 @@ impl GrpcApiInner {
             }
             return Box::pin(events::subscribe(node, body)).await;
         }
-        match frame::one(body, node.config.http.max_body).await {
+        let limit = node.config.http.max_body;
+        let message = if rpc == DaprMethod::SubscribeConfiguration {
+            Box::pin(streams::first_message(node, frame::one(body, limit))).await
+        } else {
+            frame::one(body, limit).await.map_err(GrpcStatus::from)
+        };
+        match message {
             Ok(body) if body.len() > LARGE_BODY => Box::pin(self.dispatch_large(rpc, head, body, span)).await,
             Ok(body) => self.dispatch(rpc, head, body, span).await,
-            Err(error) => unary::ended(error.into()),
+            Err(status) => unary::ended(status),
         }
     }
 
@@ -375,19 +378,4 @@ fn unauthenticated(denied: AccessDenied) -> GrpcStatus {
         AccessDenied::WrongToken | AccessDenied::OtherRights => "authentication error: api token mismatch",
     };
     GrpcStatus::of_http(StatusCode::UNAUTHORIZED, why)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_content_types_of_grpc_are_accepted() {
-        for kind in ["application/grpc", "application/grpc+proto", "application/grpc;charset=x"] {
-            assert!(is_grpc(&HeaderValue::from_static(kind)), "{kind}");
-        }
-        for kind in ["application/grpc-web", "application/json", ""] {
-            assert!(!is_grpc(&HeaderValue::from_static(kind)), "{kind}");
-        }
-    }
 }

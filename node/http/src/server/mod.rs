@@ -7,7 +7,7 @@
 //! in which a head must arrive, and the time that a connection may be idle. The handler decides how long an answer may
 //! take: during a request, a connection is cut only if its client does not read. If an HTTP/2 client does not read one
 //! of its answers, only this one ends (`unread`). Compressed headers are measured before they are decoded
-//! (`header_guard`).
+//! (`header_guard`). Over HTTP/1.1, a path or a query may have all bytes that Dapr accepts (`target_escaper`).
 //!
 //! A server that has as many connections as it may closes idle ones before it refuses a client (`table`).
 //!
@@ -24,6 +24,7 @@ mod limits;
 mod shared;
 mod stream;
 mod table;
+mod target_escaper;
 pub mod tls;
 mod unread;
 pub(crate) mod upgrade;
@@ -35,7 +36,7 @@ use std::time::Duration;
 use callboard_base::sockets::BoundTcp;
 use callboard_base::tasks::{TaskKind, Tasks};
 pub use header_guard::HeaderGuard;
-pub use table::{ConnectionPlace, ConnectionTable};
+pub use table::{ConnectionPlace, ConnectionTable, PortGroup};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixListener;
 use tokio_rustls::TlsAcceptor;
@@ -69,8 +70,14 @@ const REFUSAL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\ncontent-type: appli
 impl HttpServer {
     /// A server without listeners. Its connections are tasks of `tasks`.
     pub fn new(tasks: Tasks, protocols: ServerProtocols, limits: ServerLimits) -> Self {
+        Self::in_group(tasks, protocols, limits, &PortGroup::default())
+    }
+
+    /// Like [`new`](Self::new). The server lends connections to the others of `group`, and borrows from them.
+    pub fn in_group(tasks: Tasks, protocols: ServerProtocols, limits: ServerLimits, group: &PortGroup) -> Self {
         let (closing, cut) = (CancellationToken::new(), CancellationToken::new());
-        let (table, connections) = (ConnectionTable::new(limits.connections), OpenCounter::new(usize::MAX));
+        let table = ConnectionTable::in_group(limits.connections, group);
+        let connections = OpenCounter::new(usize::MAX);
         let refusals = OpenCounter::new((limits.connections / 16).clamp(1, REFUSALS));
         let streams = OpenCounter::new(connection::STREAMS as usize);
         let shared = ServerShared { tasks, limits, protocols, closing, cut, table, connections, refusals, streams };
@@ -148,11 +155,12 @@ impl HttpServer {
         self.shared.connections.count()
     }
 
-    /// Stops accepting, lets requests in flight end within `grace`, then cuts the rest. Returns how many were cut.
+    /// Stops accepting, lets requests in flight end within `grace`, then cuts the rest. Returns how many connections were
+    /// cut during a request.
     pub async fn close(&self, grace: Duration) -> usize {
         self.shared.closing.cancel();
         let ended = tokio::time::timeout(grace, self.shared.connections.ended()).await;
-        let left = if ended.is_ok() { 0 } else { self.shared.connections.count() };
+        let left = if ended.is_ok() { 0 } else { self.shared.table.busy() };
         self.shared.cut.cancel();
         left
     }
