@@ -30,6 +30,9 @@ pub struct TopicLine {
     pub namespace: String,
     /// The name of its Component.
     pub pubsub: String,
+    /// The other Components that name the same broker, and so have this topic, too. A request may use any of the names.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub aliases: Vec<String>,
     /// Its name.
     pub topic: String,
     /// How many events are kept, without parked ones. All groups may have handled some of them.
@@ -40,6 +43,13 @@ pub struct TopicLine {
     pub dropped: u64,
     /// Ordered by name.
     pub groups: Vec<ConsumerGroupLine>,
+}
+
+impl TopicLine {
+    /// The name of its Component and the aliases, with commas between them.
+    pub fn pubsub_names(&self) -> String {
+        [std::slice::from_ref(&self.pubsub), self.aliases.as_slice()].concat().join(",")
+    }
 }
 
 /// How far a consumer group has come in a topic.

@@ -203,8 +203,8 @@ fn changed(change: TopicChange) -> String {
 
 /// One row for each group. A topic without a group has one row, too.
 fn topic_rows(line: &TopicLine) -> Vec<Vec<String>> {
-    let TopicLine { namespace, pubsub, topic, events, dropped, groups, .. } = line;
-    let own = vec![namespace.clone(), pubsub.clone(), topic.clone(), events.to_string(), dropped.to_string()];
+    let TopicLine { namespace, topic, events, dropped, groups, .. } = line;
+    let own = vec![namespace.clone(), line.pubsub_names(), topic.clone(), events.to_string(), dropped.to_string()];
     let with_group = |line: &ConsumerGroupLine| {
         let mut row = own.clone();
         row.push(line.group.clone());

@@ -9,6 +9,7 @@
 //!   binding          cron, HTTP, SMTP and files
 //!   encryption       encryption of state values
 //!   pubsub           names for the built-in broker, and Subscriptions
+//!   same_server      Components that name the same server
 //!   resiliency       Resiliency: timeouts, retries and circuit breakers
 //!   secrets          local secret stores
 //!   configuration    features, access control, the parts of the API
@@ -49,6 +50,7 @@ mod misspelling;
 mod pubsub;
 pub mod resiliency;
 mod resources;
+mod same_server;
 mod secrets;
 mod startup_config;
 mod store;

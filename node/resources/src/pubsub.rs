@@ -13,6 +13,7 @@ use callboard_pubsub_core::subscription::{SubscriptionKind, SubscriptionSpec, To
 use super::ResourceReader;
 use super::document::{ComponentSpec, ResourceDocument};
 use super::misspelling::{mentions, resembles};
+use super::same_server;
 use super::secrets::SecretStores;
 use super::store::CONNECTION;
 
@@ -65,7 +66,10 @@ pub(super) fn component(
     let pod_name = (reader.env)("POD_NAME").unwrap_or_default();
     let namespace = reader.namespace.unwrap_or_default();
     let user = ComponentUser { app_id: reader.app_id, namespace, pod_name: &pod_name, uuid };
-    PubsubComponent::read(&name, &spec.kind, &spec.version, &settings, user).map_err(|why| why.to_string())
+    let mut component =
+        PubsubComponent::read(&name, &spec.kind, &spec.version, &settings, user).map_err(|why| why.to_string())?;
+    component.server = same_server::identity(&spec, secret_store.as_deref(), secrets, reader.env);
+    Ok(component)
 }
 
 /// Reads a Subscription, in the form of `v1alpha1` or of `v2alpha1`.
@@ -92,7 +96,7 @@ pub(super) fn tell(component: &PubsubComponent) {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use std::path::PathBuf;
 
     use crate::{ResourceFiles, ResourceReader, Resources, read_text};
@@ -102,7 +106,7 @@ mod tests {
                           - {name: consumerID, value: '{uuid}'}\n  \
                           - {name: protectedTopics, value: pay}\n";
 
-    fn read(text: &str, before: Option<&Resources>) -> Resources {
+    pub(crate) fn read(text: &str, before: Option<&Resources>) -> Resources {
         let resources = vec![(PathBuf::from("a.yaml"), text.to_owned())];
         let reader = ResourceReader {
             app_id: "app",

@@ -12,11 +12,13 @@
 use std::sync::Arc;
 
 use callboard_engine::placement::bucket::RESERVED_STORES;
+use callboard_pubsub_core::server_identity::ServerIdentity;
 
 use super::ResourceReader;
 use super::document::{ComponentSpec, ResourceDocument, ResourceValue, is_truthy};
 use super::encryption::{self, StateEncryption};
 use super::misspelling::{mentions, resembles};
+use super::same_server;
 use super::secrets::SecretStores;
 
 pub(super) const TYPE: &str = "state.";
@@ -43,6 +45,8 @@ pub struct StateComponent {
     pub kind: String,
     /// `spec.version`, such as `v1`. It is only shown.
     pub version: String,
+    /// The server that the file names, if any. It is only compared, for a warning.
+    pub server: Option<ServerIdentity>,
     /// The prefix of the store's keys, where they are shown. May be empty.
     pub prefix: String,
     /// Whether the store is marked as the one for actors.
@@ -110,6 +114,7 @@ impl StateComponent {
             name: DEFAULT_NAME.to_owned(),
             kind: "state.callboard".to_owned(),
             version: "v1".to_owned(),
+            server: None,
             prefix: app_id.to_owned(),
             is_of_actors: true,
             encryption: None,
@@ -165,8 +170,9 @@ impl StateComponent {
         }
         let is_known = |name: &str| known.iter().any(|known| known.eq_ignore_ascii_case(name));
         let ignored = spec.settings().map(|item| item.name.clone()).filter(|name| !is_known(name)).collect();
+        let server = same_server::identity(&spec, secret_store.as_deref(), secrets, reader.env);
         let (kind, version) = (spec.kind, spec.version);
-        Ok(Self { name, kind, version, prefix, is_of_actors, encryption, time_to_live, outbox, ignored })
+        Ok(Self { name, kind, version, server, prefix, is_of_actors, encryption, time_to_live, outbox, ignored })
     }
 
     /// Whether the store stands in for Redis.

@@ -29,6 +29,7 @@ use callboard_invoke::identity::INGRESS_APP;
 use callboard_invoke::remote::{AppService, RemoteApps};
 use callboard_invoke::services::ServiceDirectory;
 use callboard_network::questions::QuestionHandlers;
+use callboard_pubsub_server::alias_resolver::{AliasCache, AliasResolver};
 use callboard_pubsub_server::broker::Broker;
 use callboard_pubsub_server::subscriber::Subscriber;
 use callboard_pubsub_server::subscriber_sync::{self, PublishedOffers};
@@ -77,6 +78,7 @@ fn start_parts(
         ServiceRegistry::start(parts::registry_context(&joined, disk.clone()), parts::registry_settings(&joined)?);
     let broker = Broker::start(joined.node(), actors.clone(), joined.links.clone(), tasks.clone());
     let offers = PublishedOffers::new(Vec::new());
+    let alias_cache = Arc::new(AliasCache::default());
 
     // 2. The requests and questions that they answer.
     let handlers = counts.handlers();
@@ -85,6 +87,7 @@ fn start_parts(
     let handlers = capture::serve(handlers, joined.groups());
     let handlers = broker.answer_peers(handlers);
     let answers = subscriber_sync::answer(QuestionHandlers::default(), &offers);
+    let answers = alias_cache.answer(answers, config.namespace.clone());
     let answers = configuration_stores::answer(answers, resources.clone(), config.namespace.clone());
     let answers = continuous_backup::answer(answers, backup.clone());
     let answers = statistics::answer(answers, app.stats());
@@ -94,7 +97,9 @@ fn start_parts(
     let member = starting.serve(handlers, answers)?;
 
     // 4. The parts and tasks that follow the cluster.
-    let subscriber = Subscriber::start(config, app.clone(), actors.clone(), resources.clone(), tasks);
+    let aliases =
+        AliasResolver::start(config, resources.clone(), broker.clone(), member.questions.clone(), alias_cache, tasks);
+    let subscriber = Subscriber::start(config, app.clone(), actors.clone(), resources.clone(), aliases, tasks);
     let backup_source = parts::backup_source(&member);
     let blocks = BuildingBlocks { app, actors, broker, subscriber, registry, backup, backup_source };
     parts::subscriber_sync(&member, &blocks, offers).start(tasks);

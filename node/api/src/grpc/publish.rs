@@ -22,7 +22,7 @@ pub async fn one(
     let PublishEventRequest { pubsub_name, topic, data, data_content_type, metadata } = asked;
     span.set_attribute("rpc.service", "Dapr");
     tag_topic(span, &topic);
-    let call = PublishCall::new(node, head, &pubsub_name, &topic)?;
+    let call = PublishCall::new(node, head, &pubsub_name, &topic).await?;
     call.publish(&data, &data_content_type, metadata.into_iter().collect()).await
 }
 
@@ -35,7 +35,7 @@ pub async fn bulk(
     let BulkPublishRequest { pubsub_name, topic, mut entries, metadata } = asked;
     span.set_attribute("rpc.service", "Dapr");
     tag_topic(span, &topic);
-    let call = PublishCall::new(node, head, &pubsub_name, &topic)?;
+    let call = PublishCall::new(node, head, &pubsub_name, &topic).await?;
     let entries: Vec<_> = entries
         .iter_mut()
         .map(|entry| PublishEntry {

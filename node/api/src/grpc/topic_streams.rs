@@ -54,7 +54,13 @@ pub async fn subscribe(node: &Arc<NodeContext>, limit: u64, body: Body) -> Respo
         Err(status) => return unary::ended(status),
     };
     let (pubsub, topic) = (&subscription.pubsub, &subscription.topic);
-    match node.resources.now().pubsubs.iter().find(|component| component.name == *pubsub) {
+    let mut component = node.resources.now().pubsub(pubsub).cloned();
+    if let Some(file) = component.take() {
+        // If the cluster does not answer, the stream opens and waits. The subscriber checks the scopes again.
+        let resolved = node.subscriber.aliases().resolve(&file).await;
+        component = Some(resolved.unwrap_or(file));
+    }
+    match component {
         None => return unary::refused(publish::not_found(pubsub)),
         Some(component) if !component.may_subscribe(topic) => {
             let why = format!("subscription to topic '{topic}' on pubsub '{pubsub}' is not allowed");

@@ -23,7 +23,7 @@ async fn answered(
     request: Request<Body>,
 ) -> Result<Response<Body>, ApiError> {
     let (head, body) = request.into_parts();
-    let call = PublishCall::new(node, &head, &route.pubsub, &route.topic)?;
+    let call = PublishCall::new(node, &head, &route.pubsub, &route.topic).await?;
     let metadata: EventMetadata = QueryParameters::parse(head.uri.query().unwrap_or_default())?.metadata().collect();
     let body = body.collect(node.config.http.max_body).await;
     let body = body.map_err(|error| ApiError::unread(error, ApiError::body_read))?;

@@ -71,13 +71,14 @@ struct UnstoredEvents {
 impl<'a> PublishCall<'a> {
     /// # Errors
     ///
-    /// There is no such component, the topic has no valid name, or the scopes forbid it.
-    pub fn new(node: &'a NodeContext, head: &'a Parts, pubsub: &str, topic: &'a str) -> Result<Self, ApiError> {
+    /// There is no such component, the topic has no valid name, or the scopes forbid it. Or this is the first use
+    /// of the component, and the cluster does not answer.
+    pub async fn new(node: &'a NodeContext, head: &'a Parts, pubsub: &str, topic: &'a str) -> Result<Self, ApiError> {
         if pubsub.is_empty() {
             return Err(refused(ApiCode::PubsubEmpty, "DAPR_PUBSUB_NAME_EMPTY", pubsub, "pubsub name is empty"));
         }
         let resources = node.resources.now();
-        let component = resources.pubsub(pubsub).cloned().ok_or_else(|| not_found(pubsub))?;
+        let file = resources.pubsub(pubsub).ok_or_else(|| not_found(pubsub))?;
         if topic.is_empty() {
             let why = format!("topic is empty in pubsub {pubsub}");
             return Err(refused(ApiCode::TopicNameEmpty, "DAPR_PUBSUB_TOPIC_NAME_EMPTY", pubsub, why));
@@ -86,6 +87,9 @@ impl<'a> PublishCall<'a> {
             let why = format!("the name of a topic has at most {MAX_NAME} bytes, and no control character");
             return Err(ApiError::bad_request(why));
         }
+        let component = node.subscriber.aliases().resolve(file).await;
+        let component =
+            component.map_err(|error| common(&error).unwrap_or_else(|| not_published(pubsub, topic, &error)))?;
         if !component.may_publish(topic) {
             let why = format!("topic {topic} is not allowed for app id {}", node.config.app_id);
             return Err(refused(ApiCode::PubsubForbidden, "DAPR_PUBSUB_FORBIDDEN", pubsub, why));
@@ -288,7 +292,11 @@ impl<'a> PublishCall<'a> {
     }
 
     fn topic_key(&self) -> TopicKey {
-        TopicKey::new(self.node.actors.namespace(), &*self.component.name, self.component.stored_topic(self.topic))
+        TopicKey::new(
+            self.node.actors.namespace(),
+            self.component.stored_name(),
+            self.component.stored_topic(self.topic),
+        )
     }
 
     fn not_stored(&self, error: &callboard_actors::Error) -> ApiError {
@@ -326,8 +334,7 @@ impl<'a> PublishCall<'a> {
 
     fn failed(&self, why: impl Display) -> ApiError {
         let (pubsub, topic) = self.labels();
-        let why = format!("error when publishing to topic {topic} in pubsub {pubsub}: {why}");
-        refused(ApiCode::PubsubPublish, "DAPR_PUBSUB_PUBLISH_MESSAGE", pubsub, why)
+        not_published(pubsub, topic, why)
     }
 }
 
@@ -396,6 +403,11 @@ fn keep_failed<T>(open: &mut Vec<(usize, T)>, unstored: &mut [UnstoredEvents]) {
 pub fn not_found(pubsub: &str) -> ApiError {
     let details = vec![ErrorDetail::Reason("DAPR_PUBSUB_NOT_FOUND", Vec::new())];
     ApiError::new(ApiCode::PubsubNotFound, format!("pubsub {pubsub} is not found")).with_details(details)
+}
+
+fn not_published(pubsub: &str, topic: &str, why: impl Display) -> ApiError {
+    let why = format!("error when publishing to topic {topic} in pubsub {pubsub}: {why}");
+    refused(ApiCode::PubsubPublish, "DAPR_PUBSUB_PUBLISH_MESSAGE", pubsub, why)
 }
 
 fn refused(code: ApiCode, reason: &'static str, pubsub: &str, why: impl Display) -> ApiError {

@@ -66,7 +66,7 @@ fn topic_table(topics: &[TopicLine]) -> Markup {
     for line in topics {
         let topic = ShownTopic::of(line);
         let name = link("mono", human::shortened(&line.topic, CELL_TEXT), topic.url("/topic", "", ""));
-        let name = name.note(format!("{} {}", line.pubsub, unusual(&line.namespace)).trim_end());
+        let name = name.note(format!("{} {}", line.pubsub_names(), unusual(&line.namespace)).trim_end());
         let own = [name, plain(human::count(line.events)).note(human::size(line.bytes))];
         let key = |group: &str| row_key(&[&line.namespace, &line.pubsub, &line.topic, group]);
         if line.groups.is_empty() {

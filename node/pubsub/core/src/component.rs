@@ -6,12 +6,15 @@
 //! Sources: Dapr's pages "Scope Pub/sub topic access" and "Component spec" (for the placeholders), and its reference
 //! pages of Redis Streams, Kafka, RabbitMQ and Azure Service Bus.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use callboard_engine::parse::duration::parse_go_duration;
 use callboard_engine::parse::quantity;
 use callboard_types::covers;
+
+use crate::aliases::{ProtectedTopics, TopicGrants, TopicSharing};
+use crate::server_identity::ServerIdentity;
 
 /// The name of the component that exists without any file.
 pub const DEFAULT_PUBSUB: &str = "pubsub";
@@ -74,6 +77,12 @@ pub struct PubsubComponent {
     /// The namespace, if a setting has `{namespace}`. Otherwise empty.
     topic_prefix: String,
     scopes: TopicScopes,
+    /// The protected topics with the rights of all apps, for the other names of the broker.
+    pub(crate) protected: ProtectedTopics,
+    /// The broker that the file names. The reader of the file sets it, because it may need secrets.
+    pub server: Option<ServerIdentity>,
+    /// Set by [`AliasTable::resolve`](crate::aliases::AliasTable::resolve).
+    pub sharing: TopicSharing,
 }
 
 /// What a Component says about its topics and groups. `None`: the default of the broker.
@@ -156,6 +165,9 @@ impl PubsubComponent {
             ignored: Vec::new(),
             topic_prefix: String::new(),
             scopes: TopicScopes::default(),
+            protected: ProtectedTopics::new(),
+            server: None,
+            sharing: TopicSharing::default(),
         }
     }
 
@@ -191,21 +203,29 @@ impl PubsubComponent {
             scopes: TopicScopes {
                 allowed: given.topics(ALLOWED),
                 protected: given.topics(PROTECTED),
-                publishing: given.topics_of_app(PUBLISHING, user.app_id)?,
-                subscribing: given.topics_of_app(SUBSCRIBING, user.app_id)?,
+                publishing: given.topics_by_app(PUBLISHING)?.remove(user.app_id),
+                subscribing: given.topics_by_app(SUBSCRIBING)?.remove(user.app_id),
             },
+            protected: given.protected_topics(if has_namespace { user.namespace } else { "" })?,
+            server: None,
+            sharing: TopicSharing::default(),
         })
     }
 
     /// Whether the scopes let the app publish to this topic.
     pub fn may_publish(&self, topic: &str) -> bool {
         self.scopes.allow(self.scopes.publishing.as_ref(), topic)
+            && !self.sharing.no_publishing.iter().any(|closed| self.own_topic(closed) == Some(topic))
     }
 
     /// Whether the scopes let the app subscribe to this topic. A name that ends with `*` must be allowed as it is
     /// written, and so must each protected topic that it covers. Otherwise the app would become a consumer group of that
     /// topic, and use up its events.
     pub fn may_subscribe(&self, topic: &str) -> bool {
+        let mut closed = self.sharing.no_subscribing.iter().filter_map(|closed| self.own_topic(closed));
+        if closed.any(|one| covers(topic, one)) {
+            return false;
+        }
         let allows = |topic: &str| self.scopes.allow(self.scopes.subscribing.as_ref(), topic);
         allows(topic) && self.scopes.protected.iter().filter(|one| covers(topic, one)).all(|one| allows(one))
     }
@@ -213,6 +233,16 @@ impl PubsubComponent {
     /// The name under which the broker keeps a topic. Apps, scopes and envelopes have the name without the namespace.
     pub fn stored_topic(&self, topic: &str) -> String {
         [self.topic_prefix.as_str(), topic].concat()
+    }
+
+    /// The inverse of [`Self::stored_topic`]. `None`: the app cannot name this topic.
+    fn own_topic<'a>(&self, stored: &'a str) -> Option<&'a str> {
+        stored.strip_prefix(self.topic_prefix.as_str())
+    }
+
+    /// The name of the component under which the broker keeps its topics.
+    pub fn stored_name(&self) -> &str {
+        self.sharing.stored_name.as_deref().unwrap_or(&self.name)
     }
 }
 
@@ -312,21 +342,32 @@ impl GivenSettings {
         self.find(&[name]).map(|(_, list)| topics(list)).unwrap_or_default()
     }
 
-    /// The list of one app in `app1=a,b;app2=c`.
-    fn topics_of_app(&self, name: &'static str, app_id: &str) -> Result<Option<BTreeSet<String>>, Error> {
+    fn protected_topics(&self, prefix: &str) -> Result<ProtectedTopics, Error> {
+        let publishing = self.topics_by_app(PUBLISHING)?;
+        let subscribing = self.topics_by_app(SUBSCRIBING)?;
+        let protected = self.topics(PROTECTED).into_iter().map(|topic| {
+            let [publishers, subscribers] = [&publishing, &subscribing].map(|lists| {
+                let granted = lists.iter().filter(|(_, list)| list.contains(&topic));
+                granted.map(|(app, _)| app.clone()).collect::<BTreeSet<String>>()
+            });
+            (format!("{prefix}{topic}"), TopicGrants { publishers, subscribers })
+        });
+        Ok(protected.collect())
+    }
+
+    /// The lists in `app1=a,b;app2=c`.
+    fn topics_by_app(&self, name: &'static str) -> Result<BTreeMap<String, BTreeSet<String>>, Error> {
         let text = self.find(&[name]).map_or("", |(_, text)| text);
-        let mut own: Option<BTreeSet<String>> = None;
+        let mut lists = BTreeMap::<String, BTreeSet<String>>::new();
         for entry in text.split(';').filter(|entry| !entry.trim().is_empty()) {
             // With a comma in place of a semicolon, the next app would have no limit.
             let (app, list) = entry
                 .split_once('=')
                 .filter(|(app, list)| !app.contains(',') && !list.contains('='))
                 .ok_or(Error::Setting { name, expected: "a list such as app1=topic1,topic2;app2=topic3" })?;
-            if app.trim() == app_id {
-                own.get_or_insert_default().extend(topics(list));
-            }
+            lists.entry(app.trim().to_owned()).or_default().extend(topics(list));
         }
-        Ok(own)
+        Ok(lists)
     }
 }
 

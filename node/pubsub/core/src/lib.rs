@@ -2,6 +2,8 @@
 //!
 //! ```text
 //!   component      a Component `pubsub.*`: its settings, and which app may use which topic
+//!   aliases        which names of one broker share their topics
+//!   server_identity  whether two Components name the same server
 //!   broker_kind    the broker that the type of a Component names
 //!   envelope       makes the event that is stored out of what an app publishes
 //!   bulk           reads the entries of a bulk publish
@@ -13,6 +15,7 @@
 //!   shard          which event of a shard goes out next, and what its outcome changes
 //! ```
 
+pub mod aliases;
 pub mod broker_kind;
 pub mod bulk;
 pub mod component;
@@ -21,5 +24,6 @@ pub mod envelope;
 pub mod expression;
 mod pattern;
 pub mod received;
+pub mod server_identity;
 pub mod shard;
 pub mod subscription;

@@ -23,6 +23,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
+use crate::alias_resolver::AliasResolver;
 use crate::broker::Broker;
 
 /// The most records of one app in one Component.
@@ -58,6 +59,8 @@ pub struct GroupClaims {
     pub app_id: String,
     /// Its Components may name groups.
     pub resources: Arc<LiveResources>,
+    /// Knows the stored names of those Components.
+    pub aliases: Arc<AliasResolver>,
     /// Decides the claims.
     pub names: Box<dyn GroupOwners>,
     /// Reads and removes the records of groups.
@@ -71,7 +74,8 @@ impl GroupClaims {
     pub(crate) async fn keep_owned(&self, wanted: &mut WantedGroups) -> bool {
         let resources = self.resources.now();
         let claim = |(topic, group): &RegisteredGroup| {
-            let is_in_file = resources.pubsubs.iter().any(|file| *file.name == *topic.pubsub && file.group == *group);
+            let mut files = resources.pubsubs.iter().filter_map(|file| self.aliases.last_known(file));
+            let is_in_file = files.any(|file| *file.stored_name() == *topic.pubsub && file.group == *group);
             // A Component without a `consumerID` has the app id as its group.
             let is_of_component = is_in_file && *group != self.app_id;
             NameClaim { name: OwnedName::new(OwnedKind::ConsumerGroup, group), is_of_component }

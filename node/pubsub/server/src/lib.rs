@@ -4,6 +4,7 @@
 //!   subscriber_sync  which nodes serve which subscriptions
 //!   group_claims   which consumer groups the app may use, and how many subscriptions
 //!   group_problems lists groups that are absent, or have given up events
+//!   alias_resolver which names of one broker share their topics
 //!   broker         publishes, and delivers the events of the partitions that this node owns
 //!   subscriber     the subscriptions of this node's app, and the deliveries to it
 //!   actor_turns    turns an event into a call of an actor
@@ -23,6 +24,7 @@
 #![recursion_limit = "256"]
 
 pub mod actor_turns;
+pub mod alias_resolver;
 pub mod broker;
 mod dropped;
 pub mod group_claims;

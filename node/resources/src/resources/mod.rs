@@ -22,7 +22,7 @@ use super::files::ResourceFiles;
 use super::middleware::{HttpMiddleware, HttpPipeline};
 use super::secrets::SecretStores;
 use super::store::StateComponent;
-use super::{binding, document, files, pubsub, secrets, store};
+use super::{binding, document, files, pubsub, same_server, secrets, store};
 
 /// The types of lock stores begin with this.
 const LOCKS: &str = "lock.";
@@ -271,6 +271,7 @@ impl Resources {
         resources.notes =
             resources.configuration.secrets.check_names(&secret_stores, &secrets).map_err(Error::WithoutEffect)?;
         resources.notes.extend(without_component(&resources));
+        resources.notes.extend(same_server::warnings(&resources));
         resources.secrets = secrets;
         resources.make_pipelines(reader, &complaints)?;
         let faults =

@@ -197,6 +197,7 @@ pub fn subscriber_sync(member: &ClusterMember, blocks: &BuildingBlocks, publishe
         claims: GroupClaims {
             app_id: joined.local.config.app_id.clone(),
             resources: joined.local.process.resources.clone(),
+            aliases: blocks.subscriber.aliases().clone(),
             names: Box::new(RegistryGroupOwners(blocks.registry.names().clone())),
             broker: blocks.broker.clone(),
             problems: joined.tasks().problems().clone(),

@@ -2,6 +2,7 @@
 //!
 //! A test that expects no event uses `pubsub.in-memory` where it can, because that has no history.
 
+mod aliases;
 mod grpc;
 mod lifecycle;
 mod routes;

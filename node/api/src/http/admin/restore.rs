@@ -88,7 +88,14 @@ async fn check_cluster(node: &NodeContext, run: u64, asked: &RestoreRequest) -> 
 async fn end(node: &NodeContext, change: MarkChange) -> Result<RestoreMark, ApiError> {
     let mark = change_mark(node, change).await?;
     let scope = mark.successor().map_or(HoldScope::Released, |next| next.plan.scope());
+    let releases_topics = scope != HoldScope::Whole && mark.open.as_ref().is_some_and(|open| open.plan.is_whole());
+    if releases_topics {
+        node.subscriber.aliases().invalidate_all().await;
+    }
     node.actors.set_hold(RestoreHold { run: mark.run, scope }).await.map_err(try_later)?;
+    if releases_topics {
+        node.subscriber.aliases().separate_restored().await.map_err(try_later)?;
+    }
     change_mark(node, MarkChange::Of(mark.run, RunStep::Close)).await?;
     if let Some(open) = &mark.open {
         let is_complete = open.phase == RestorePhase::Completing;

@@ -84,7 +84,7 @@ async fn topic_of(
     {
         return Err(ApiError::new(ApiCode::NotFound, format!("the topic {name} has no consumer group {group}")));
     }
-    Ok(TopicKey::new(namespace, pubsub, name))
+    Ok(TopicKey::new(namespace, line.pubsub.as_str(), name))
 }
 
 async fn change(node: &NodeContext, topic: &TopicKey, edit: TopicEdit) -> Result<TopicChange, ApiError> {

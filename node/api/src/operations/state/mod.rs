@@ -185,7 +185,9 @@ pub async fn transact(
         }
     }
     let events = match &known.outbox {
-        Some(settings) => Some(Box::new(OutboxEvents::of(node, (&**known, settings), request, &operations)?)),
+        Some(settings) => {
+            Some(Box::new(Box::pin(OutboxEvents::of(node, (&**known, settings), request, &operations)).await?))
+        }
         None => None,
     };
     let mut buckets: Vec<Option<String>> = Vec::new();

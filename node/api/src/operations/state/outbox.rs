@@ -47,7 +47,7 @@ impl<'a> OutboxEvents<'a> {
     ///
     /// The outbox is not complete, or the app may not publish to its topic.
     /// Or the request has an idempotency key: its caller would repeat it, and so publish twice.
-    pub fn of(
+    pub async fn of(
         node: &'a NodeContext,
         (store, outbox): (&StateComponent, &'a StateOutbox),
         (head, form): (&'a Parts, StateValueForm),
@@ -57,7 +57,7 @@ impl<'a> OutboxEvents<'a> {
         if has_idempotency_key(head, operations) {
             return Err(ApiError::bad_request("a transaction with an outbox takes no idempotency key: use an ETag"));
         }
-        let call = PublishCall::new(node, head, pubsub, topic).map_err(refused)?;
+        let call = PublishCall::new(node, head, pubsub, topic).await.map_err(refused)?;
         let events = call.outbox_events(contents(operations, form));
         Ok(Self { call, events })
     }

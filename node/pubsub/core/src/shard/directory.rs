@@ -16,7 +16,7 @@ pub struct SubscriberOffer {
     pub namespace: String,
     /// The id of the node's app.
     pub app_id: String,
-    /// The name of the component.
+    /// The stored name of the component.
     pub pubsub: String,
     /// The stored name of the topic. A `*` at its end stands for one or more characters.
     pub topic: String,

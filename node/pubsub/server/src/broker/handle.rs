@@ -22,6 +22,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use super::alias_rows::AliasRows;
 use super::batcher::PublishBatcher;
 use super::context::{BrokerContext, BrokerCounts};
 use super::delivery::{DeliveryLinks, EventReceiver};
@@ -77,6 +78,10 @@ impl Broker {
     /// Names what takes the deliveries to this node. Until then they are given back. Only the first call counts.
     pub fn set_receiver(&self, receiver: Arc<dyn EventReceiver>) {
         self.0.deliveries.set_receiver(receiver);
+    }
+
+    pub(crate) fn alias_rows(&self) -> AliasRows<'_> {
+        AliasRows(&self.0)
     }
 
     /// Replaces what this node knows of the subscribers of all nodes.
@@ -165,7 +170,7 @@ impl Broker {
     ///
     /// An owner does not answer.
     pub async fn topics(&self, filter: TopicFilter) -> Result<TopicList, Error> {
-        operators::topics(&self.0, filter).await
+        self.alias_rows().topics(filter).await
     }
 
     /// A page of the kept events of a topic, or of the parked ones of the group `parked_of`.

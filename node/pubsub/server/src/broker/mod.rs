@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   handle       Broker: publishes, registers groups, and starts the rest in each owner's epoch
+//!   alias_rows   stores which names share their topics
 //!   batcher      publishes that come at the same time share a command
 //!   keyed        a publish with an idempotency key is stored once
 //!   partition    one epoch of a partition: starts a task for each shard that has events
@@ -16,6 +17,7 @@
 //!
 //! A shard without events has no task and no timer.
 
+mod alias_rows;
 mod batcher;
 mod context;
 mod delivery;

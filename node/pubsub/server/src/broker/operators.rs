@@ -111,7 +111,7 @@ impl EventAddress {
 }
 
 impl TopicFilter {
-    fn has(&self, namespace: &str, pubsub: &str, topic: &str) -> bool {
+    pub(super) fn has(&self, namespace: &str, pubsub: &str, topic: &str) -> bool {
         let parts = [(&self.namespace, namespace), (&self.pubsub, pubsub), (&self.topic, topic)];
         parts.into_iter().all(|(wanted, found)| wanted.as_deref().is_none_or(|wanted| wanted == found))
     }

@@ -57,7 +57,7 @@ pub struct SubscriberParts {
 impl SubscriberParts {
     /// The key of a topic that the app names.
     pub fn topic(&self, component: &PubsubComponent, topic: &str) -> TopicKey {
-        TopicKey::new(self.namespace.as_str(), component.name.as_str(), component.stored_topic(topic))
+        TopicKey::new(self.namespace.as_str(), component.stored_name(), component.stored_topic(topic))
     }
 }
 
@@ -92,7 +92,7 @@ impl TopicHandler {
         let offer = SubscriberOffer {
             namespace: parts.namespace.clone(),
             app_id: parts.app_id.clone(),
-            pubsub: component.name.clone(),
+            pubsub: component.stored_name().to_owned(),
             topic: component.stored_topic(&subscription.topic),
             group: subscription.group.as_ref().unwrap_or(&component.group).clone(),
             window,

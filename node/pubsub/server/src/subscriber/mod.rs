@@ -52,6 +52,7 @@ use streams::{StreamEnds, TopicStream};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
+use crate::alias_resolver::AliasResolver;
 use crate::broker::EventReceiver;
 
 /// The most subscriptions of files and of the app's list that a node serves, and the most streams.
@@ -94,12 +95,15 @@ pub struct Subscriber(Arc<SubscriberInner>);
 
 struct SubscriberInner {
     parts: Arc<SubscriberParts>,
+    aliases: Arc<AliasResolver>,
     tasks: Tasks,
     table: Mutex<SubscriptionTable>,
     running: Arc<RunningDeliveries>,
     offers: watch::Sender<Arc<OwnOffers>>,
     /// The last version of the offers that the node has tried to register.
     announced: watch::Sender<u64>,
+    /// False while a subscription waits for the stored name of its component.
+    is_resolved: watch::Sender<bool>,
     /// Whether the first request for the app's subscriptions has ended, or none is made.
     is_asked: watch::Sender<bool>,
     /// After this time, publishers of `pubsub.in-memory` do not wait for that request.
@@ -145,6 +149,7 @@ impl Subscriber {
         app: AppChannel,
         actors: Actors,
         resources: Arc<LiveResources>,
+        aliases: Arc<AliasResolver>,
         tasks: &Tasks,
     ) -> Self {
         let asks = app.is_initialized() && config.app.as_ref().is_some_and(|app| app.read_subscriptions);
@@ -162,11 +167,13 @@ impl Subscriber {
         };
         let subscriber = Self(Arc::new(SubscriberInner {
             parts: Arc::new(parts),
+            aliases,
             tasks: tasks.clone(),
             table: Mutex::default(),
             running: Arc::default(),
             offers: watch::Sender::new(Arc::default()),
             announced: watch::Sender::new(0),
+            is_resolved: watch::Sender::new(true),
             is_asked: watch::Sender::new(!asks),
             publishers_wait_until: OnceLock::new(),
             streams_end: tasks.stop_token(),
@@ -180,6 +187,11 @@ impl Subscriber {
     /// The subscriptions of all three kinds, also those that cannot be served.
     pub fn subscriptions(&self) -> Vec<Arc<TopicSubscription>> {
         self.0.table.lock().listed.clone()
+    }
+
+    /// Resolves the components of this node, for publishers, too.
+    pub fn aliases(&self) -> &Arc<AliasResolver> {
+        &self.0.aliases
     }
 
     /// Dapr's metrics of the deliveries.
@@ -220,6 +232,7 @@ impl Subscriber {
     }
 
     async fn registered(&self) {
+        let _ = self.0.is_resolved.subscribe().wait_for(|is_resolved| *is_resolved).await;
         let version = self.0.offers.borrow().version;
         let _ = self.0.announced.subscribe().wait_for(|announced| *announced >= version).await;
     }
@@ -320,12 +333,14 @@ impl Subscriber {
     async fn follow(self, asks: bool) {
         let parts = &self.0.parts;
         let (mut files, mut views) = (parts.resources.changes(), parts.app.watch());
+        let mut aliases = self.0.aliases.changes();
         let changes = async {
             loop {
                 self.refresh();
                 tokio::select! {
                     biased;
                     _ = files.changed() => {}
+                    _ = aliases.changed() => {}
                     _ = views.changed() => {}
                 }
             }
@@ -388,6 +403,7 @@ impl Subscriber {
         let all: Vec<_> = of_app.into_iter().map(|subscription| (subscription, None)).chain(of_streams).collect();
         table.listed = all.iter().map(|(subscription, _)| subscription.clone()).collect();
         let (mut before, logged) = (std::mem::take(&mut table.served), std::mem::take(&mut table.forbidden));
+        let mut is_resolved = true;
         for (subscription, stream) in all {
             let has_target =
                 stream.is_some() || parts.app.is_initialized() || subscription.actor.is_some() && parts.app.may_host();
@@ -400,12 +416,16 @@ impl Subscriber {
                 refused.push(refusal(&subscription.pubsub, &subscription.topic, advice));
                 continue;
             };
+            let Some(component) = &self.0.aliases.last_known(component) else {
+                is_resolved = false;
+                continue;
+            };
             if !component.may_subscribe(&subscription.topic) {
                 if !logged.contains(&subscription) {
                     let (pubsub, topic) = (&subscription.pubsub, &subscription.topic);
                     tracing::error!("the scopes of pubsub {pubsub} do not let this app subscribe to topic {topic}");
                 }
-                let advice = "allow the topic in the scopes of that Component, or remove the subscription from the app";
+                let advice = "allow the topic in the scopes of that Component and its aliases, or remove the subscription from the app";
                 refused.push(refusal(&subscription.pubsub, &subscription.topic, advice));
                 table.forbidden.push(subscription);
                 continue;
@@ -422,6 +442,7 @@ impl Subscriber {
         }
         parts.problems.set(ProblemKind::SubscriptionRefused, refused);
         self.offer(&table.served);
+        self.0.is_resolved.send_replace(is_resolved);
     }
 
     fn serve(&self, handler: TopicHandler) -> ServedSubscription {
@@ -499,6 +520,7 @@ impl Subscriber {
         }
         let handlers = table.served.iter().filter(|one| one.is_healthy && one.queue.is_none()).map(|one| &one.handler);
         let sharing = handlers.filter(|handler| takes_share(offer, &handler.offer));
+        let sharing = sharing.filter(|handler| self.0.aliases.is_current(&handler.component));
         sharing.max_by_key(|handler| handler.free_slots()).cloned()
     }
 

@@ -5,6 +5,7 @@
 //! | `c` group | [`GroupProgress`] |
 //! | `e` position of its last event | [`EventBatch`] |
 //! | `g` | the names of the groups that have a cursor |
+//! | `n` | the aliases of a namespace, in `ShardKey::of_groups` of an empty name. The machine does not read it |
 //! | `p` length of the group (4 digits), group, position | [`ParkedRecord`] |
 //! | `r` | all [`GroupRecord`]s of a component, in `ShardKey::of_groups` |
 //! | `~` | [`ShardHead`]. It sorts last, so a restore writes it after the other rows |

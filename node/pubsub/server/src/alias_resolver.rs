@@ -1,0 +1,301 @@
+//! Finds the stored name of each component of this node, and the topics that other names of its broker protect.
+//!
+//! A node records its components in the table of its namespace, and caches the result. Before it uses a name that has
+//! aliases, it invalidates the caches of all nodes. Those neither publish nor deliver until they have read the table
+//! again. A node that misses the notice reads the table after [`READ_EVERY`].
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use callboard_actors::Error;
+use callboard_actors::owner::Error as OwnerError;
+use callboard_base::tasks::{TaskKind, Tasks};
+use callboard_config::Config;
+use callboard_network::questions::{NodeQuestion, NodeQuestions, QuestionHandlers};
+use callboard_pubsub_core::aliases::AliasTable;
+use callboard_pubsub_core::component::PubsubComponent;
+use callboard_resources::LiveResources;
+use callboard_types::PartitionId;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Mutex, Notify, watch};
+
+use crate::broker::Broker;
+
+/// How often a node that uses pub/sub reads the table without a notice.
+pub const READ_EVERY: Duration = Duration::from_secs(10);
+/// The pause after a failure.
+const READ_AGAIN: Duration = Duration::from_secs(1);
+/// How long a request waits for the reads of other requests.
+const QUEUED_FOR: Duration = Duration::from_secs(10);
+/// How often a request reads the table while notices keep coming.
+const READS: usize = 32;
+
+/// Invalidates the cache of a node.
+#[derive(Debug, Serialize, Deserialize)]
+enum AliasNotice {
+    /// The table of this namespace may have changed.
+    Changed(String),
+    /// A restore may have replaced all tables, so the nodes must record their components again.
+    Restored,
+}
+
+impl NodeQuestion for AliasNotice {
+    const NAME: &'static str = "pubsub-aliases";
+    type Answer = ();
+}
+
+/// What a node knows of its table. It exists before the [`AliasResolver`], because other nodes invalidate it.
+#[derive(Default)]
+pub struct AliasCache {
+    state: watch::Sender<CachedAliases>,
+    /// Asks the resolver's task to read the table.
+    wanted: Notify,
+}
+
+#[derive(Default)]
+pub(crate) struct CachedAliases {
+    /// Each component as its file has it, and as the app may use it.
+    components: Vec<(Arc<PubsubComponent>, Arc<PubsubComponent>)>,
+    /// How many notices have come.
+    notices: u64,
+    /// How many had come before the last read.
+    read_after: u64,
+    /// How many were [`AliasNotice::Restored`].
+    restores: u64,
+}
+
+impl CachedAliases {
+    fn find(&self, file: &Arc<PubsubComponent>) -> Option<Arc<PubsubComponent>> {
+        self.components.iter().find(|(known, _)| known == file).map(|(_, resolved)| resolved.clone())
+    }
+
+    fn is_valid(&self) -> bool {
+        self.notices == self.read_after
+    }
+}
+
+impl AliasCache {
+    /// Adds the handler for the notices of other nodes. `namespace` is that of this node.
+    pub fn answer(self: &Arc<Self>, handlers: QuestionHandlers, namespace: String) -> QuestionHandlers {
+        let cache = self.clone();
+        handlers.on(move |notice: AliasNotice| {
+            if matches!(&notice, AliasNotice::Changed(changed) if *changed != namespace) {
+                return;
+            }
+            cache.state.send_modify(|state| {
+                state.notices += 1;
+                state.restores += u64::from(matches!(notice, AliasNotice::Restored));
+            });
+            cache.wanted.notify_one();
+        })
+    }
+}
+
+/// The components that this process has recorded. It does so once, because two instances may have different files.
+#[derive(Default)]
+struct DeclaredComponents {
+    files: Vec<Arc<PubsubComponent>>,
+    /// [`CachedAliases::restores`] at that time.
+    restores: u64,
+}
+
+/// Resolves the components of one node.
+pub struct AliasResolver {
+    app_id: String,
+    namespace: String,
+    resources: Arc<LiveResources>,
+    broker: Broker,
+    questions: NodeQuestions,
+    cache: Arc<AliasCache>,
+    /// Its holder is the only one that fills the cache.
+    declared: Mutex<DeclaredComponents>,
+}
+
+impl AliasResolver {
+    /// Follows the files and the table until the tasks stop.
+    pub fn start(
+        config: &Config,
+        resources: Arc<LiveResources>,
+        broker: Broker,
+        questions: NodeQuestions,
+        cache: Arc<AliasCache>,
+        tasks: &Tasks,
+    ) -> Arc<Self> {
+        let resolver = Arc::new(Self {
+            app_id: config.app_id.clone(),
+            namespace: config.namespace.clone(),
+            resources,
+            broker,
+            questions,
+            cache,
+            declared: Mutex::default(),
+        });
+        let follower = resolver.clone();
+        let stop = tasks.stop_token();
+        tasks.spawn(TaskKind::Service, "pubsub-aliases", async move {
+            stop.run_until_cancelled(follower.follow()).await;
+        });
+        resolver
+    }
+
+    /// The component of a file as the app may use it. Only the first use after a change asks the cluster.
+    ///
+    /// # Errors
+    ///
+    /// The table cannot be read or changed, or the component has just been removed.
+    pub async fn resolve(&self, file: &Arc<PubsubComponent>) -> Result<Arc<PubsubComponent>, Error> {
+        match self.valid(file) {
+            Some(resolved) => Ok(resolved),
+            None => self.resolve_in_cluster(&file.name).await,
+        }
+    }
+
+    /// Tells all nodes that a restore has written its rows. Call it before the partitions serve again.
+    pub async fn invalidate_all(&self) {
+        self.questions.ask_all(&AliasNotice::Restored).boxed().await;
+    }
+
+    /// After a restore: a name that has events of its own in the backup is no longer an alias.
+    ///
+    /// # Errors
+    ///
+    /// An owner does not answer. A repeat is harmless.
+    pub async fn separate_restored(&self) -> Result<(), Error> {
+        self.broker.alias_rows().separate().boxed().await?;
+        self.invalidate_all().await;
+        Ok(())
+    }
+
+    /// The last result for a file, even if a notice has come since. `None`: [`Self::changes`] will announce it.
+    pub(crate) fn last_known(&self, file: &Arc<PubsubComponent>) -> Option<Arc<PubsubComponent>> {
+        let known = if file.is_local { Some(file.clone()) } else { self.cache.state.borrow().find(file) };
+        if known.is_none() {
+            self.cache.wanted.notify_one();
+        }
+        known
+    }
+
+    /// Whether a resolved component still has its stored name and its rights.
+    pub(crate) fn is_current(&self, resolved: &PubsubComponent) -> bool {
+        let state = self.cache.state.borrow();
+        state.is_valid()
+            && state.components.iter().any(|(_, now)| now.name == resolved.name && now.sharing == resolved.sharing)
+    }
+
+    pub(crate) fn changes(&self) -> watch::Receiver<CachedAliases> {
+        self.cache.state.subscribe()
+    }
+
+    fn valid(&self, file: &Arc<PubsubComponent>) -> Option<Arc<PubsubComponent>> {
+        if file.is_local {
+            return Some(file.clone());
+        }
+        let state = self.cache.state.borrow();
+        state.find(file).filter(|_| state.is_valid())
+    }
+
+    fn resolve_in_cluster<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Arc<PubsubComponent>, Error>> {
+        Box::pin(async move {
+            let unavailable = || Error::Owner(OwnerError::NotServing(PartitionId(0)));
+            let mut declared =
+                tokio::time::timeout(QUEUED_FOR, self.declared.lock()).await.map_err(|_| unavailable())?;
+            let mut outcome: Result<(), Error> = Ok(());
+            for _ in 0..READS {
+                let file = self.resources.now().pubsub(name).cloned();
+                let file = file.ok_or_else(|| Error::Invalid(format!("pubsub {name} is removed")))?;
+                if let Some(resolved) = self.valid(&file) {
+                    return Ok(resolved);
+                }
+                outcome?;
+                self.cache.wanted.notify_one();
+                outcome = self.refresh(&mut declared).await;
+            }
+            Err(unavailable())
+        })
+    }
+
+    /// A node without a pub/sub file reads nothing until its first publish, subscription or notice.
+    async fn follow(&self) {
+        let mut files = self.resources.changes();
+        let mut is_used = false;
+        let mut has_failed = false;
+        loop {
+            is_used |= self.resources.now().defined_pubsubs().any(|file| !file.is_local);
+            if is_used {
+                let mut declared = self.declared.lock().await;
+                let outcome = self.refresh(&mut declared).boxed().await;
+                if !has_failed && let Err(error) = &outcome {
+                    tracing::warn!(%error, "the pub/sub names are not resolved, so new components wait");
+                }
+                has_failed = outcome.is_err();
+            }
+            let pause = if has_failed { READ_AGAIN } else { READ_EVERY };
+            tokio::select! {
+                biased;
+                () = self.cache.wanted.notified() => is_used = true,
+                Ok(()) = files.changed() => {}
+                () = tokio::time::sleep(pause), if is_used => {}
+            }
+        }
+    }
+
+    /// Records new files, and fills the cache. If they cannot be recorded, it still resolves the others.
+    async fn refresh(&self, declared: &mut DeclaredComponents) -> Result<(), Error> {
+        let restores = self.cache.state.borrow().restores;
+        let resources = self.resources.now();
+        let (mut files, new): (Vec<_>, Vec<_>) = (resources.pubsubs.iter().filter(|file| !file.is_local).cloned())
+            .partition(|file| declared.restores == restores && declared.files.contains(file));
+        let outcome = if new.is_empty() { Ok(()) } else { self.declare(&new).await };
+        if outcome.is_ok() {
+            files.extend(new);
+        }
+        *declared = DeclaredComponents { files, restores };
+        if declared.files.is_empty() && outcome.is_err() {
+            return outcome;
+        }
+        let notices = self.cache.state.borrow().notices;
+        let (table, _) = self.broker.alias_rows().read(&self.namespace).await?;
+        let components: Vec<_> =
+            declared.files.iter().map(|file| (file.clone(), Arc::new(table.resolve(&self.app_id, file)))).collect();
+        self.cache.state.send_if_modified(|state| {
+            // A restore may have removed what was just recorded.
+            if state.restores != restores {
+                return false;
+            }
+            let is_other = state.components != components;
+            state.components = components;
+            state.read_after = notices;
+            is_other
+        });
+        outcome
+    }
+
+    async fn declare(&self, files: &[Arc<PubsubComponent>]) -> Result<(), Error> {
+        let table = self.broker.alias_rows().declare(&self.namespace, &self.app_id, files).await?;
+        // Also if the table has not changed: the node that has changed it may have crashed before its notice.
+        let has_aliases = files.iter().any(|file| !table.aliases(&file.name).is_empty());
+        if has_aliases {
+            self.questions.ask_all(&AliasNotice::Changed(self.namespace.clone())).boxed().await;
+        }
+        for file in files {
+            log_aliases(&table, file);
+        }
+        Ok(())
+    }
+}
+
+fn log_aliases(table: &AliasTable, component: &PubsubComponent) {
+    let name = &component.name;
+    let aliases = table.aliases(name);
+    if !aliases.is_empty() {
+        tracing::info!("pub/sub {name} shares its topics, and their protection, with {}", aliases.join(", "));
+    }
+    for other in table.apart_from(component) {
+        tracing::warn!(
+            "pub/sub {name} names the same broker as {other}, but they share no topics, because they were in use \
+             before. Give publishers and subscribers the same name"
+        );
+    }
+}

@@ -1,0 +1,153 @@
+//! The row that has the [`AliasTable`] of a namespace, and the list of topics under all their names.
+//!
+//! A change is a compare-and-set, so nodes that start together agree.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use callboard_actors::Error;
+use callboard_actors::owner::Error as OwnerError;
+use callboard_admin::topics::{TopicLine, TopicList};
+use callboard_base::clock;
+use callboard_machine::partition::{ActorOp, CommandRejection};
+use callboard_pubsub_core::aliases::{AliasTable, UsedNames};
+use callboard_pubsub_core::component::PubsubComponent;
+use callboard_types::{ActorKey, ShardKey};
+use futures_util::FutureExt;
+
+use super::context::BrokerContext;
+use super::operators::{self, TopicFilter};
+
+const ALIASES_KEY: &str = "n";
+/// The largest table, in bytes. That is enough for thousands of names.
+const MAX_TABLE_BYTES: usize = 1 << 20;
+/// How often a change is tried while other nodes change the table.
+const ATTEMPTS: usize = 32;
+
+/// Reads and changes the tables.
+pub(crate) struct AliasRows<'a>(pub(super) &'a BrokerContext);
+
+impl AliasRows<'_> {
+    /// The table, and the revision of its row. The read is linearizable.
+    pub(crate) async fn read(&self, namespace: &str) -> Result<(AliasTable, Option<u64>), Error> {
+        let place = place_of(namespace);
+        let Some(row) = self.0.actors.state(&place, ALIASES_KEY).boxed().await? else { return Ok(Default::default()) };
+        let table = serde_json::from_slice(&row.value)
+            .map_err(|_| Error::Invalid(format!("cannot read the pub/sub names of the namespace {namespace}")))?;
+        Ok((table, Some(row.revision)))
+    }
+
+    /// Records the components of an app, and returns the table that has them.
+    pub(crate) async fn declare(
+        &self,
+        namespace: &str,
+        app_id: &str,
+        components: &[Arc<PubsubComponent>],
+    ) -> Result<AliasTable, Error> {
+        for _ in 0..ATTEMPTS {
+            let (before, revision) = self.read(namespace).await?;
+            let mut used = UsedNames::new();
+            for name in before.names_to_inspect(components) {
+                let filter = TopicFilter { namespace: Some(namespace.to_owned()), pubsub: Some(name), topic: None };
+                for line in self.stored_topics(filter).await?.topics {
+                    add_use(&mut used, line);
+                }
+            }
+            let mut table = before.clone();
+            table.declare(app_id, components, &used);
+            if table == before || self.replace(namespace, revision, &table).await? {
+                return Ok(table);
+            }
+        }
+        Err(contended())
+    }
+
+    /// Applies [`AliasTable::separate`] to all namespaces.
+    pub(crate) async fn separate(&self) -> Result<(), Error> {
+        let mut namespaces = BTreeMap::<String, UsedNames>::new();
+        for line in self.stored_topics(TopicFilter::default()).await?.topics {
+            add_use(namespaces.entry(line.namespace.clone()).or_default(), line);
+        }
+        for (namespace, used) in namespaces {
+            self.separate_in(&namespace, &used).await?;
+        }
+        Ok(())
+    }
+
+    async fn separate_in(&self, namespace: &str, used: &UsedNames) -> Result<(), Error> {
+        for _ in 0..ATTEMPTS {
+            let (before, revision) = self.read(namespace).await?;
+            let mut table = before.clone();
+            table.separate(used);
+            if table == before || self.replace(namespace, revision, &table).await? {
+                return Ok(());
+            }
+        }
+        Err(contended())
+    }
+
+    /// Lists topics with their aliases. The filter may have any name of a broker.
+    pub(super) async fn topics(&self, filter: TopicFilter) -> Result<TopicList, Error> {
+        let all = self.stored_topics(TopicFilter { pubsub: None, ..filter.clone() }).await?;
+        let mut namespaces: BTreeSet<String> = all.topics.iter().map(|line| line.namespace.clone()).collect();
+        if all.is_partial && filter.pubsub.is_some() {
+            let named = self.stored_topics(filter.clone()).await?;
+            namespaces.extend(named.topics.into_iter().map(|line| line.namespace));
+        }
+        let mut list = TopicList::default();
+        for namespace in namespaces {
+            let (table, _) = self.read(&namespace).await?;
+            let pubsub = filter.pubsub.as_deref().map(|name| table.stored_name(name).to_owned());
+            let exact = TopicFilter { namespace: Some(namespace), pubsub, topic: filter.topic.clone() };
+            let is_cut_off = all.is_partial && exact.pubsub.is_some();
+            let narrow = if is_cut_off { Some(self.stored_topics(exact.clone()).await?) } else { None };
+            let found = narrow.as_ref().unwrap_or(&all);
+            list.is_partial |= found.is_partial;
+            for line in found.topics.iter().filter(|line| exact.has(&line.namespace, &line.pubsub, &line.topic)) {
+                // A restore can leave groups under a name that is an alias in the backup.
+                if table.stored_name(&line.pubsub) == line.pubsub {
+                    list.topics.push(TopicLine { aliases: table.aliases(&line.pubsub), ..line.clone() });
+                }
+            }
+        }
+        Ok(list)
+    }
+
+    async fn stored_topics(&self, filter: TopicFilter) -> Result<TopicList, Error> {
+        operators::topics(self.0, filter).boxed().await
+    }
+
+    /// False: the row no longer has this revision.
+    async fn replace(&self, namespace: &str, revision: Option<u64>, table: &AliasTable) -> Result<bool, Error> {
+        let value = serde_json::to_vec(table).map_err(|error| Error::Invalid(error.to_string()))?;
+        if value.len() > MAX_TABLE_BYTES {
+            return Err(Error::Invalid(format!(
+                "the namespace {namespace} has too many pub/sub names or protected topics"
+            )));
+        }
+        let ops = vec![
+            ActorOp::Expect { key: ALIASES_KEY.to_owned(), revision },
+            ActorOp::Upsert { key: ALIASES_KEY.to_owned(), value: value.into(), expires_at: None },
+        ];
+        let place = place_of(namespace);
+        match self.0.actors.write(&place, ops, clock::wall()).boxed().await {
+            Ok(()) => Ok(true),
+            Err(Error::Owner(OwnerError::Rejected(CommandRejection::Unexpected { .. }))) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// No component has an empty name.
+fn place_of(namespace: &str) -> ActorKey {
+    ShardKey::of_groups(namespace, "").place()
+}
+
+fn add_use(used: &mut UsedNames, line: TopicLine) {
+    let has_events = line.events > 0 || line.groups.iter().any(|group| group.parked > 0);
+    used.entry(line.pubsub).or_default().extend(has_events.then_some(line.topic));
+}
+
+fn contended() -> Error {
+    OwnerError::Unknown("other nodes keep changing the pub/sub names".into()).into()
+}
