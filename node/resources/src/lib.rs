@@ -17,6 +17,7 @@
 //!   startup_config   the settings that the node needs before it reads the resources
 //!   resources        all of them together
 //!     pipelines      middleware, and the pipelines that name it
+//!     twin_stores    warns of stores that name the same server
 //!     current        the current resources
 //!     reload         reads them again when their files change
 //!   executor         runs retries, timeouts and circuit breakers

@@ -11,30 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::component::PubsubComponent;
 use crate::server_identity::ServerIdentity;
-
-/// The protected topics of a Component, by their stored names.
-pub(crate) type ProtectedTopics = BTreeMap<String, TopicGrants>;
+use crate::sharing::{ProtectedTopics, TopicSharing};
 
 /// The stored names that have topics or groups, each with those of its topics that have events.
 pub type UsedNames = BTreeMap<String, BTreeSet<String>>;
-
-/// The ids of the apps that may use a protected topic.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct TopicGrants {
-    pub publishers: BTreeSet<String>,
-    pub subscribers: BTreeSet<String>,
-}
-
-/// What the other names of its broker mean for a component of one app. The default: there are none.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct TopicSharing {
-    /// `None`: the component's own name.
-    pub(crate) stored_name: Option<String>,
-    /// The stored names of the topics to which another name does not let the app publish.
-    pub(crate) no_publishing: BTreeSet<String>,
-    /// The same for subscriptions.
-    pub(crate) no_subscribing: BTreeSet<String>,
-}
 
 /// The names of one namespace that have had the address of a broker.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -13,8 +13,8 @@ use callboard_engine::parse::duration::parse_go_duration;
 use callboard_engine::parse::quantity;
 use callboard_types::covers;
 
-use crate::aliases::{ProtectedTopics, TopicGrants, TopicSharing};
 use crate::server_identity::ServerIdentity;
+use crate::sharing::{ProtectedTopics, TopicGrants, TopicSharing};
 
 /// The name of the component that exists without any file.
 pub const DEFAULT_PUBSUB: &str = "pubsub";
@@ -81,7 +81,7 @@ pub struct PubsubComponent {
     pub(crate) protected: ProtectedTopics,
     /// The broker that the file names. The reader of the file sets it, because it may need secrets.
     pub server: Option<ServerIdentity>,
-    /// Set by [`AliasTable::resolve`](crate::aliases::AliasTable::resolve).
+    /// Set by `AliasTable::resolve`.
     pub sharing: TopicSharing,
 }
 
@@ -222,12 +222,11 @@ impl PubsubComponent {
     /// written, and so must each protected topic that it covers. Otherwise the app would become a consumer group of that
     /// topic, and use up its events.
     pub fn may_subscribe(&self, topic: &str) -> bool {
-        let mut closed = self.sharing.no_subscribing.iter().filter_map(|closed| self.own_topic(closed));
-        if closed.any(|one| covers(topic, one)) {
-            return false;
-        }
-        let allows = |topic: &str| self.scopes.allow(self.scopes.subscribing.as_ref(), topic);
-        allows(topic) && self.scopes.protected.iter().filter(|one| covers(topic, one)).all(|one| allows(one))
+        let closed: Vec<&str> = self.sharing.no_subscribing.iter().filter_map(|one| self.own_topic(one)).collect();
+        let protected = self.scopes.protected.iter().map(String::as_str).chain(closed.iter().copied());
+        let allows =
+            |topic: &str| self.scopes.allow(self.scopes.subscribing.as_ref(), topic) && !closed.contains(&topic);
+        allows(topic) && protected.filter(|one| covers(topic, one)).all(allows)
     }
 
     /// The name under which the broker keeps a topic. Apps, scopes and envelopes have the name without the namespace.

@@ -3,6 +3,7 @@
 //! ```text
 //!   component      a Component `pubsub.*`: its settings, and which app may use which topic
 //!   aliases        which names of one broker share their topics
+//!   sharing        the protected topics that those names tell each other
 //!   server_identity  whether two Components name the same server
 //!   broker_kind    the broker that the type of a Component names
 //!   envelope       makes the event that is stored out of what an app publishes
@@ -26,4 +27,5 @@ mod pattern;
 pub mod received;
 pub mod server_identity;
 pub mod shard;
+pub mod sharing;
 pub mod subscription;

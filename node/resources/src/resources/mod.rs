@@ -3,6 +3,7 @@
 pub(crate) mod current;
 mod pipelines;
 pub mod reload;
+mod twin_stores;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -22,7 +23,7 @@ use super::files::ResourceFiles;
 use super::middleware::{HttpMiddleware, HttpPipeline};
 use super::secrets::SecretStores;
 use super::store::StateComponent;
-use super::{binding, document, files, pubsub, same_server, secrets, store};
+use super::{binding, document, files, pubsub, secrets, store};
 
 /// The types of lock stores begin with this.
 const LOCKS: &str = "lock.";
@@ -271,7 +272,9 @@ impl Resources {
         resources.notes =
             resources.configuration.secrets.check_names(&secret_stores, &secrets).map_err(Error::WithoutEffect)?;
         resources.notes.extend(without_component(&resources));
-        resources.notes.extend(same_server::warnings(&resources));
+        for stores in [&resources.stores, &resources.locks, &resources.configurations] {
+            resources.notes.extend(twin_stores::warnings(stores));
+        }
         resources.secrets = secrets;
         resources.make_pipelines(reader, &complaints)?;
         let faults =

@@ -425,7 +425,8 @@ impl Subscriber {
                     let (pubsub, topic) = (&subscription.pubsub, &subscription.topic);
                     tracing::error!("the scopes of pubsub {pubsub} do not let this app subscribe to topic {topic}");
                 }
-                let advice = "allow the topic in the scopes of that Component and its aliases, or remove the subscription from the app";
+                let advice =
+                    "allow the topic in the scopes of that Component and its aliases, or remove the subscription";
                 refused.push(refusal(&subscription.pubsub, &subscription.topic, advice));
                 table.forbidden.push(subscription);
                 continue;
