@@ -10,6 +10,7 @@
 //!   binding          cron, HTTP, SMTP and files
 //!   encryption       encryption of state values
 //!   pubsub           names for the built-in broker, and Subscriptions
+//!   same_server      Components that name the same server
 //!   resiliency       Resiliency: timeouts, retries and circuit breakers
 //!   secrets          local secret stores
 //!   configuration    features, access control, the parts of the API
@@ -17,6 +18,7 @@
 //!   startup_config   the settings that the node needs before it reads the resources
 //!   resources        all of them together
 //!     pipelines      middleware, and the pipelines that name it
+//!     twin_stores    warns of stores that name the same server
 //!     current        the current resources
 //!     reload         reads them again when their files change
 //!   executor         runs retries, timeouts and circuit breakers
@@ -50,6 +52,7 @@ mod misspelling;
 mod pubsub;
 pub mod resiliency;
 mod resources;
+mod same_server;
 mod secrets;
 mod startup_config;
 mod store;

@@ -3,6 +3,7 @@
 pub(crate) mod current;
 mod pipelines;
 pub mod reload;
+mod twin_stores;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -271,6 +272,9 @@ impl Resources {
         resources.notes =
             resources.configuration.secrets.check_names(&secret_stores, &secrets).map_err(Error::WithoutEffect)?;
         resources.notes.extend(without_component(&resources));
+        for stores in [&resources.stores, &resources.locks, &resources.configurations] {
+            resources.notes.extend(twin_stores::warnings(stores));
+        }
         resources.secrets = secrets;
         resources.make_pipelines(reader, &complaints)?;
         let faults =
