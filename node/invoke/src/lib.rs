@@ -11,7 +11,7 @@
 //!   callees
 //!     local        this node's app; `access`, `identity` and `callbacks` say who may call what
 //!     remote       apps of other nodes; `app_service` takes their calls
-//!     services     services of the registry that no node serves; `ejection` says when calls avoid one
+//!     services     services of the registry that no node serves
 //!     external     URLs outside the cluster
 //!   shares       limits the calls of the API for each callee
 //!   metrics      counts calls between nodes, and the decisions of access control
@@ -27,7 +27,6 @@ mod access;
 mod app_service;
 pub mod callbacks;
 mod contract;
-mod ejection;
 pub mod endpoint;
 mod external;
 mod failure;

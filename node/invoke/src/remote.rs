@@ -22,7 +22,7 @@ use callboard_engine::Instant;
 use callboard_engine::cluster::restarting::RestartingSet;
 use callboard_engine::cluster::view::{AppInstance, ClusterView, NodePresence, NodeReport};
 use callboard_engine::placement::choice::invoke::{InstanceId, InvokeCandidate, keyed, pick};
-use callboard_engine::policy::resiliency::ejection::OutlierDetector;
+use callboard_engine::policy::resiliency::ejection::{CALLEE_EJECTION, OutlierDetector};
 use callboard_http::body::Body;
 use callboard_http::client::http1::{OPEN, SendError};
 use callboard_http::client::http2::{Http2Answer as Exchange, Http2Pool};
@@ -39,7 +39,6 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 pub use super::app_service::AppService;
-use super::ejection::CALLEE_EJECTION;
 use super::headers::{CALLER_APP_ID, CallerMachine, forwarded_by};
 use super::identity;
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use callboard_base::clock;
 use callboard_config::RegistryScope;
-use callboard_engine::policy::resiliency::ejection::OutlierDetector;
+use callboard_engine::policy::resiliency::ejection::{CALLEE_EJECTION, OutlierDetector};
 use callboard_http::body::Body;
 use callboard_http::client::http1::SendError;
 use callboard_registry_core::Tenant;
@@ -21,7 +21,6 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::ejection::CALLEE_EJECTION;
 use super::external::{self, ExternalClient};
 
 /// How many services are remembered. With more, all are looked up again.

@@ -23,6 +23,11 @@ pub struct EjectionPolicy {
     pub keeps_failures: bool,
 }
 
+/// For the callees of a node: other nodes, instances of services, and subscribers. Only a good answer ends a row of
+/// failures, so a callee that fails again after its ejection is ejected at once.
+pub const CALLEE_EJECTION: EjectionPolicy =
+    EjectionPolicy { max_failures: 3, duration: Duration::from_secs(5), keeps_failures: true };
+
 /// The recent failures of one server, and whether it is ejected.
 #[derive(Debug, Default)]
 pub struct OutlierDetector {
@@ -38,6 +43,11 @@ impl OutlierDetector {
     pub fn is_ejected(&self, now: impl FnOnce() -> Instant) -> bool {
         let until = self.until.load(Ordering::Relaxed);
         until != 0 && now() < Instant(until)
+    }
+
+    /// Whether the failures in a row are enough for an ejection. That ejection may have ended.
+    pub fn is_failing(&self, policy: &EjectionPolicy) -> bool {
+        policy.max_failures > 0 && self.failures.load(Ordering::Relaxed) >= policy.max_failures
     }
 
     /// Ends a row of failures. An ejection goes on: the call may have begun before it.
