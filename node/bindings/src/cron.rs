@@ -20,7 +20,7 @@ use callboard_app::bindings::{InputAnswer, InputEvent, TickReceiver};
 use callboard_app::call::PERMANENT;
 use callboard_app::{AppChannel, Error as AppError};
 use callboard_base::clock;
-use callboard_base::tasks::{TaskKind, Tasks};
+use callboard_base::tasks::{ShutdownSignal, TaskKind, Tasks};
 use callboard_config::Config;
 use callboard_engine::reminder::ReminderRequest;
 use callboard_engine::reminder::job::{self, JobSchedule};
@@ -52,7 +52,14 @@ const TICK_NUMBER: &str = "callboard-job-occurrence";
 
 /// Keeps the jobs of the cron bindings of this node's app, and brings their ticks to the app, until the node stops.
 /// An app that speaks gRPC may answer a tick with data for `outputs`.
-pub fn start_ticks(config: &Config, app: &AppChannel, actors: &Actors, tasks: &Tasks, outputs: Arc<OutputBindings>) {
+pub fn start_ticks(
+    config: &Config,
+    app: &AppChannel,
+    actors: &Actors,
+    tasks: &Tasks,
+    shutdown: &ShutdownSignal,
+    outputs: Arc<OutputBindings>,
+) {
     if !app.is_initialized() {
         return;
     }
@@ -60,6 +67,7 @@ pub fn start_ticks(config: &Config, app: &AppChannel, actors: &Actors, tasks: &T
         app: app.clone(),
         app_id: config.app_id.clone(),
         actors: actors.clone(),
+        shutdown: shutdown.clone(),
         outputs,
         tick_time: config.limits.turn / 10 * 9,
         wishes: Mutex::default(),
@@ -81,6 +89,7 @@ struct CronTicks {
     app: AppChannel,
     app_id: String,
     actors: Actors,
+    shutdown: ShutdownSignal,
     outputs: Arc<OutputBindings>,
     /// The time for all attempts of a tick. It is shorter than the limit of a job, after which the owner tries again.
     tick_time: Duration,
@@ -180,6 +189,10 @@ impl CronTicks {
     }
 
     async fn on_tick(&self, job: &str, mut headers: HeaderMap) -> Result<Response<Bytes>, AppError> {
+        // During a blocked shutdown the app is still healthy, so the owner still chooses it.
+        if self.shutdown.graceful.is_cancelled() || self.app.is_draining() {
+            return Ok(refusal("this instance of the app is stopping"));
+        }
         let resources = self.outputs.resources.now();
         let found = resources.bindings.iter().find_map(|binding| {
             binding.cron().filter(|cron| cron.job == job).map(|cron| (binding.name.as_str(), cron, self.wish(cron)))

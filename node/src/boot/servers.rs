@@ -53,7 +53,7 @@ impl RunningServers {
         let counted = BindingMetrics::register(&config.metrics, &config.namespace, &metrics);
         let bindings = Arc::new(OutputBindings::new(node.resources.clone(), invoker.clone(), counted));
         let bindings = node.bindings.get_or_init(|| bindings).clone();
-        start_ticks(config, node.app(), &node.actors, node.tasks(), bindings);
+        start_ticks(config, node.app(), &node.actors, node.tasks(), node.shutdown(), bindings);
         // Each kind of port has a server with connections of its own, so that a flood on one leaves the others usable.
         let budget = descriptors::budget();
         let head = config.http.read_buffer + HEAD_ROOM;
