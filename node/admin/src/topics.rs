@@ -36,7 +36,7 @@ pub struct TopicLine {
     pub events: u64,
     /// Their size, in bytes.
     pub bytes: u64,
-    /// How many events a limit, their expiry or a purge has removed before all groups had them.
+    /// How many events are gone although a group has not handled them. Dead letters and parked events are not gone.
     pub dropped: u64,
     /// Ordered by name.
     pub groups: Vec<ConsumerGroupLine>,

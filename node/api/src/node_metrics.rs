@@ -100,12 +100,12 @@ fn store_and_actors(node: &NodeContext) -> Vec<MetricFamily> {
         by_type("dapr_runtime_actor_timers", "Timers of the actors in this node's app.", node.actors.timers()),
     ];
     let replicas = replicas(&groups.statuses(), owners);
-    let topics = topics(broker);
+    let topics = topics(broker, node.subscriber.dropped_in_memory());
     [log.into(), gauges.into(), by_type.into(), replicas, health(member), backup(node), topics].concat()
 }
 
 /// The shards that this node owns. The figure of a whole topic is the sum, or for an age the maximum, over all nodes.
-fn topics(broker: &Broker) -> Vec<MetricFamily> {
+fn topics(broker: &Broker, dropped_in_memory: u64) -> Vec<MetricFamily> {
     let (TopicList { topics, .. }, counts, now) = (broker.owned_topics(), broker.counts(), clock::wall().as_micros());
     let labels = |line: &TopicLine| {
         [("namespace", line.namespace.clone()), ("component", line.pubsub.clone()), ("topic", line.topic.clone())]
@@ -139,7 +139,11 @@ fn topics(broker: &Broker) -> Vec<MetricFamily> {
         of_groups("callboard_pubsub_parked_events", "Events that a group has given up.", &|group| group.parked as f64),
         total("callboard_pubsub_dead_letters_total", "Events that went to a dead letter topic.", counts.dead_letters),
         total("callboard_pubsub_parkings_total", "Events that were parked.", counts.parked),
-        total("callboard_pubsub_dropped_total", "Events that were removed before all groups had them.", counts.dropped),
+        total(
+            "callboard_pubsub_dropped_total",
+            "Events that are gone although a group has not handled them.",
+            counts.dropped + dropped_in_memory,
+        ),
     ]
 }
 

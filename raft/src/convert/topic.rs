@@ -22,6 +22,9 @@ pub fn change_to_disk(shard: &ShardKey, op: &TopicOp) -> disk::TopicChange {
         TopicOp::Acknowledge { group, positions } => {
             Op::Acknowledge(disk::AcknowledgeEvents { group: group.clone(), positions: positions.clone() })
         }
+        TopicOp::Drop { group, positions } => {
+            Op::Drop(disk::AcknowledgeEvents { group: group.clone(), positions: positions.clone() })
+        }
         TopicOp::Attempt { group, position, attempts, next_at } => Op::Attempt(disk::EventAttempt {
             group: group.clone(),
             position: *position,
@@ -70,6 +73,7 @@ pub fn change_from_disk(change: disk::TopicChange) -> Result<ActorOp, Invalid> {
         Op::Join(of) => TopicOp::Join { group: of.group },
         Op::Leave(of) => TopicOp::Leave { group: of.group },
         Op::Acknowledge(disk::AcknowledgeEvents { group, positions }) => TopicOp::Acknowledge { group, positions },
+        Op::Drop(disk::AcknowledgeEvents { group, positions }) => TopicOp::Drop { group, positions },
         Op::Attempt(disk::EventAttempt { group, position, attempts, next_at }) => {
             TopicOp::Attempt { group, position, attempts, next_at: Timestamp::from_micros(next_at) }
         }
@@ -130,10 +134,11 @@ mod tests {
         let limit = BacklogLimit { events: 7, bytes: 8, overflow: BacklogOverflow::DropOldest };
         let publish = b"\x2a\x17\x0a\x0f\x0a\x01d\x12\x00\x1a\x06\x0a\x01g\x12\x01t\x20\x09\
                         \x10\x07\x18\x08\x20\x01";
-        let golden: [(TopicOp, &[u8]); 14] = [
+        let golden: [(TopicOp, &[u8]); 15] = [
             (TopicOp::Publish { events: vec![event], limit }, publish),
             (TopicOp::Join { group: g() }, b"\x32\x03\x0a\x01g"),
             (TopicOp::Leave { group: g() }, b"\x3a\x03\x0a\x01g"),
+            (TopicOp::Drop { group: g(), positions: vec![0, 2] }, b"\xea\x02\x07\x0a\x01g\x12\x02\x00\x02"),
             (TopicOp::Acknowledge { group: g(), positions: vec![0, 2] }, b"\x42\x07\x0a\x01g\x12\x02\x00\x02"),
             (
                 TopicOp::Attempt { group: g(), position: 1, attempts: 2, next_at: Timestamp(3) },

@@ -7,6 +7,7 @@ mod bindings;
 mod damage;
 mod deadlocks;
 mod events;
+mod failing_subscribers;
 mod failover;
 mod forming;
 mod growth;

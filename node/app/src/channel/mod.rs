@@ -106,6 +106,8 @@ pub(crate) struct AppChannelInner {
     stats: CallStats,
     /// Wakes the supervisor, because a connection failed or a type was called that no app hosts.
     noticed: Notify,
+    /// When a connection last broke during a call.
+    broken_at: watch::Sender<Option<tokio::time::Instant>>,
     /// When an actor was last called whose type no app hosts, in microseconds of the monotonic clock.
     missed_type: AtomicU64,
     /// `--commit-at-turn-end`, if it names a type.
@@ -156,6 +158,7 @@ impl AppChannel {
             counted: Arc::new(counted),
             stats: CallStats::default(),
             noticed: Notify::new(),
+            broken_at: watch::Sender::new(None),
             missed_type: AtomicU64::new(0),
             commit_at_turn_end: OnceLock::new(),
             grants: Mutex::default(),
@@ -400,6 +403,11 @@ impl AppChannel {
         self.inner.noticed.notify_one();
     }
 
+    /// When a connection last broke during a call. The app's process may have ended then, even if its port stays open.
+    pub fn broken_at(&self) -> watch::Receiver<Option<tokio::time::Instant>> {
+        self.inner.broken_at.subscribe()
+    }
+
     /// Refuses new invocations of the app through this node, because the node stops.
     pub fn drain(&self) {
         self.inner.draining.store(true, Ordering::Release);
@@ -569,6 +577,7 @@ impl AppChannelInner {
 
     /// Reports that a connection broke during a call. The supervisor then checks the port at once.
     fn connection_failed(&self) {
+        self.broken_at.send_replace(Some(clock::runtime()));
         self.noticed.notify_one();
     }
 

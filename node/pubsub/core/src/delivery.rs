@@ -37,6 +37,8 @@ pub enum AppVerdict {
     Drop(DropReason),
     /// The app could not take the event. No attempt is counted.
     Away,
+    /// The connection or the stream has ended without an answer, perhaps because of another event. No attempt is counted.
+    Interrupted,
 }
 
 /// Why an event is not wanted.
@@ -48,7 +50,7 @@ pub enum DropReason {
     /// 404 for a single event.
     #[error("the app has answered 404")]
     NotFound,
-    /// 404 for a batch, or `Unimplemented` over gRPC. As in Dapr, such an event is no dead letter.
+    /// 404 for a batch, or `Unimplemented` over gRPC.
     #[error("the app has no handler for the event")]
     NoHandler,
     /// No rule matches, and there is no default path.
@@ -60,14 +62,6 @@ pub enum DropReason {
 }
 
 impl DropReason {
-    /// Whether the event goes to the dead letter topic, if there is one.
-    pub fn is_dead_letter(self) -> bool {
-        match self {
-            Self::Answer | Self::NotFound | Self::NoRoute | Self::Expired => true,
-            Self::NoHandler => false,
-        }
-    }
-
     /// Whether the event is parked if it becomes no dead letter. A missing handler is mostly a mistake, and no decision
     /// about the event. Rules may be meant as a filter: parking what they leave out would fill the topic.
     pub fn is_parked(self) -> bool {
@@ -152,7 +146,7 @@ impl AppVerdict {
     pub fn labels(&self) -> Option<(&'static str, &'static str)> {
         match self {
             Self::Success => Some(("success", "success")),
-            Self::Failure(..) | Self::Unusable(_) => Some(("retry", "retry")),
+            Self::Failure(..) | Self::Unusable(_) | Self::Interrupted => Some(("retry", "retry")),
             Self::Drop(DropReason::Answer | DropReason::NoRoute) => Some(("drop", "success")),
             Self::Drop(DropReason::NotFound | DropReason::NoHandler | DropReason::Expired) => Some(("drop", "drop")),
             Self::Away => None,

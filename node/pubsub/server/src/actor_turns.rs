@@ -30,6 +30,8 @@ pub enum ActorTurnOutcome {
     /// The actor cannot take the event at the moment, or only its mark can tell whether it has. This does not count as
     /// an attempt. The text says why.
     NotSent(String),
+    /// The app of the actor has ended the connection during the turn. The text says how.
+    Lost(String),
     /// The attempt has failed, or its outcome is not known. The text says why.
     Failed(String),
 }
@@ -79,6 +81,9 @@ fn outcome(answer: Result<Response<Bytes>, Error>, has_mark: bool) -> ActorTurnO
         // The turn may have committed. If this were the last attempt, a handled event would be parked, and would have
         // its effect again when an operator delivers it.
         Err(error @ Error::Owner(OwnerError::Unknown(_))) if has_mark => ActorTurnOutcome::NotSent(error.to_string()),
+        Err(error @ Error::Owner(OwnerError::App(callboard_app::Error::Lost(_)))) => {
+            ActorTurnOutcome::Lost(error.to_string())
+        }
         Err(error) => match error.class() {
             ErrorClass::Redirected | ErrorClass::Busy | ErrorClass::Fenced => {
                 ActorTurnOutcome::NotSent(error.to_string())
@@ -116,7 +121,7 @@ mod tests {
         assert!(matches!(unknown(true), ActorTurnOutcome::NotSent(_)));
         assert!(matches!(unknown(false), ActorTurnOutcome::Failed(_)));
         let crashed = OwnerError::App(callboard_app::Error::Lost("reset".into()));
-        assert!(matches!(outcome(Err(crashed.into()), true), ActorTurnOutcome::Failed(_)));
+        assert!(matches!(outcome(Err(crashed.into()), true), ActorTurnOutcome::Lost(_)));
     }
 
     #[test]

@@ -112,7 +112,9 @@ fn check_topic_op(op: &TopicOp) -> Result<usize, LimitExceeded> {
             ("", events.iter().map(|event| event.size()).sum::<usize>())
         }
         TopicOp::Trim { .. } | TopicOp::Purge { .. } => ("", 0),
-        TopicOp::Acknowledge { group, positions } => (group.as_str(), size_of_val(positions.as_slice())),
+        TopicOp::Acknowledge { group, positions } | TopicOp::Drop { group, positions } => {
+            (group.as_str(), size_of_val(positions.as_slice()))
+        }
         TopicOp::Park { group, reason, .. } => (group.as_str(), reason.len()),
         TopicOp::Register { topic, group, .. } | TopicOp::Unregister { topic, group } => {
             within("topic name", topic.len(), MAX_TOPIC_BYTES)?;

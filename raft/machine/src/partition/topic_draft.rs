@@ -80,12 +80,13 @@ impl TopicDraft {
             TopicOp::Join { group } => return edit.join(group),
             TopicOp::Leave { group } => edit.leave(group)?,
             TopicOp::Acknowledge { group, positions } => edit.acknowledge(group, positions)?,
+            TopicOp::Drop { group, positions } => edit.drop_events(group, positions)?,
             TopicOp::Attempt { group, position, attempts, next_at } => {
                 edit.attempt(group, *position, FailedAttempts { attempts: *attempts, next_at: *next_at })?;
             }
             TopicOp::Park { group, position, attempts, reason } => edit.park(group, *position, *attempts, reason)?,
             TopicOp::Redeliver { group, position } => edit.redeliver(group, *position)?,
-            TopicOp::Discard { group, position: Some(position) } => drop(edit.unpark(group, *position)?),
+            TopicOp::Discard { group, position: Some(position) } => edit.discard(group, *position)?,
             TopicOp::Discard { group, position: None } => edit.discard_all(group)?,
             TopicOp::Trim { before } => edit.trim(*before)?,
             TopicOp::Purge { before } => edit.purge(*before)?,
@@ -312,7 +313,7 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
 
     fn purge(&mut self, before: u64) -> Result<(), T::Error> {
         let needed = before.min(self.writes.head.next).saturating_sub(self.slowest_cursor()?);
-        self.writes.head.dropped = self.writes.head.dropped.saturating_add(needed);
+        self.count_dropped(needed);
         self.delete_events(before)
     }
 
@@ -357,7 +358,8 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
 
     fn leave(&mut self, group: &str) -> Result<(), T::Error> {
         self.discard_all(group)?;
-        if self.writes.groups.remove(group).is_some() {
+        if let Some(left) = self.writes.groups.remove(group) {
+            self.count_dropped(left.lag(self.writes.head.next));
             let mut joined = self.joined()?;
             joined.retain(|one| one != group);
             self.put(JOINED_KEY.to_owned(), &joined);
@@ -373,6 +375,19 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
             positions.iter().filter(|position| **position < next).for_each(|position| progress.acknowledge(*position));
         }
         Ok(())
+    }
+
+    fn drop_events(&mut self, group: &str, positions: &[u64]) -> Result<(), T::Error> {
+        let next = self.writes.head.next;
+        let before = self.progress(group)?.map_or(0, |progress| progress.lag(next));
+        self.acknowledge(group, positions)?;
+        let after = self.progress(group)?.map_or(0, |progress| progress.lag(next));
+        self.count_dropped(before.saturating_sub(after));
+        Ok(())
+    }
+
+    fn count_dropped(&mut self, events: u64) {
+        self.writes.head.dropped = self.writes.head.dropped.saturating_add(events);
     }
 
     fn attempt(&mut self, group: &str, position: u64, failed: FailedAttempts) -> Result<(), T::Error> {
@@ -419,10 +434,18 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         Ok(Some(parked.stored.event))
     }
 
+    fn discard(&mut self, group: &str, position: u64) -> Result<(), T::Error> {
+        if self.unpark(group, position)?.is_some() {
+            self.count_dropped(1);
+        }
+        Ok(())
+    }
+
     fn discard_all(&mut self, group: &str) -> Result<(), T::Error> {
         let parked = self.progress(group)?.map(|progress| (progress.parked, progress.parked_bytes));
         if let Some((events, bytes)) = parked.filter(|(events, _)| *events > 0) {
             self.count_unparked(group, events, bytes)?;
+            self.count_dropped(events);
             self.clear(parked_keys(group));
         }
         Ok(())

@@ -2,19 +2,39 @@
 //!
 //! The instance with the fewest deliveries at work gets it. Among equals the owner's own node comes first, because that
 //! saves a round trip; the others take turns. So one busy shard uses all instances, and a slow instance gets less.
+//!
+//! An instance that fails at once always has the fewest deliveries at work. So it is ejected, unless all are. After its
+//! ejection it gets one first attempt at a time until one succeeds. A retry waits for an instance that is not failing,
+//! and among those for another one than its last.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_engine::Instant;
+use callboard_engine::policy::resiliency::ejection::{CALLEE_EJECTION, OutlierDetector};
 use callboard_types::NodeId;
 
 use super::directory::{GroupOffers, SubscriberOffer};
+use super::outcome::DeliveryOutcome;
 
 /// An instance that has given events back gets no others for this long.
 const PAUSE: Duration = Duration::from_millis(200);
 /// The most requests of one shard at one instance, whatever it offers.
 const MAX_WINDOW: u32 = 1_024;
+/// A retry stops waiting for an instance that has handled no event of the shard for this long.
+const RETRY_WAITS_FOR: Duration = Duration::from_secs(60);
+
+/// What decides which instances may get an event.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum NextAttempt {
+    First,
+    Retry {
+        due: Instant,
+        /// The instance of the last attempt, if this owner knows it.
+        failed_at: Option<NodeId>,
+    },
+}
 
 /// The instances of one group, and what one shard has at work in each.
 #[derive(Debug)]
@@ -24,12 +44,23 @@ pub(super) struct GroupInstances {
     /// Never 0. It may have nodes whose offer is gone.
     at_work: BTreeMap<NodeId, u32>,
     paused_until: BTreeMap<NodeId, Instant>,
+    /// The shards of a topic share these.
+    outliers: BTreeMap<NodeId, Arc<OutlierDetector>>,
+    succeeded_at: BTreeMap<NodeId, Instant>,
     last: Option<NodeId>,
 }
 
 impl GroupInstances {
     pub fn new(own: NodeId) -> Self {
-        Self { own, offers: GroupOffers::new(), at_work: BTreeMap::new(), paused_until: BTreeMap::new(), last: None }
+        Self {
+            own,
+            offers: GroupOffers::new(),
+            at_work: BTreeMap::new(),
+            paused_until: BTreeMap::new(),
+            outliers: BTreeMap::new(),
+            succeeded_at: BTreeMap::new(),
+            last: None,
+        }
     }
 
     pub fn offers(&self) -> &GroupOffers {
@@ -38,17 +69,56 @@ impl GroupInstances {
 
     pub fn set_offers(&mut self, offers: GroupOffers) {
         self.paused_until.retain(|node, _| offers.contains_key(node));
+        self.succeeded_at.retain(|node, _| offers.contains_key(node));
         self.offers = offers;
     }
 
-    /// `None`: no instance has room.
-    pub fn choose(&self, now: Instant) -> Option<(NodeId, &SubscriberOffer)> {
-        let load = |node: NodeId| self.at_work.get(&node).copied().unwrap_or(0);
-        let is_paused = |node: NodeId| self.paused_until.get(&node).is_some_and(|until| now < *until);
-        let offers = self.offers.iter().map(|(node, offer)| (*node, offer));
-        offers
-            .filter(|(node, offer)| load(*node) < offer.window.clamp(1, MAX_WINDOW) && !is_paused(*node))
-            .min_by_key(|(node, _)| (load(*node), *node != self.own, Some(*node) <= self.last))
+    pub fn set_outliers(&mut self, detector_of: impl Fn(NodeId) -> Arc<OutlierDetector>) {
+        self.outliers = self.offers.keys().map(|node| (*node, detector_of(*node))).collect();
+    }
+
+    /// `None`: no instance that may get the attempt has room.
+    pub fn choose(&self, attempt: NextAttempt, now: Instant) -> Option<(NodeId, &SubscriberOffer)> {
+        self.with_room(now)
+            .filter(|(node, _)| self.may_get(*node, attempt, now))
+            .min_by_key(|(node, _)| (self.load(*node), *node != self.own, Some(*node) <= self.last))
+    }
+
+    pub fn has_room(&self, now: Instant) -> bool {
+        self.with_room(now).next().is_some()
+    }
+
+    /// The rule "an attempt waits for a better instance, if there is one".
+    pub fn may_get(&self, node: NodeId, attempt: NextAttempt, now: Instant) -> bool {
+        let mut all = self.offers.keys().copied();
+        match attempt {
+            NextAttempt::First if self.is_ejected(node, now) => all.all(|other| self.is_ejected(other, now)),
+            NextAttempt::First => {
+                !self.is_failing(node) || self.load(node) == 0 || all.all(|other| self.is_failing(other))
+            }
+            NextAttempt::Retry { due, failed_at } => {
+                let risk = |node: NodeId| (self.is_failing(node), Some(node) == failed_at);
+                let is_awaited = |other: NodeId| {
+                    let since = self.succeeded_at.get(&other).map_or(due, |at| due.max(*at));
+                    now.saturating_since(since) < RETRY_WAITS_FOR
+                };
+                !all.any(|other| risk(other) < risk(node) && is_awaited(other))
+            }
+        }
+    }
+
+    /// Tells the instance's detector how a delivery has ended. One handled event makes a batch a success.
+    pub fn observe(&mut self, node: NodeId, outcomes: &[DeliveryOutcome], now: Instant) {
+        let Some(outlier) = self.outliers.get(&node) else { return };
+        if outcomes.iter().any(|one| matches!(one, DeliveryOutcome::Done)) {
+            outlier.succeeded();
+            self.succeeded_at.insert(node, now);
+        } else if outcomes
+            .iter()
+            .any(|one| matches!(one, DeliveryOutcome::Retry { .. } | DeliveryOutcome::Failed { .. }))
+        {
+            outlier.failed(&CALLEE_EJECTION, now);
+        }
     }
 
     pub fn begin(&mut self, node: NodeId) {
@@ -75,6 +145,25 @@ impl GroupInstances {
     pub fn is_idle(&self) -> bool {
         self.at_work.is_empty()
     }
+
+    fn with_room(&self, now: Instant) -> impl Iterator<Item = (NodeId, &SubscriberOffer)> {
+        self.offers.iter().map(|(node, offer)| (*node, offer)).filter(move |(node, offer)| {
+            let is_paused = self.paused_until.get(node).is_some_and(|until| now < *until);
+            self.load(*node) < offer.window.clamp(1, MAX_WINDOW) && !is_paused
+        })
+    }
+
+    fn load(&self, node: NodeId) -> u32 {
+        self.at_work.get(&node).copied().unwrap_or(0)
+    }
+
+    fn is_ejected(&self, node: NodeId, now: Instant) -> bool {
+        self.outliers.get(&node).is_some_and(|outlier| outlier.is_ejected(|| now))
+    }
+
+    fn is_failing(&self, node: NodeId) -> bool {
+        self.outliers.get(&node).is_some_and(|outlier| outlier.is_failing(&CALLEE_EJECTION))
+    }
 }
 
 #[cfg(test)]
@@ -89,7 +178,7 @@ mod tests {
     }
 
     fn begin(instances: &mut GroupInstances, now: Instant) -> Option<u64> {
-        let (node, _) = instances.choose(now)?;
+        let (node, _) = instances.choose(NextAttempt::First, now)?;
         instances.begin(node);
         Some(node.0)
     }
@@ -99,6 +188,39 @@ mod tests {
         let mut instances = three(2);
         let chosen: Vec<_> = std::iter::from_fn(|| begin(&mut instances, Instant::ZERO)).collect();
         assert_eq!(chosen, [2, 3, 1, 2, 3, 1]);
+    }
+
+    fn eject(instances: &mut GroupInstances, node: u64) {
+        let failure = [DeliveryOutcome::Retry { after: Duration::ZERO, reason: String::new() }];
+        for _ in 0..CALLEE_EJECTION.max_failures {
+            instances.observe(NodeId(node), &failure, Instant::ZERO);
+        }
+    }
+
+    #[test]
+    fn an_instance_that_fails_in_one_shard_is_ejected_in_all_and_then_gets_one_first_attempt() {
+        let mut first = three(1);
+        let mut second = three(1);
+        first.set_outliers(|_| Arc::default());
+        second.set_outliers(|node| first.outliers[&node].clone());
+        eject(&mut first, 1);
+        let chosen: Vec<_> = std::iter::from_fn(|| begin(&mut second, Instant::ZERO)).collect();
+        assert_eq!(chosen, [2, 3, 2, 3]);
+        let later = Instant::ZERO.saturating_add(CALLEE_EJECTION.duration);
+        assert_eq!(second.choose(NextAttempt::Retry { due: later, failed_at: Some(NodeId(2)) }, later), None);
+        assert_eq!([begin(&mut second, later), begin(&mut second, later)], [Some(1), None]);
+        first.observe(NodeId(1), &[DeliveryOutcome::Done], later);
+        assert_eq!(begin(&mut second, later), Some(1));
+    }
+
+    #[test]
+    fn if_all_instances_are_ejected_all_get_events() {
+        let mut instances = three(1);
+        instances.set_outliers(|_| Arc::default());
+        (1..=3).for_each(|node| eject(&mut instances, node));
+        let retry = NextAttempt::Retry { due: Instant::ZERO, failed_at: Some(NodeId(1)) };
+        assert_eq!(instances.choose(retry, Instant::ZERO).map(|(node, _)| node), Some(NodeId(2)));
+        assert_eq!(std::iter::from_fn(|| begin(&mut instances, Instant::ZERO)).count(), 6);
     }
 
     #[test]

@@ -27,6 +27,8 @@ pub struct DeliveryRequest {
     /// The expression by which the owner keeps the events of each actor in order. A subscription with another one
     /// must give the events back.
     pub actor_id: Option<String>,
+    /// The only event was at work when an app crashed. The app gets no other event at the same time.
+    pub is_isolated: bool,
     /// By position. At most [`SubscriberOffer::batch`](super::directory::SubscriberOffer::batch).
     pub events: Vec<DeliveredEvent>,
 }
@@ -51,6 +53,8 @@ pub enum DeliveryOutcome {
     Done,
     /// The app has not got it, or stops. This is no attempt, and any instance may get the event next.
     GivenBack,
+    /// The app has crashed, and another event may be the cause. This is no attempt, and the event is tried alone next.
+    Interrupted,
     /// The attempt has failed, and another one follows.
     Retry {
         /// The pause before the next attempt.
@@ -69,7 +73,7 @@ pub enum DeliveryOutcome {
     Dropped {
         /// For operators.
         reason: String,
-        /// The stored name of the dead letter topic. `None`: the event is acknowledged.
+        /// The stored name of the dead letter topic. `None`: the event is gone, and is counted.
         dead_letter: Option<String>,
     },
 }

@@ -7,7 +7,7 @@
 //! ```text
 //!   read -> blocked -> (resting) -> ready -> at work -+- Done -> closed; its acknowledgement is gathered
 //!                          ^          ^               +- GivenBack -> ready
-//!                          +--------- recorded <------+- Retry, Failed, Dropped -> recorded -> closed
+//!                          +--------- recorded <------+- Retry, Interrupted, Failed, Dropped -> recorded -> closed
 //! ```
 //!
 //! # Invariants
@@ -18,20 +18,23 @@
 //!   actor, and after a crash the failed one would count as seen.
 //! - An event over its budget is parked without an attempt. Its actor is not known, so it holds all lanes until the log
 //!   has that: the next owner may have the memory to find its actor.
+//! - An event that a crash of the app has interrupted keeps its attempts, and has a delivery of its own from then on.
 //! - At most [`MAX_OPEN`] events are open. If failing keys hold that many, the other keys of the shard wait, too.
 //!
 //! Deliberately absent: a time limit for an event at work. Only its outcome ends an attempt.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use callboard_engine::Instant;
-use callboard_machine::partition::topic::{BacklogLimit, TopicOp};
+use callboard_engine::policy::resiliency::ejection::OutlierDetector;
+use callboard_machine::partition::topic::{BacklogLimit, FailedAttempts, TopicOp};
 use callboard_types::{NodeId, Timestamp};
 
 use super::classifier::{ClassifiedEvents, EventClass, EventClassifier};
 use super::directory::{GroupOffers, SubscriberOffer};
-use super::instances::GroupInstances;
+use super::instances::{GroupInstances, NextAttempt};
 use super::outcome::DeliveryOutcome;
 use super::publish::backlog_limit;
 use crate::component::BrokerSettings;
@@ -44,6 +47,8 @@ pub const READ_AT_ONCE: usize = 256;
 const MAX_BATCH: usize = 1_024;
 /// No further event goes out while this many bytes are at work.
 const MAX_BYTES_AT_WORK: usize = 4 << 20;
+/// How often events that wait for an instance look again. Other shards eject instances, too, and waits end.
+const CHOOSE_EVERY: Duration = Duration::from_millis(500);
 
 /// Both clocks at one moment. Pauses use the monotonic one, and the log has the wall clock.
 pub type BothClocks = (Instant, Timestamp);
@@ -58,6 +63,8 @@ pub struct GroupWindow {
     /// Lane and position of every open event.
     lanes: BTreeSet<(u64, u64)>,
     ready: BTreeSet<u64>,
+    /// How many of the ready events are retries that wait for another instance. Later events pass them.
+    passed_over: usize,
     resting: BTreeSet<(Instant, u64)>,
     instances: GroupInstances,
     /// A failed event counts until the log has the failure, because a command may have to copy it.
@@ -78,6 +85,17 @@ struct OpenEvent {
     failed: u32,
     /// `None`: its next attempt need not wait.
     due: Option<Instant>,
+    /// The instance at which its last attempt has failed.
+    failed_at: Option<NodeId>,
+    /// It was at work when an app crashed.
+    is_isolated: bool,
+}
+
+impl OpenEvent {
+    fn next_attempt(&self) -> NextAttempt {
+        let due = self.due.filter(|_| self.failed > 0);
+        due.map_or(NextAttempt::First, |due| NextAttempt::Retry { due, failed_at: self.failed_at })
+    }
 }
 
 /// Events that are at work until [`GroupWindow::settle`] gets this value back.
@@ -87,6 +105,8 @@ pub struct PlannedDelivery {
     pub node: NodeId,
     /// The position of each event, and the number of its attempt.
     pub events: Vec<(u64, u32)>,
+    /// The only event was at work when an app crashed, and is tried alone.
+    pub is_isolated: bool,
     /// The expression for the id of the actor, if the events become turns.
     pub actor_id: Option<String>,
 }
@@ -96,6 +116,8 @@ pub struct PlannedDelivery {
 pub struct GroupOutcomes {
     /// The positions that the group is done with.
     pub acknowledged: Vec<u64>,
+    /// The positions that the group has not handled, and does not want.
+    pub dropped: Vec<u64>,
     /// The events that have failed.
     pub failures: Vec<EventFailure>,
 }
@@ -127,7 +149,7 @@ pub enum EventFate {
 impl GroupOutcomes {
     /// How many events it is about.
     pub fn count(&self) -> usize {
-        self.acknowledged.len() + self.failures.len()
+        self.acknowledged.len() + self.dropped.len() + self.failures.len()
     }
 
     /// The operations for everything but dead letters, which need commands of their own. A repeat changes nothing.
@@ -141,7 +163,9 @@ impl GroupOutcomes {
             EventFate::Park => Some(failure.park(group)),
             EventFate::DeadLetter(..) => None,
         });
-        (!self.acknowledged.is_empty()).then(acknowledge).into_iter().chain(failures).collect()
+        let dropped = (!self.dropped.is_empty())
+            .then(|| TopicOp::Drop { group: group.to_owned(), positions: self.dropped.clone() });
+        (!self.acknowledged.is_empty()).then(acknowledge).into_iter().chain(dropped).chain(failures).collect()
     }
 }
 
@@ -162,6 +186,7 @@ impl GroupWindow {
             open: BTreeMap::new(),
             lanes: BTreeSet::new(),
             ready: BTreeSet::new(),
+            passed_over: 0,
             resting: BTreeSet::new(),
             instances: GroupInstances::new(own),
             bytes_at_work: 0,
@@ -183,6 +208,14 @@ impl GroupWindow {
         self.instances.set_offers(offers);
     }
 
+    /// After [`Self::set_offers`]: takes the outlier detector of each instance. Events for actors need none, because an
+    /// instance only passes them on.
+    pub fn set_outliers(&mut self, detector_of: impl Fn(NodeId) -> Arc<OutlierDetector>) {
+        if self.classifier.terms.actor_id.is_none() {
+            self.instances.set_outliers(detector_of);
+        }
+    }
+
     /// Whether the window can be dropped: it has no instance, nothing is at work, and the log has all outcomes.
     pub fn is_over(&self) -> bool {
         self.instances.offers().is_empty() && self.instances.is_idle() && self.unrecorded == 0
@@ -192,7 +225,7 @@ impl GroupWindow {
     pub fn wanted_from(&self, next: u64) -> Option<u64> {
         let batch = self.instances.offers().values().map(batch_of).max().unwrap_or(0);
         let has_room = self.open.len() + READ_AT_ONCE <= MAX_OPEN && self.unrecorded < MAX_OPEN;
-        (self.read_to < next && self.ready.len() < batch && has_room).then_some(self.read_to)
+        (self.read_to < next && self.ready.len() < batch + self.passed_over && has_room).then_some(self.read_to)
     }
 
     /// Takes the kept events from [`Self::wanted_from`] on, in order, and at most [`READ_AT_ONCE`].
@@ -233,12 +266,14 @@ impl GroupWindow {
             self.resting.pop_first();
             self.ready.insert(position);
         }
+        self.passed_over = 0;
         let waits_for_log = self.unrecorded >= MAX_OPEN || !self.over_budget.is_empty();
         if self.ready.is_empty() || self.bytes_at_work >= MAX_BYTES_AT_WORK || waits_for_log {
             return None;
         }
-        let (node, offer) = self.instances.choose(now)?;
-        if self.ready.len() >= batch_of(offer) {
+        let (position, node) = self.first_with_instance(now)?;
+        let offer = self.instances.offers().get(&node)?;
+        if self.ready.len() >= batch_of(offer) + self.passed_over || self.open.get(&position)?.is_isolated {
             return Some(node);
         }
         let until = *self.lingers_until.get_or_insert(now.saturating_add(offer.linger));
@@ -246,17 +281,26 @@ impl GroupWindow {
         (!may_fill || until <= now).then_some(node)
     }
 
-    /// Puts the oldest ready events to work at the node that [`Self::choose`] has named.
-    pub fn begin(&mut self, node: NodeId) -> PlannedDelivery {
+    /// Puts the oldest ready events to work at the node that [`Self::choose`] has just named.
+    pub fn begin(&mut self, node: NodeId, now: Instant) -> PlannedDelivery {
         let batch = self.instances.offers().get(&node).map_or(1, batch_of);
         let mut events = Vec::new();
-        while events.len() < batch
-            && self.bytes_at_work < MAX_BYTES_AT_WORK
-            && let Some(position) = self.ready.pop_first()
-            && let Some(event) = self.open.get(&position)
-        {
-            self.bytes_at_work += event.size;
-            events.push((position, event.failed.saturating_add(1)));
+        let mut is_isolated = false;
+        for position in self.ready.iter().skip(self.passed_over) {
+            let Some(event) = self.open.get(position) else { continue };
+            // The node was chosen for the first event. That holds even if another shard has just ejected the node.
+            if events.is_empty() || (!event.is_isolated && self.instances.may_get(node, event.next_attempt(), now)) {
+                self.bytes_at_work += event.size;
+                events.push((*position, event.failed.saturating_add(1)));
+                is_isolated = event.is_isolated;
+            }
+            if is_isolated || events.len() >= batch || self.bytes_at_work >= MAX_BYTES_AT_WORK {
+                break;
+            }
+        }
+        debug_assert!(!events.is_empty(), "the chosen instance may get an event");
+        for (position, _) in &events {
+            self.ready.remove(position);
         }
         self.lingers_until = None;
         self.instances.begin(node);
@@ -264,23 +308,36 @@ impl GroupWindow {
             !events.iter().any(|(position, _)| self.has_earlier_in_lane(*position)),
             "no event overtakes an earlier one of its key or its actor"
         );
-        PlannedDelivery { node, events, actor_id: self.classifier.terms.actor_id.clone() }
+        PlannedDelivery { node, events, is_isolated, actor_id: self.classifier.terms.actor_id.clone() }
     }
 
     /// Ends a delivery. `outcomes` are in the order of its events; an event without one is given back.
     pub fn settle(&mut self, delivery: PlannedDelivery, outcomes: Vec<DeliveryOutcome>, (now, wall): BothClocks) {
         self.instances.end(delivery.node);
+        self.instances.observe(delivery.node, &outcomes, now);
         let mut outcomes = outcomes.into_iter();
-        for (position, attempts) in delivery.events {
+        for (position, mut attempts) in delivery.events {
             debug_assert!(self.open.contains_key(&position), "an event stays open until it has an outcome");
             debug_assert!(!self.ready.contains(&position), "an event at work cannot go out a second time");
             let Some(event) = self.open.get_mut(&position) else { continue };
             let (reason, fate) = match outcomes.next().unwrap_or(DeliveryOutcome::GivenBack) {
-                DeliveryOutcome::Done | DeliveryOutcome::Dropped { dead_letter: None, .. } => {
+                DeliveryOutcome::Done => {
                     self.bytes_at_work -= event.size;
                     self.acknowledge(position);
                     self.close(position);
                     continue;
+                }
+                DeliveryOutcome::Dropped { dead_letter: None, .. } => {
+                    self.bytes_at_work -= event.size;
+                    self.unrecorded += 1;
+                    self.gathered.dropped.push(position);
+                    self.close(position);
+                    continue;
+                }
+                DeliveryOutcome::Interrupted => {
+                    attempts = event.failed;
+                    event.is_isolated = true;
+                    (String::new(), EventFate::Retry(FailedAttempts::INTERRUPTED))
                 }
                 DeliveryOutcome::GivenBack => {
                     self.bytes_at_work -= event.size;
@@ -290,6 +347,7 @@ impl GroupWindow {
                 }
                 DeliveryOutcome::Retry { after, reason } => {
                     event.failed = attempts;
+                    event.failed_at = delivery.actor_id.is_none().then_some(delivery.node);
                     event.due = Some(now.saturating_add(after));
                     (reason, EventFate::Retry(wall.saturating_add(after)))
                 }
@@ -330,7 +388,29 @@ impl GroupWindow {
     /// The next time after `now` at which [`Self::choose`] may have another answer, although nothing else happens.
     pub fn wakes_at(&self, now: Instant) -> Option<Instant> {
         let times = [self.resting.first().map(|(due, _)| *due), self.lingers_until, self.instances.resumes_at(now)];
-        times.into_iter().flatten().filter(|time| now < *time).min()
+        let has_choice = !self.ready.is_empty() && self.instances.offers().len() > 1;
+        times
+            .into_iter()
+            .flatten()
+            .chain(has_choice.then(|| now.saturating_add(CHOOSE_EVERY)))
+            .filter(|time| now < *time)
+            .min()
+    }
+
+    /// The oldest ready event that an instance can take at the moment, and that instance.
+    fn first_with_instance(&mut self, now: Instant) -> Option<(u64, NodeId)> {
+        if !self.instances.has_room(now) {
+            return None;
+        }
+        for position in &self.ready {
+            let attempt = self.open.get(position)?.next_attempt();
+            match self.instances.choose(attempt, now) {
+                Some((node, _)) => return Some((*position, node)),
+                None if attempt == NextAttempt::First => return None,
+                None => self.passed_over += 1,
+            }
+        }
+        None
     }
 
     fn open_event(&mut self, position: u64, lanes: [Option<u64>; 2], size: usize, (now, wall): BothClocks) {
@@ -339,7 +419,8 @@ impl GroupWindow {
         let failed = before.map_or(0, |before| before.attempts);
         let due = before.map(|before| now.saturating_add(before.next_at.saturating_since(wall)));
         self.lanes.extend(lanes.into_iter().flatten().map(|lane| (lane, position)));
-        self.open.insert(position, OpenEvent { lanes, size, failed, due });
+        let is_isolated = before.is_some_and(|before| before.next_at == FailedAttempts::INTERRUPTED);
+        self.open.insert(position, OpenEvent { lanes, size, failed, due, failed_at: None, is_isolated });
         self.unblock(position);
     }
 

@@ -70,7 +70,7 @@ impl WindowRig {
         let (next, clocks, mut sent) = (self.events.len(), self.clocks(), Vec::new());
         loop {
             if let Some(node) = self.window.choose(self.now, next as u64) {
-                let delivery = self.window.begin(node);
+                let delivery = self.window.begin(node, self.now);
                 sent.extend(delivery.events.iter().copied());
                 self.at_work.push(delivery);
             } else if let Some(from) = self.window.wanted_from(next as u64) {
@@ -93,7 +93,7 @@ impl WindowRig {
 
     fn commit(&mut self) {
         let outcomes = self.window.take_outcomes();
-        outcomes.acknowledged.iter().for_each(|position| self.progress.acknowledge(*position));
+        outcomes.acknowledged.iter().chain(&outcomes.dropped).for_each(|position| self.progress.acknowledge(*position));
         for EventFailure { position, attempts, fate, .. } in &outcomes.failures {
             match fate {
                 EventFate::Retry(next_at) => {
@@ -198,6 +198,54 @@ fn an_event_that_is_given_back_uses_no_attempt() {
 }
 
 #[test]
+fn interrupted_events_keep_their_attempts_and_go_out_alone_also_from_the_next_owner() {
+    for owner_crashes in [false, true] {
+        let mut rig = WindowRig::new(SubscriberOffer { batch: 3, ..offer() }, vec![event(None, 0); 3]);
+        rig.send();
+        rig.answer(0, DeliveryOutcome::Interrupted);
+        rig.commit();
+        if owner_crashes {
+            rig.crash();
+        }
+        assert_eq!(rig.send(), [(0, 1), (1, 1), (2, 1)]);
+        assert!(rig.at_work.iter().all(|delivery| delivery.is_isolated && delivery.events.len() == 1));
+    }
+}
+
+#[test]
+fn a_retry_waits_for_another_instance_for_a_time_and_later_events_pass_it() {
+    for other_answers in [true, false] {
+        let narrow = SubscriberOffer { window: 1, ..offer() };
+        let mut rig = WindowRig::new(narrow.clone(), vec![event(None, 0); 2]);
+        rig.window.set_offers([1, 2].map(|node| (NodeId(node), narrow.clone())).into());
+        rig.send();
+        rig.answer(0, retry());
+        rig.commit();
+        rig.wait();
+        rig.events.push(StoredEvent { position: 2, ..event(None, 0) });
+        assert_eq!(rig.send(), [(2, 1)]);
+        rig.answer(2, DeliveryOutcome::Done);
+        assert_eq!(rig.send(), []);
+        assert!(rig.window.wakes_at(rig.now).is_some());
+        if other_answers {
+            rig.answer(1, DeliveryOutcome::Done);
+        } else {
+            rig.now = rig.now.saturating_add(60 * SECOND);
+        }
+        assert_eq!(rig.send(), [(0, 2)]);
+        assert_eq!(rig.at_work.last().unwrap().node, NodeId(if other_answers { 2 } else { 1 }));
+    }
+}
+
+#[test]
+fn a_dropped_event_is_recorded_as_dropped() {
+    let mut rig = WindowRig::new(offer(), [event(None, 0)]);
+    rig.send();
+    rig.answer(0, DeliveryOutcome::Dropped { reason: String::new(), dead_letter: None });
+    assert_eq!(rig.window.take_outcomes().ops("g"), [TopicOp::Drop { group: "g".into(), positions: vec![0] }]);
+}
+
+#[test]
 fn a_dead_letter_for_the_same_subscription_is_parked() {
     let mut rig = WindowRig::new(offer(), vec![event(None, 0); 2]);
     rig.send();
@@ -295,6 +343,7 @@ proptest! {
                     rig.answer(first, DeliveryOutcome::Done);
                 }
                 (4, Some(first)) => rig.answer(first, retry()),
+                (5, Some(first)) if which < 50 => rig.answer(first, DeliveryOutcome::Interrupted),
                 (5, Some(first)) => rig.answer(first, DeliveryOutcome::GivenBack),
                 (6, Some(first)) => {
                     given_up.extend(positions);

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 
 use super::batcher::{PublishBatcher, ShardWriter};
 use super::delivery::DeliveryLinks;
+use super::outliers::SubscriberOutliers;
 
 /// What has happened in the shards of this node since it has started.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -22,7 +23,7 @@ pub struct BrokerCounts {
     pub dead_letters: u64,
     /// Events that were parked.
     pub parked: u64,
-    /// Events that a limit, their expiry, a purge or the end of an absent group has removed before all groups had them.
+    /// Events that are gone although a group has not handled them.
     pub dropped: u64,
 }
 
@@ -32,6 +33,7 @@ pub(super) struct BrokerContext {
     pub tasks: Tasks,
     pub publishes: Arc<PublishBatcher<Actors>>,
     pub deliveries: DeliveryLinks,
+    pub outliers: SubscriberOutliers,
     pub directory: watch::Sender<Arc<SubscriberDirectory>>,
     pub counts: Mutex<BrokerCounts>,
     /// Of each shard that has a task. The task of an earlier epoch may end after that of the next one has begun.

@@ -78,7 +78,9 @@ async fn answer(receiver: ReceiverSlot, request: wire::DeliverEvents) -> Result<
     Ok(wire::EventOutcomes { outcomes: outcomes.into_iter().map(encode_outcome).collect() })
 }
 
-fn encode_request(DeliveryRequest { shard, group, actor_id, events }: DeliveryRequest) -> wire::DeliverEvents {
+fn encode_request(
+    DeliveryRequest { shard, group, actor_id, is_isolated, events }: DeliveryRequest,
+) -> wire::DeliverEvents {
     let encode = |DeliveredEvent { position, revision, attempt, event }: DeliveredEvent| wire::EventAttempt {
         position,
         revision,
@@ -95,6 +97,7 @@ fn encode_request(DeliveryRequest { shard, group, actor_id, events }: DeliveryRe
         shard: shard.number,
         group,
         actor_id,
+        is_isolated,
         events: events.into_iter().map(encode).collect(),
     }
 }
@@ -108,12 +111,19 @@ fn decode_request(request: wire::DeliverEvents) -> DeliveryRequest {
         };
     let shard = TopicKey::new(request.namespace, request.pubsub, request.topic).shard(request.shard);
     let events = request.events.into_iter().map(decode).collect();
-    DeliveryRequest { shard, group: request.group, actor_id: request.actor_id, events }
+    DeliveryRequest {
+        shard,
+        group: request.group,
+        actor_id: request.actor_id,
+        is_isolated: request.is_isolated,
+        events,
+    }
 }
 
 fn encode_outcome(outcome: DeliveryOutcome) -> wire::EventOutcome {
     let (kind, after, reason, dead_letter) = match outcome {
         DeliveryOutcome::GivenBack => (Kind::GivenBack, Duration::ZERO, String::new(), None),
+        DeliveryOutcome::Interrupted => (Kind::Interrupted, Duration::ZERO, String::new(), None),
         DeliveryOutcome::Done => (Kind::Done, Duration::ZERO, String::new(), None),
         DeliveryOutcome::Retry { after, reason } => (Kind::Retry, after, reason, None),
         DeliveryOutcome::Failed { reason, dead_letter } => (Kind::Failed, Duration::ZERO, reason, dead_letter),
@@ -130,6 +140,7 @@ fn decode_outcome(outcome: wire::EventOutcome) -> DeliveryOutcome {
     reason.truncate(reason.floor_char_boundary(MAX_REASON));
     match kind {
         Kind::GivenBack => DeliveryOutcome::GivenBack,
+        Kind::Interrupted => DeliveryOutcome::Interrupted,
         Kind::Done => DeliveryOutcome::Done,
         Kind::Retry => DeliveryOutcome::Retry { after: Duration::from_micros(after_micros), reason },
         Kind::Failed => DeliveryOutcome::Failed { reason, dead_letter },
@@ -148,17 +159,25 @@ mod tests {
         let event = OutgoingEvent { payload: "data".into(), metadata, key, expires_at };
         let shard = TopicKey::new("prod", "p", "t").shard(3);
         let events = vec![DeliveredEvent { position: 7, revision: 9, attempt: 2, event: event.clone() }];
-        let request = DeliveryRequest { shard: shard.clone(), group: "g".into(), actor_id: Some("id".into()), events };
+        let request = DeliveryRequest {
+            shard: shard.clone(),
+            group: "g".into(),
+            actor_id: Some("id".into()),
+            is_isolated: true,
+            events,
+        };
         let found = decode_request(encode_request(request));
         assert_eq!((found.shard, found.group.as_str(), found.actor_id.as_deref()), (shard, "g", Some("id")));
         assert_eq!((found.events[0].position, found.events[0].attempt, &found.events[0].event), (7, 2, &event));
         assert_eq!(found.events[0].revision, 9);
+        assert!(found.is_isolated);
     }
 
     #[test]
     fn an_outcome_is_decoded_as_it_was_encoded_and_an_unknown_one_acknowledges_nothing() {
         for outcome in [
             DeliveryOutcome::GivenBack,
+            DeliveryOutcome::Interrupted,
             DeliveryOutcome::Done,
             DeliveryOutcome::Retry { after: Duration::from_millis(1_500), reason: "503".into() },
             DeliveryOutcome::Failed { reason: "500".into(), dead_letter: None },

@@ -28,6 +28,7 @@ use super::delivery::{DeliveryLinks, EventReceiver};
 use super::figures;
 use super::keyed;
 use super::operators::{self, EventAddress, TopicEdit, TopicFilter};
+use super::outliers::SubscriberOutliers;
 use super::partition::PartitionBroker;
 
 /// How many topics have their own name in the metrics of a node.
@@ -61,6 +62,7 @@ impl Broker {
             actors,
             tasks,
             deliveries: DeliveryLinks::new(links),
+            outliers: SubscriberOutliers::default(),
             directory: watch::Sender::new(Arc::default()),
             counts: Mutex::default(),
             figures: Mutex::default(),

@@ -11,6 +11,7 @@
 //!   figures      a shard in the types of the cluster API
 //!   shard_log    reads the events of a shard, and commits outcomes
 //!   context      what all shards of the node share
+//!   outliers     which subscribers fail, for all shards of a topic
 //!   delivery     the way of a delivery to the subscriber's node
 //! ```
 //!
@@ -23,6 +24,7 @@ mod figures;
 mod handle;
 mod keyed;
 mod operators;
+mod outliers;
 mod partition;
 mod runner;
 mod shard_log;

@@ -95,18 +95,16 @@ impl PartitionBroker {
         }
     }
 
-    /// An entry that appends and drops at once has met the limit. A purge or an expiry appends nothing.
-    fn list_overflow(&self, shard: &ShardKey, before: ShardHead, after: ShardHead) {
-        if after.dropped > before.dropped
-            && after.next > before.next
+    /// An entry that appends and drops at once has met the limit. All other drops append nothing.
+    fn count_drops(&self, shard: &ShardKey, before: ShardHead, after: ShardHead) {
+        let count = after.dropped.saturating_sub(before.dropped);
+        if count > 0
             && let Some(context) = self.context.upgrade()
         {
-            dropped::record(
-                context.tasks.problems(),
-                &shard.topic,
-                DropCause::Overflow,
-                after.dropped - before.dropped,
-            );
+            context.counts.lock().dropped += count;
+            if after.next > before.next {
+                dropped::record(context.tasks.problems(), &shard.topic, DropCause::Overflow, count);
+            }
         }
     }
 
@@ -144,7 +142,7 @@ impl EpochService for PartitionBroker {
             {
                 let mut shards = self.shards.lock();
                 if let Some(sender) = shards.heads.get(shard) {
-                    self.list_overflow(shard, sender.send_replace(*head), *head);
+                    self.count_drops(shard, sender.send_replace(*head), *head);
                 } else {
                     shards.add(shard.clone(), *head);
                     self.has_waiting.notify_one();

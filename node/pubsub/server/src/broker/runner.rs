@@ -142,6 +142,7 @@ impl ShardRunner {
         self.offers = offers;
         for (group, window) in &mut self.windows {
             window.set_offers(self.offers.get(group).cloned().unwrap_or_default());
+            window.set_outliers(|node| self.log.context.outliers.detector(&self.log.shard.topic, group, node));
         }
     }
 
@@ -150,9 +151,6 @@ impl ShardRunner {
         let before = std::mem::replace(&mut self.head, head);
         if head.next < before.next || head.first < before.first {
             return Some(RunnerEnd::Outdated);
-        }
-        if head.dropped > before.dropped {
-            self.log.context.counts.lock().dropped += head.dropped - before.dropped;
         }
         if head.first > before.first {
             self.windows.values_mut().for_each(|window| window.skip_to(head.first));
@@ -167,6 +165,7 @@ impl ShardRunner {
                 self.reading.remove(&group);
                 if let Some(mut window) = window {
                     window.set_offers(self.offers.get(&group).cloned().unwrap_or_default());
+                    window.set_outliers(|node| self.log.context.outliers.detector(&self.log.shard.topic, &group, node));
                     window.skip_to(self.head.first);
                     self.windows.insert(group, *window);
                 }
@@ -235,7 +234,7 @@ impl ShardRunner {
         for (group, window) in &mut self.windows {
             while let Some(node) = window.choose(now, self.head.next) {
                 let Ok(job) = self.log.epoch.begin_work() else { return now.saturating_add(LOOK_FOR_WORK) };
-                let (log, group, planned) = (self.log.clone(), group.clone(), window.begin(node));
+                let (log, group, planned) = (self.log.clone(), group.clone(), window.begin(node, now));
                 let job = planned.actor_id.is_none().then_some(job);
                 self.steps.push(Box::pin(async move {
                     let outcomes = log.deliver(group.clone(), &planned).await;

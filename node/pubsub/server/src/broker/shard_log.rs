@@ -138,7 +138,7 @@ impl ShardLog {
         let mut answers = Vec::new();
         if !events.is_empty() {
             let (shard, actor_id) = (self.shard.clone(), planned.actor_id.clone());
-            let request = DeliveryRequest { shard, group, actor_id, events };
+            let request = DeliveryRequest { shard, group, actor_id, is_isolated: planned.is_isolated, events };
             answers = self.context.deliveries.send(planned.node, request, || self.epoch.check().is_ok()).await;
         }
         let mut answers = answers.into_iter();

@@ -69,7 +69,6 @@ impl ShardUpkeep {
             log.commit(plan.ops).await?;
         }
         for (group, count) in plan.lost {
-            log.context.counts.lock().dropped += count;
             dropped::record(log.context.tasks.problems(), topic, DropCause::GroupRemoved(&group), count);
         }
         for GroupRecord { topic: name, group, .. } in plan.forgotten {

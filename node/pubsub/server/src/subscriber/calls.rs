@@ -42,6 +42,7 @@ const ON_EVENT: &str = "/dapr.proto.runtime.v1.AppCallback/OnTopicEvent";
 const ON_BULK: &str = "/dapr.proto.runtime.v1.AppCallback/OnBulkTopicEvent";
 /// Older SDKs have only this method.
 const ON_BULK_ALPHA: &str = "/dapr.proto.runtime.v1.AppCallbackAlpha/OnBulkTopicEventAlpha1";
+const INTERRUPTED: &str = "the app has ended the connection without an answer";
 
 /// An event that waits for its next attempt.
 #[derive(Clone)]
@@ -52,6 +53,8 @@ pub struct PendingEvent {
     pub revision: u64,
     /// From 1.
     pub attempt: u32,
+    /// It was at work when an app crashed, and is tried alone.
+    pub is_isolated: bool,
     pub event: OutgoingEvent,
 }
 
@@ -76,7 +79,7 @@ pub struct EventCall<'a> {
     pub component: &'a PubsubComponent,
     pub group: &'a str,
     pub draining: &'a CancellationToken,
-    /// The line that says why events wait for an actor.
+    /// The line that says why events wait for an actor, or are interrupted.
     pub waiting: &'a RepeatedLine,
     pub executor: Option<&'a PolicyExecutor>,
     /// They have the same topic and target. Only bulk delivery has more than one.
@@ -113,6 +116,8 @@ impl RepeatableCall for EventCall<'_> {
         for (span, verdict) in spans.iter_mut().zip(&verdicts) {
             if let AppVerdict::Failure(_, reason) | AppVerdict::Unusable(reason) = verdict {
                 span.set_error(reason);
+            } else if *verdict == AppVerdict::Interrupted {
+                span.set_error(&INTERRUPTED);
             }
         }
         verdicts
@@ -121,6 +126,7 @@ impl RepeatableCall for EventCall<'_> {
     fn outcome(answer: &Vec<AppVerdict>) -> AttemptOutcome {
         let failed = answer.iter().find_map(|verdict| match verdict {
             AppVerdict::Failure(kind, _) => Some(AttemptOutcome::Failed(*kind)),
+            AppVerdict::Interrupted => Some(AttemptOutcome::Failed(FailureKind::NoAnswer)),
             AppVerdict::Away => Some(AttemptOutcome::Refused),
             AppVerdict::Success | AppVerdict::Unusable(_) | AppVerdict::Drop(_) => None,
         });
@@ -137,7 +143,7 @@ impl EventCall<'_> {
     /// An error is the verdict for all events.
     async fn send(&self, first: &RoutedEvent<'_>, trace: HeaderMap) -> Result<Vec<AppVerdict>, AppVerdict> {
         if let Some(stream) = self.stream {
-            return Ok(vec![stream.deliver(self.message(first)?).await]);
+            return Ok(vec![stream.deliver(self.message(first)?, first.pending.is_isolated).await]);
         }
         match (self.app.speaks_grpc(), self.subscription.bulk.is_some()) {
             (false, false) => self.post_event(first, trace).await.map(|verdict| vec![verdict]),
@@ -172,6 +178,7 @@ impl EventCall<'_> {
                 }
                 AppVerdict::Away
             }
+            ActorTurnOutcome::Lost(reason) => self.lost(reason),
             ActorTurnOutcome::Failed(reason) => AppVerdict::failure(reason),
         }
     }
@@ -341,16 +348,28 @@ impl EventCall<'_> {
         }
     }
 
+    /// The rule "a crash counts only for an event that was tried alone".
+    fn lost(&self, reason: String) -> AppVerdict {
+        if self.events.iter().all(|event| event.pending.is_isolated) {
+            return AppVerdict::failure(format!("the app has ended the connection at this event: {reason}"));
+        }
+        if !self.draining.is_cancelled() && self.waiting.note().is_some() {
+            tracing::warn!(
+                topic = self.subscription.topic,
+                "events are interrupted, and are tried one at a time: {reason}"
+            );
+        }
+        AppVerdict::Interrupted
+    }
+
     fn unanswered(&self, error: &callboard_app::Error) -> AppVerdict {
         match error {
             callboard_app::Error::NotInitialized
             | callboard_app::Error::Unhealthy
             | callboard_app::Error::NotSent(_)
             | callboard_app::Error::Forbidden => AppVerdict::Away,
-            // The app often ends at the same time as its node.
-            callboard_app::Error::Lost(_) if self.draining.is_cancelled() => AppVerdict::Away,
-            callboard_app::Error::Lost(_)
-            | callboard_app::Error::Silent(_)
+            callboard_app::Error::Lost(_) => self.lost(error.to_string()),
+            callboard_app::Error::Silent(_)
             | callboard_app::Error::TimedOut(_)
             | callboard_app::Error::TooLarge { .. } => AppVerdict::failure(error.to_string()),
             callboard_app::Error::Invalid(_) => AppVerdict::unusable(error),

@@ -4,6 +4,7 @@
 //! user's retry policy and the broker's redelivery are one mechanism.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use callboard_actors::Actors;
@@ -11,6 +12,7 @@ use callboard_app::AppChannel;
 use callboard_base::clock;
 use callboard_base::problems::NodeProblems;
 use callboard_base::tasks::Tasks;
+use callboard_engine::Instant;
 use callboard_engine::policy::resiliency::retry::RetryPolicy;
 use callboard_engine::work::{INLINE_STEPS, OverBudget, WorkBudget};
 use callboard_http::server::{OpenCount, OpenCounter};
@@ -25,10 +27,13 @@ use callboard_resources::LiveResources;
 use callboard_resources::executor::RepeatableCall;
 use callboard_telemetry::traces::repeated::RepeatedLine;
 use callboard_types::TopicKey;
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
+use super::asking::{ASK_AGAIN_AFTER, ListRequests};
 use super::calls::{EventCall, PendingEvent, RoutedEvent};
+use super::isolation::IsolationGate;
 use super::metrics::DeliveryCounts;
 use super::streams::TopicStream;
 use crate::dropped::{self, DropCause};
@@ -38,6 +43,8 @@ const CONCURRENCY: u32 = 10;
 /// The same for events that go to actors. Those may be spread over many apps.
 const CONCURRENCY_OF_ACTORS: u32 = 64;
 const MAX_CONCURRENCY: u32 = 10_000;
+/// A process that crashes closes all its connections within this time. Until then it may still accept a request.
+const CRASH_ENDS_WITHIN: Duration = Duration::from_millis(250);
 
 /// What all handlers of a node share.
 pub struct SubscriberParts {
@@ -52,6 +59,11 @@ pub struct SubscriberParts {
     /// The deliveries whose answers a node waits for when it stops.
     pub at_work: Arc<OpenCounter>,
     pub draining: CancellationToken,
+    pub isolation: Arc<IsolationGate>,
+    /// `None`: the node does not ask its app for subscriptions.
+    pub list_requests: Option<ListRequests>,
+    /// The events of `pubsub.in-memory` that are gone although their subscription has not handled them.
+    pub dropped_in_memory: AtomicU64,
 }
 
 impl SubscriberParts {
@@ -69,6 +81,9 @@ pub struct TopicHandler {
     pub closed: CancellationToken,
     stream: Option<Arc<TopicStream>>,
     slots: Arc<Semaphore>,
+    isolation: Arc<IsolationGate>,
+    /// When the app was last asked for its subscriptions because it had no handler for an event of this one.
+    checked_at: Mutex<Option<Instant>>,
     waiting: RepeatedLine,
     parts: Arc<SubscriberParts>,
 }
@@ -107,7 +122,20 @@ impl TopicHandler {
             drops_oldest: settings.drops_oldest,
         };
         let (closed, slots) = (parts.draining.child_token(), Arc::new(Semaphore::new(window as usize)));
-        Self { subscription, component, offer, closed, stream, slots, waiting: RepeatedLine::new(), parts }
+        // Actors may be in other apps, so the events of this app do not wait for them.
+        let isolation = if subscription.actor.is_some() { Arc::default() } else { parts.isolation.clone() };
+        Self {
+            subscription,
+            component,
+            offer,
+            closed,
+            stream,
+            slots,
+            isolation,
+            checked_at: Mutex::default(),
+            waiting: RepeatedLine::new(),
+            parts,
+        }
     }
 
     pub fn is_for(
@@ -119,6 +147,19 @@ impl TopicHandler {
         self.stream.as_ref().map(Arc::as_ptr) == stream.as_ref().map(Arc::as_ptr)
             && *self.subscription == *subscription
             && *self.component == *component
+    }
+
+    /// Whether this is the changed form of a subscription that has ended.
+    pub fn replaces(&self, ended: &Self) -> bool {
+        self.stream.is_none()
+            && ended.stream.is_none()
+            && self.subscription.pubsub == ended.subscription.pubsub
+            && self.subscription.topic == ended.subscription.topic
+    }
+
+    /// Counts dropped events of `pubsub.in-memory`. The owner of a shard counts all others.
+    pub fn count_dropped(&self, events: usize) {
+        self.parts.dropped_in_memory.fetch_add(events as u64, Ordering::Relaxed);
     }
 
     pub fn free_slots(&self) -> usize {
@@ -135,6 +176,33 @@ impl TopicHandler {
 
     /// Makes one attempt for each event, and returns the outcomes in the same order. The caller holds a slot.
     pub async fn attempt(&self, events: &[PendingEvent]) -> Vec<DeliveryOutcome> {
+        if events.iter().any(|event| event.is_isolated) {
+            // Boxed, because it is rare.
+            return Box::pin(self.attempt_each_alone(events)).await;
+        }
+        match self.closed.run_until_cancelled(self.isolation.enter()).await {
+            Some(_at_work) => self.attempt_now(events).await,
+            None => vec![DeliveryOutcome::GivenBack; events.len()],
+        }
+    }
+
+    async fn attempt_each_alone(&self, events: &[PendingEvent]) -> Vec<DeliveryOutcome> {
+        let mut outcomes = Vec::new();
+        for event in events {
+            let attempt = Box::pin(async {
+                let broken_at = *self.parts.app.broken_at().borrow();
+                if let Some(broken_at) = broken_at {
+                    tokio::time::sleep_until(broken_at + CRASH_ENDS_WITHIN).await;
+                }
+                self.attempt_now(std::slice::from_ref(event)).await.pop()
+            });
+            let outcome = self.isolation.alone(&self.closed, attempt).await;
+            outcomes.push(outcome.flatten().unwrap_or(DeliveryOutcome::GivenBack));
+        }
+        outcomes
+    }
+
+    async fn attempt_now(&self, events: &[PendingEvent]) -> Vec<DeliveryOutcome> {
         let resources = self.parts.resources.now();
         let executor = resources.executors.as_ref().and_then(|all| all.inbound.of_pubsub(&self.component.name));
         let mut verdicts = vec![AppVerdict::Away; events.len()];
@@ -165,8 +233,25 @@ impl TopicHandler {
                 verdicts[event.index] = verdict;
             }
         }
+        if verdicts.iter().any(lacks_handler) && self.is_outdated().await {
+            verdicts
+                .iter_mut()
+                .filter(|verdict| lacks_handler(verdict))
+                .for_each(|verdict| *verdict = AppVerdict::Away);
+        }
         let retry = executor.and_then(|executor| executor.rule.retry.as_ref());
         events.iter().zip(verdicts).map(|(event, verdict)| self.outcome(event, verdict, retry)).collect()
+    }
+
+    /// Asks the app whether it still has this subscription, unless it has just said so.
+    async fn is_outdated(&self) -> bool {
+        let is_checked =
+            self.checked_at.lock().is_some_and(|at| clock::monotonic().saturating_since(at) < ASK_AGAIN_AFTER);
+        if !is_checked && let Some(requests) = &self.parts.list_requests {
+            self.closed.run_until_cancelled(requests.ask_again()).await;
+            *self.checked_at.lock() = Some(clock::monotonic());
+        }
+        self.closed.is_cancelled()
     }
 
     /// The events of each call: one, or with bulk delivery all of one route. An event that cannot be sent gets its
@@ -255,15 +340,16 @@ impl TopicHandler {
         let reason = match verdict {
             AppVerdict::Success => return DeliveryOutcome::Done,
             AppVerdict::Away => return DeliveryOutcome::GivenBack,
+            AppVerdict::Interrupted => return DeliveryOutcome::Interrupted,
             AppVerdict::Drop(why) => {
-                let is_letter = why.is_dead_letter() && self.subscription.dead_letter_topic.is_some();
-                let dead_letter = self.dead_letter(pending).filter(|_| is_letter);
+                let is_letter = self.subscription.dead_letter_topic.is_some();
+                let dead_letter = self.dead_letter(pending);
                 if is_letter && dead_letter.is_none() {
                     let reason = format!("{why}, and the dead letter topic cannot take the event");
                     tracing::warn!(%shard, position, "an event is given up: {reason}");
                     return DeliveryOutcome::Failed { reason, dead_letter };
                 }
-                if !is_letter && why.is_parked() {
+                if why.is_parked() {
                     tracing::warn!(%shard, position, "an event is given up: {why}");
                     return DeliveryOutcome::Failed { reason: why.to_string(), dead_letter };
                 }
@@ -301,6 +387,10 @@ impl TopicHandler {
         let topic = self.subscription.dead_letter_topic.as_deref().filter(|topic| self.component.may_publish(topic))?;
         Some(self.component.stored_topic(topic)).filter(|stored| **stored != *pending.shard.topic.name)
     }
+}
+
+fn lacks_handler(verdict: &AppVerdict) -> bool {
+    matches!(verdict, AppVerdict::Drop(DropReason::NotFound | DropReason::NoHandler))
 }
 
 /// The envelope of an event, and its path or the id of its actor.

@@ -1,6 +1,7 @@
 //! `pubsub.in-memory`: each subscription has a queue on its own node, and gets one event or one batch at a time.
 //!
-//! The queue takes the place of the broker, so it also waits between attempts. Nothing outlives the subscription.
+//! The queue takes the place of the broker, so it also waits between attempts. If a subscription changes, its
+//! events go to the queue of its new form. If it ends, they are dropped.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,12 +30,19 @@ pub struct LocalQueue {
 }
 
 /// The end of a queue that its subscription has.
-pub struct QueuedEvents(mpsc::Receiver<(PendingEvent, OwnedSemaphorePermit)>);
+pub struct QueuedEvents {
+    queued: mpsc::Receiver<(PendingEvent, OwnedSemaphorePermit)>,
+    /// Taken from the queue, and not yet handled.
+    open: Vec<PendingEvent>,
+}
 
 impl LocalQueue {
     pub fn new() -> (Self, QueuedEvents) {
         let (events, queued) = mpsc::channel((QUEUE_BYTES / EVENT_BYTES) as usize);
-        (Self { events, room: Arc::new(Semaphore::new(QUEUE_BYTES as usize)) }, QueuedEvents(queued))
+        (
+            Self { events, room: Arc::new(Semaphore::new(QUEUE_BYTES as usize)) },
+            QueuedEvents { queued, open: Vec::new() },
+        )
     }
 
     /// Returns false if there is no room: at once, or after ten seconds if the publisher `waits`.
@@ -54,46 +62,64 @@ impl QueuedEvents {
     /// Delivers the next event or batch, with all its attempts, and returns its dead letters. `None`: the subscription
     /// has ended.
     pub async fn deliver_next(&mut self, handler: &TopicHandler) -> Option<Vec<OutgoingEvent>> {
-        let mut batch = vec![handler.closed.run_until_cancelled(self.0.recv()).await??];
+        let mut batch = vec![handler.closed.run_until_cancelled(self.queued.recv()).await??];
         if let Some(bulk) = handler.subscription.bulk {
             let fill = async {
                 while batch.len() < bulk.max_events
-                    && let Some(next) = self.0.recv().await
+                    && let Some(next) = self.queued.recv().await
                 {
                     batch.push(next);
                 }
             };
             let _ = tokio::time::timeout(bulk.max_wait, fill).await;
         }
-        let (mut open, _room): (Vec<PendingEvent>, Vec<OwnedSemaphorePermit>) = batch.into_iter().unzip();
+        let (open, _room): (Vec<PendingEvent>, Vec<OwnedSemaphorePermit>) = batch.into_iter().unzip();
+        self.open.extend(open);
         let mut letters = Vec::new();
-        loop {
-            let slot = handler.slot().await?;
-            let outcomes = handler.attempt(&open).await;
+        while let Some(slot) = handler.slot().await {
+            let outcomes = handler.attempt(&self.open).await;
             drop(slot);
             let mut pause = Duration::ZERO;
-            for (pending, outcome) in std::mem::take(&mut open).into_iter().zip(outcomes) {
+            for (pending, outcome) in std::mem::take(&mut self.open).into_iter().zip(outcomes) {
                 match outcome {
                     DeliveryOutcome::Done => {}
                     DeliveryOutcome::GivenBack => {
                         pause = pause.max(AWAY_PAUSE);
-                        open.push(pending);
+                        self.open.push(pending);
                     }
+                    DeliveryOutcome::Interrupted => self.open.push(PendingEvent { is_isolated: true, ..pending }),
                     DeliveryOutcome::Retry { after, .. } => {
                         pause = pause.max(after);
-                        open.push(PendingEvent { attempt: pending.attempt.saturating_add(1), ..pending });
+                        self.open.push(PendingEvent { attempt: pending.attempt.saturating_add(1), ..pending });
                     }
                     DeliveryOutcome::Failed { dead_letter, .. } | DeliveryOutcome::Dropped { dead_letter, .. } => {
                         if dead_letter.is_some() {
                             letters.push(OutgoingEvent { expires_at: None, ..pending.event });
+                        } else {
+                            handler.count_dropped(1);
                         }
                     }
                 }
             }
-            if open.is_empty() {
-                return Some(letters);
+            if self.open.is_empty() {
+                break;
             }
-            handler.closed.run_until_cancelled(tokio::time::sleep(pause)).await?;
+            handler.closed.run_until_cancelled(tokio::time::sleep(pause)).await;
+        }
+        Some(letters)
+    }
+
+    /// Gives the remaining events of a subscription that has `ended` to its next queue, or counts them as dropped.
+    pub async fn hand_over(mut self, ended: &TopicHandler, next: Option<LocalQueue>) {
+        self.queued.close();
+        while let Ok((pending, _room)) = self.queued.try_recv() {
+            self.open.push(pending);
+        }
+        let Some(next) = next else { return ended.count_dropped(self.open.len()) };
+        for pending in self.open {
+            if !next.push(pending, false).await {
+                ended.count_dropped(1);
+            }
         }
     }
 }

@@ -6,6 +6,7 @@
 //!   local      `pubsub.in-memory`: a queue for each subscription, in the place of the broker
 //!   running    the deliveries at work, so that a slow handler does not get its event a second time
 //!   handler    one attempt: expiry, route, policies, and what follows from the app's answer
+//!   isolation  after a crash of the app, the events that were at work are tried one at a time
 //!   calls      the request to an app over HTTP or gRPC, to a stream, or to an actor
 //!   streams    matches the answers of a stream with its events
 //!   metrics    counts the deliveries
@@ -16,15 +17,17 @@
 mod asking;
 mod calls;
 mod handler;
+mod isolation;
 mod local;
 mod metrics;
 mod running;
 mod streams;
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use asking::ListedEntries;
+use asking::{ListRequests, ListedEntries};
 use callboard_actors::Actors;
 use callboard_app::AppChannel;
 use callboard_base::clock;
@@ -159,6 +162,9 @@ impl Subscriber {
             counts: DeliveryCounts::new(&config.metrics, &config.namespace),
             at_work: OpenCounter::new(usize::MAX),
             draining: tasks.stop_token(),
+            isolation: Arc::default(),
+            list_requests: asks.then(ListRequests::default),
+            dropped_in_memory: AtomicU64::new(0),
         };
         let subscriber = Self(Arc::new(SubscriberInner {
             parts: Arc::new(parts),
@@ -173,7 +179,7 @@ impl Subscriber {
             ended_streams: Arc::default(),
         }));
         subscriber.refresh();
-        tasks.spawn(TaskKind::Service, "subscriptions", subscriber.clone().follow(asks));
+        tasks.spawn(TaskKind::Service, "subscriptions", subscriber.clone().follow());
         subscriber
     }
 
@@ -185,6 +191,11 @@ impl Subscriber {
     /// Dapr's metrics of the deliveries.
     pub fn counts(&self) -> &DeliveryCounts {
         &self.0.parts.counts
+    }
+
+    /// How many events of `pubsub.in-memory` are gone although their subscription has not handled them.
+    pub fn dropped_in_memory(&self) -> u64 {
+        self.0.parts.dropped_in_memory.load(Ordering::Relaxed)
     }
 
     /// What the node must tell the cluster. The reader calls [`announced`](Self::announced) for each version.
@@ -240,10 +251,20 @@ impl Subscriber {
         for (served, queue) in self.queues_of(component, topic) {
             for event in &events {
                 let (shard, event) = (shard.clone(), event.clone());
-                let pending = PendingEvent { shard, position: rand::random(), revision: 0, attempt: 1, event };
+                let pending = PendingEvent {
+                    shard,
+                    position: rand::random(),
+                    revision: 0,
+                    attempt: 1,
+                    is_isolated: false,
+                    event,
+                };
                 // Publishers do not wait for an app that is away.
-                if !queue.push(pending, served.is_healthy).await && served.is_healthy {
-                    return Err(Error::QueueFull(served.handler.subscription.topic.clone()));
+                if !queue.push(pending, served.is_healthy).await {
+                    if served.is_healthy {
+                        return Err(Error::QueueFull(served.handler.subscription.topic.clone()));
+                    }
+                    served.handler.count_dropped(1);
                 }
             }
         }
@@ -317,7 +338,7 @@ impl Subscriber {
         self.0.streams_end.cancel();
     }
 
-    async fn follow(self, asks: bool) {
+    async fn follow(self) {
         let parts = &self.0.parts;
         let (mut files, mut views) = (parts.resources.changes(), parts.app.watch());
         let changes = async {
@@ -330,11 +351,17 @@ impl Subscriber {
                 }
             }
         };
+        let lists = async {
+            match &parts.list_requests {
+                Some(requests) => asking::follow(&parts.app, &parts.tasks, requests, |list| self.take_list(list)).await,
+                None => std::future::pending().await,
+            }
+        };
         tokio::select! {
             biased;
             () = self.0.tasks.stopping() => {}
             () = changes => {}
-            () = asking::follow(&parts.app, &parts.tasks, |list| self.take_list(list)), if asks => {}
+            () = lists => {}
         }
     }
 
@@ -447,18 +474,28 @@ impl Subscriber {
         let run = async {
             while let Some(letters) = waiting.deliver_next(&handler).await {
                 let topic = handler.subscription.dead_letter_topic.as_deref();
-                if let Some(topic) = topic.filter(|_| !letters.is_empty())
+                let count = letters.len();
+                if let Some(topic) = topic.filter(|_| count > 0)
                     && let Err(error) = self.publish(&handler.component, topic, letters).await
                 {
                     tracing::warn!(%error, "dead letters are lost");
+                    handler.count_dropped(count);
                 }
             }
+            waiting.hand_over(&handler, self.queue_after(&handler)).await;
         };
         tokio::select! {
             biased;
             () = self.0.tasks.stopping() => {}
             () = run => {}
         }
+    }
+
+    /// The queue of the subscription that has replaced one.
+    fn queue_after(&self, ended: &TopicHandler) -> Option<LocalQueue> {
+        let table = self.0.table.lock();
+        let next = table.served.iter().find(|one| !one.handler.closed.is_cancelled() && one.handler.replaces(ended))?;
+        next.queue.clone()
     }
 
     fn offer(&self, served: &[ServedSubscription]) {
@@ -516,6 +553,7 @@ impl Subscriber {
                     position: one.position,
                     revision: one.revision,
                     attempt: one.attempt,
+                    is_isolated: request.is_isolated,
                     event: one.event,
                 });
             }

@@ -20,7 +20,7 @@ const FREE_ENDS: usize = 3;
 /// How many ends of streams a node remembers.
 const KEPT_ENDS: usize = 4_096;
 
-/// For each of the last streams of a node that have ended with open events: a hash of the id of the oldest one.
+/// For each of the last events that were open when a stream of this node ended: a hash of its id.
 #[derive(Default)]
 pub struct StreamEnds(Mutex<VecDeque<u64>>);
 
@@ -53,7 +53,7 @@ impl TopicStream {
 
     /// Sends an event, and waits for its answer. If the stream ends first, the attempt does not count: SDKs read ahead,
     /// so the handler may never have seen the event.
-    pub async fn deliver(&self, event: TopicEventRequest) -> AppVerdict {
+    pub async fn deliver(&self, event: TopicEventRequest, is_isolated: bool) -> AppVerdict {
         let (id, size) = (event.id.clone(), event.data.len());
         let exchange = async {
             let room = self.events.reserve().await.ok()?;
@@ -70,18 +70,20 @@ impl TopicStream {
         tokio::select! {
             biased;
             verdict = exchange => verdict.unwrap_or(AppVerdict::Away),
-            () = self.ended.cancelled() => self.unanswered(&id, size),
+            () = self.ended.cancelled() => self.unanswered(&id, size, is_isolated),
         }
     }
 
     /// An event at which streams end again and again probably crashes its handler, and must run out of attempts.
     /// Or it is larger than the SDK's limit for a message, which is 4 MiB by default.
-    fn unanswered(&self, id: &str, size: usize) -> AppVerdict {
-        let is_oldest = self.open.lock().first().is_some_and(|(sent, _)| sent == id);
-        if is_oldest && self.ends.note(id) > FREE_ENDS {
+    fn unanswered(&self, id: &str, size: usize, is_isolated: bool) -> AppVerdict {
+        let ends = self.ends.note(id);
+        // The earlier end was not in this process. A node that exits with its app would never count enough ends.
+        let is_new_here = ends == 1;
+        if is_isolated && (is_new_here || ends > FREE_ENDS) {
             return AppVerdict::failure(format!("several streams have ended at this event of {size} bytes"));
         }
-        AppVerdict::Away
+        AppVerdict::Interrupted
     }
 
     pub fn answered(&self, id: &str, verdict: AppVerdict) {
@@ -103,26 +105,33 @@ mod tests {
     async fn each_answer_ends_one_event_and_the_end_of_the_stream_gives_the_others_back() {
         let (stream, _unsent) = TopicStream::new(CancellationToken::new(), Arc::default());
         let event = || TopicEventRequest { id: "same".to_owned(), ..TopicEventRequest::default() };
-        let (mut first, mut second) = (stream.deliver(event()).boxed(), stream.deliver(event()).boxed());
+        let (mut first, mut second) = (stream.deliver(event(), false).boxed(), stream.deliver(event(), false).boxed());
         assert_eq!(((&mut first).now_or_never(), (&mut second).now_or_never()), (None, None));
         stream.answered("other", AppVerdict::failure("not of this stream"));
         stream.answered("same", AppVerdict::Success);
         assert_eq!((first.await, (&mut second).now_or_never()), (AppVerdict::Success, None));
         stream.ended.cancel();
-        assert_eq!(second.await, AppVerdict::Away);
+        assert_eq!(second.await, AppVerdict::Interrupted);
+    }
+
+    #[test]
+    fn an_isolated_event_fails_at_once_on_a_node_that_has_restarted() {
+        let (stream, _unsent) = TopicStream::new(CancellationToken::new(), Arc::default());
+        assert!(matches!(stream.unanswered("a", 0, true), AppVerdict::Failure(..)));
     }
 
     #[tokio::test]
-    async fn only_the_oldest_event_fails_and_only_after_several_streams_have_ended_at_it() {
+    async fn only_an_isolated_event_fails_and_only_after_several_streams_have_ended_at_it() {
         let ends = Arc::<StreamEnds>::default();
         let event = |id: &str| TopicEventRequest { id: id.to_owned(), ..TopicEventRequest::default() };
         for end in 1..=FREE_ENDS + 2 {
             let (stream, _unsent) = TopicStream::new(CancellationToken::new(), ends.clone());
-            let (mut first, mut second) = (stream.deliver(event("a")).boxed(), stream.deliver(event("b")).boxed());
+            let (mut first, mut second) =
+                (stream.deliver(event("a"), end > 1).boxed(), stream.deliver(event("b"), false).boxed());
             assert_eq!(((&mut first).now_or_never(), (&mut second).now_or_never()), (None, None));
             stream.ended.cancel();
             assert_eq!(matches!(first.await, AppVerdict::Failure(..)), end > FREE_ENDS);
-            assert_eq!(second.await, AppVerdict::Away);
+            assert_eq!(second.await, AppVerdict::Interrupted);
         }
     }
 }

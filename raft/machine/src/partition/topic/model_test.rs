@@ -132,12 +132,22 @@ impl NaiveShard {
                 self.groups.entry(group).or_default();
             }
             TopicOp::Leave { group } => {
-                self.groups.remove(&group);
+                if let Some(left) = self.groups.remove(&group) {
+                    self.dropped += (self.open(&left).len() + left.parked.len()) as u64;
+                }
             }
             TopicOp::Acknowledge { group, positions } => {
                 for position in positions {
                     if let Some(group) = self.needing(&group, position) {
                         group.done.insert(position);
+                    }
+                }
+            }
+            TopicOp::Drop { group, positions } => {
+                for position in positions {
+                    if let Some(group) = self.needing(&group, position) {
+                        group.done.insert(position);
+                        self.dropped += 1;
                     }
                 }
             }
@@ -162,7 +172,9 @@ impl NaiveShard {
             }
             TopicOp::Discard { group, position } => {
                 if let Some(group) = self.groups.get_mut(&group) {
+                    let before = group.parked.len();
                     group.parked.retain(|parked| position.is_some_and(|only| only != *parked));
+                    self.dropped += (before - group.parked.len()) as u64;
                 }
             }
             TopicOp::Trim { before } => self.first = self.first.max(before.min(self.slowest())),
@@ -241,6 +253,8 @@ fn any_op() -> impl Strategy<Value = TopicOp> {
         1 => group().prop_map(|group| TopicOp::Leave { group }),
         8 => (group(), prop::collection::vec(position(), 0..6))
             .prop_map(|(group, positions)| TopicOp::Acknowledge { group, positions }),
+        2 => (group(), prop::collection::vec(position(), 0..6))
+            .prop_map(|(group, positions)| TopicOp::Drop { group, positions }),
         4 => (group(), position(), 1..4_u32, 0..9_i64).prop_map(|(group, position, attempts, next_at)| {
             TopicOp::Attempt { group, position, attempts, next_at: Timestamp(next_at) }
         }),

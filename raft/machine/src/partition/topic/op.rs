@@ -60,13 +60,20 @@ pub enum TopicOp {
         /// The name of the consumer group.
         group: String,
     },
-    /// Removes the cursor, the attempts and the parked events of a group.
+    /// Removes the cursor, the attempts and the parked events of a group. Its waiting and parked events count as dropped.
     Leave {
         /// The name of the consumer group.
         group: String,
     },
     /// The group is done with these events. Their attempts are forgotten.
     Acknowledge {
+        /// The name of the consumer group.
+        group: String,
+        /// In any order.
+        positions: Vec<u64>,
+    },
+    /// Like `Acknowledge`, for events that the group has not handled. Each counts as dropped, once.
+    Drop {
         /// The name of the consumer group.
         group: String,
         /// In any order.
@@ -101,7 +108,7 @@ pub enum TopicOp {
         /// The position that the parked event had.
         position: u64,
     },
-    /// Deletes parked events.
+    /// Deletes parked events, and counts them as dropped.
     Discard {
         /// The name of the consumer group.
         group: String,

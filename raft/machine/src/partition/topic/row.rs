@@ -84,6 +84,7 @@ pub struct ShardHead {
     /// Their size, in bytes.
     pub parked_bytes: u64,
     /// How many events a limit or a purge has removed while a group still needed them, or before the first group.
+    /// An event that one group drops, discards or leaves behind counts once for that group.
     pub dropped: u64,
 }
 
@@ -172,6 +173,11 @@ pub struct FailedAttempts {
     pub attempts: u32,
     /// When the next one is due.
     pub next_at: Timestamp,
+}
+
+impl FailedAttempts {
+    /// The `next_at` of an event that was at work when its app crashed. It is due at once, and is tried alone.
+    pub const INTERRUPTED: Timestamp = Timestamp(0);
 }
 
 /// How far one group has come in one shard. The owner's window limits the size of its maps.
