@@ -60,6 +60,8 @@ pub struct Config {
     pub resources: Vec<PathBuf>,
     /// There is a state store with the default name beside those of `resources`, since the user has not named these.
     pub default_store: bool,
+    /// `--built-in-broker`: it is no problem that a Component names a broker on another host.
+    pub means_built_in_broker: bool,
     /// `--config`: Configuration files. For each top-level key of the spec the last file counts.
     pub configurations: Vec<PathBuf>,
     /// The user has given `--config`. Otherwise `configurations` has at most the file in the home directory.
@@ -181,6 +183,7 @@ impl Config {
             commit_at_turn_end: Vec::new(),
             resources: Vec::new(),
             default_store: false,
+            means_built_in_broker: false,
             configurations: Vec::new(),
             names_configuration: false,
             ignored_middleware: Vec::new(),

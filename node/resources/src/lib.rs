@@ -10,6 +10,7 @@
 //!   encryption       encryption of state values
 //!   pubsub           names for the built-in broker, and Subscriptions
 //!   same_server      Components that name the same server
+//!   broker_checks    where the built-in broker cannot stand in for the named one
 //!   resiliency       Resiliency: timeouts, retries and circuit breakers
 //!   secrets          local secret stores
 //!   configuration    features, access control, the parts of the API
@@ -39,6 +40,7 @@
 
 pub mod api;
 mod binding;
+mod broker_checks;
 mod configuration;
 mod document;
 mod encryption;

@@ -8,6 +8,7 @@
 
 use callboard_engine::work::WorkBudget;
 use callboard_pubsub_core::component::{ComponentUser, PubsubComponent, SCOPE_SETTINGS, is_known_setting};
+use callboard_pubsub_core::server_identity::is_remote_broker;
 use callboard_pubsub_core::subscription::{SubscriptionKind, SubscriptionSpec, TopicSubscription};
 
 use super::ResourceReader;
@@ -69,6 +70,9 @@ pub(super) fn component(
     let mut component =
         PubsubComponent::read(&name, &spec.kind, &spec.version, &settings, user).map_err(|why| why.to_string())?;
     component.server = same_server::identity(&spec, secret_store.as_deref(), secrets, reader.env);
+    component.is_remote = is_remote_broker(&spec.kind, |name| {
+        same_server::setting(&spec, name, secret_store.as_deref(), secrets, reader.env)
+    });
     Ok(component)
 }
 

@@ -15,6 +15,7 @@ pub(crate) fn source(config: &Config) -> ResourceSource {
         ignored_middleware: config.ignored_middleware.clone(),
         app_speaks_grpc: config.app.as_ref().is_some_and(|app| app.protocol.is_grpc()),
         default_store: config.default_store,
+        means_built_in_broker: config.means_built_in_broker,
         app_id: config.app_id.clone(),
         namespace: std::env::var("NAMESPACE").ok().filter(|name| !name.is_empty()),
         env: |name| std::env::var(name).ok(),

@@ -42,6 +42,7 @@ const TOPICS: &[Topic] = topics! {
     "moving": "Bring data from Dapr's Redis, PostgreSQL and scheduler, and take it out again",
     "state-stores": "Values of your app, transactions, encryption",
     "pubsub": "Publish events, subscribe to topics, and send events to actors",
+    "brokers": "What the settings of Kafka, RabbitMQ and other brokers do here",
     "bindings": "Ticks of a schedule for your app, and calls of web servers, mail and files",
     "registry": "Services that find each other by name, with ServiceComb's API",
     "ingress": "Publish apps, and run API proxies in Apigee's format",

@@ -139,6 +139,7 @@ fn launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppCommand>) -
         missed_firings: missed_firings(reader),
         commit_at_turn_end: reader.given.list("commit-at-turn-end"),
         resources: reader.paths("resources-path"),
+        means_built_in_broker: reader.switch("built-in-broker", false),
         configurations: reader.paths("config"),
         names_configuration: !reader.paths("config").is_empty(),
         ignored_middleware: reader.given.list("ignore-middleware"),

@@ -12,6 +12,7 @@ mod policy;
 mod registry_quotas;
 mod time;
 mod topic;
+mod wildcards;
 
 pub use epoch::{Activation, Epoch, FencingToken, WriteNumber};
 pub use error::ErrorClass;
@@ -23,3 +24,4 @@ pub use time::Timestamp;
 pub use topic::{
     SHARDS_NAMESPACE, ShardKey, TopicKey, covers, is_of_topics, marked_namespace, marks_place, shard_number,
 };
+pub use wildcards::WildcardSyntax;

@@ -8,6 +8,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use crate::wildcards::filter_covers;
 use crate::{ActorKey, PartitionId};
 
 /// The namespace of the rows of all shards.
@@ -93,10 +94,11 @@ pub fn shard_number(namespace: &str, id: &str) -> Option<u32> {
 }
 
 /// Whether a subscription to `pattern` gets the events of `topic`. A `*` at the end stands for one or more characters.
+/// The pattern may also be a filter of another broker, as `WildcardSyntax::pattern` writes it.
 pub fn covers(pattern: &str, topic: &str) -> bool {
     match pattern.strip_suffix('*') {
         Some(prefix) => topic.len() > prefix.len() && topic.starts_with(prefix),
-        None => pattern == topic,
+        None => pattern == topic || filter_covers(pattern, topic),
     }
 }
 

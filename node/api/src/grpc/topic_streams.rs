@@ -66,7 +66,11 @@ pub async fn subscribe(node: &Arc<NodeContext>, limit: u64, body: Body) -> Respo
             let why = format!("subscription to topic '{topic}' on pubsub '{pubsub}' is not allowed");
             return unary::ended(GrpcStatus::new(Code::PermissionDenied, why));
         }
-        Some(_) => {}
+        Some(component) => {
+            if let Err(why) = subscription.terms(&component) {
+                return unary::ended(GrpcStatus::new(Code::InvalidArgument, why.to_string()));
+            }
+        }
     }
     let (opened, events) = match node.subscriber.open_stream(subscription).await {
         Ok(open) => open,

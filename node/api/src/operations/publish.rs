@@ -274,13 +274,16 @@ impl<'a> PublishCall<'a> {
 
     /// The events of a transaction, from the state key, the data and the metadata of each. Without a partition key,
     /// the events of one state key arrive in order.
-    pub(super) fn outbox_events(&self, contents: Vec<(&str, Bytes, EventMetadata)>) -> Vec<OutgoingEvent> {
+    pub(super) fn outbox_events(
+        &self,
+        contents: Vec<(&str, Bytes, EventMetadata)>,
+    ) -> Result<Vec<OutgoingEvent>, ApiError> {
         let trace = self.trace();
         let origin = self.origin(&trace);
-        let event = |(key, data, metadata): (&str, Bytes, EventMetadata)| {
-            let mut event = origin.outbox_event(new_id(), &data, &metadata);
+        let event = |(key, data, metadata): (&str, Bytes, EventMetadata)| -> Result<OutgoingEvent, ApiError> {
+            let mut event = origin.outbox_event(new_id(), &data, &metadata).map_err(|error| self.no_event(&error))?;
             event.key.get_or_insert_with(|| key.to_owned());
-            event
+            Ok(event)
         };
         contents.into_iter().map(event).collect()
     }
@@ -309,7 +312,15 @@ impl<'a> PublishCall<'a> {
 
     fn origin<'b>(&'b self, (traceparent, tracestate): &'b (String, String)) -> EventOrigin<'b> {
         let (pubsub, topic) = self.labels();
-        EventOrigin { app_id: &self.node.config.app_id, pubsub, topic, traceparent, tracestate, now: clock::wall() }
+        EventOrigin {
+            app_id: &self.node.config.app_id,
+            pubsub,
+            rules: &self.component.rules,
+            topic,
+            traceparent,
+            tracestate,
+            now: clock::wall(),
+        }
     }
 
     fn labels(&self) -> (&str, &str) {
@@ -320,6 +331,10 @@ impl<'a> PublishCall<'a> {
         let (code, reason, why) = match error {
             envelope::Error::RawPayload(_) => {
                 let why = format!("failed deserializing metadata. Error: {error}");
+                (ApiCode::PubsubRequestMetadata, "DAPR_PUBSUB_METADATA_DESERIALIZATION", why)
+            }
+            envelope::Error::Rule(_) => {
+                let why = format!("the metadata {error}");
                 (ApiCode::PubsubRequestMetadata, "DAPR_PUBSUB_METADATA_DESERIALIZATION", why)
             }
             envelope::Error::OverBudget(over) => return (*over).into(),

@@ -78,6 +78,8 @@ kinds! {
     IngressDegraded = "ingress-degraded", critical: false;
     /// A resource file has an error, or the files cannot be used together.
     ResourceInvalid = "resource-invalid", critical: false;
+    /// A Component names a broker on another host, and the user has not said that the built-in one is meant.
+    BrokerNotReached = "broker-not-reached", critical: false;
     /// A subscription of an app gets no events.
     SubscriptionRefused = "subscription-refused", critical: false;
     /// An app does not name its subscriptions, so only the routes last known are closed to the ingress.

@@ -13,6 +13,8 @@ use callboard_engine::parse::duration::parse_go_duration;
 use callboard_engine::parse::quantity;
 use callboard_types::covers;
 
+use crate::broker_kind::BrokerKind;
+use crate::broker_rules::{self, PubsubRules, RuleError};
 use crate::server_identity::ServerIdentity;
 use crate::sharing::{ProtectedTopics, TopicGrants, TopicSharing};
 
@@ -72,6 +74,8 @@ pub struct PubsubComponent {
     pub group: String,
     /// How the broker keeps and delivers the events.
     pub settings: BrokerSettings,
+    /// What the settings of the named broker ask for.
+    pub rules: PubsubRules,
     /// The names of the settings that have no effect.
     pub ignored: Vec<String>,
     /// The namespace, if a setting has `{namespace}`. Otherwise empty.
@@ -81,6 +85,8 @@ pub struct PubsubComponent {
     pub(crate) protected: ProtectedTopics,
     /// The broker that the file names. The reader of the file sets it, because it may need secrets.
     pub server: Option<ServerIdentity>,
+    /// That broker is not Redis, and is on another host. The reader of the file sets this, too.
+    pub is_remote: bool,
     /// Set by `AliasTable::resolve`.
     pub sharing: TopicSharing,
 }
@@ -134,6 +140,9 @@ pub enum Error {
         /// The right form, in words.
         expected: &'static str,
     },
+    /// A setting of the named broker cannot be obeyed.
+    #[error(transparent)]
+    Rule(#[from] RuleError),
     /// The name of the component or of its group does not pass [`is_valid_name`].
     #[error("the name of the {0} must have 1 to {MAX_NAME} bytes, and no control character")]
     Name(&'static str),
@@ -147,9 +156,15 @@ pub fn is_valid_name(name: &str) -> bool {
     (1..=MAX_NAME).contains(&name.len()) && !name.chars().any(char::is_control)
 }
 
-/// Whether a setting with this name has an effect. Capital letters do not matter.
+/// Whether a setting with this name has an effect for some type. Capital letters do not matter.
 pub fn is_known_setting(name: &str) -> bool {
-    KNOWN.into_iter().flatten().any(|known| known.eq_ignore_ascii_case(name.trim()))
+    KNOWN.into_iter().flatten().any(|known| known.eq_ignore_ascii_case(name.trim())) || broker_rules::is_setting(name)
+}
+
+/// Whether the setting has no effect in a Component of this type.
+fn is_ignored(kind: &str, name: &str) -> bool {
+    !is_known_setting(name)
+        || broker_rules::is_setting(name) && !broker_rules::is_setting_of(BrokerKind::of(kind), name)
 }
 
 impl PubsubComponent {
@@ -162,11 +177,13 @@ impl PubsubComponent {
             is_local: false,
             group: app_id.to_owned(),
             settings: BrokerSettings::default(),
+            rules: PubsubRules::BUILT_IN,
             ignored: Vec::new(),
             topic_prefix: String::new(),
             scopes: TopicScopes::default(),
             protected: ProtectedTopics::new(),
             server: None,
+            is_remote: false,
             sharing: TopicSharing::default(),
         }
     }
@@ -185,6 +202,11 @@ impl PubsubComponent {
     ) -> Result<Self, Error> {
         let given = GivenSettings::new(settings, user)?;
         let group = given.find(GROUP).map_or(user.app_id, |(_, group)| group);
+        let rules = PubsubRules::read(BrokerKind::of(kind), user.app_id, |name| Some(given.find(&[name])?.1))?;
+        let group = rules.group.as_deref().unwrap_or(group);
+        if rules.dead_letter_topic.as_deref().is_some_and(|topic| !is_valid_name(topic)) {
+            return Err(Error::Name("dead letter topic"));
+        }
         for (what, text) in [("component", name), ("consumer group", group)] {
             if !is_valid_name(text) {
                 return Err(Error::Name(what));
@@ -197,8 +219,9 @@ impl PubsubComponent {
             version: version.to_owned(),
             is_local: kind == IN_MEMORY,
             group: group.to_owned(),
-            settings: given.of_broker()?,
-            ignored: settings.iter().map(|(name, _)| name.clone()).filter(|name| !is_known_setting(name)).collect(),
+            settings: given.with_rules(given.of_broker()?, &rules),
+            rules,
+            ignored: settings.iter().map(|(name, _)| name.clone()).filter(|name| is_ignored(kind, name)).collect(),
             topic_prefix: if has_namespace { user.namespace.to_owned() } else { String::new() },
             scopes: TopicScopes {
                 allowed: given.topics(ALLOWED),
@@ -208,8 +231,16 @@ impl PubsubComponent {
             },
             protected: given.protected_topics(if has_namespace { user.namespace } else { "" })?,
             server: None,
+            is_remote: false,
             sharing: TopicSharing::default(),
         })
+    }
+
+    /// The pause after a failed attempt, counted from 1, if the settings of the named broker give one.
+    pub fn listed_pause(&self, attempt: u32) -> Option<Duration> {
+        let pauses = &self.rules.pauses;
+        let listed = pauses.get(attempt.saturating_sub(1) as usize).or(pauses.last());
+        listed.copied().filter(|_| self.settings.first_retry.is_none())
     }
 
     /// Whether the scopes let the app publish to this topic.
@@ -218,15 +249,16 @@ impl PubsubComponent {
             && !self.sharing.no_publishing.iter().any(|closed| self.own_topic(closed) == Some(topic))
     }
 
-    /// Whether the scopes let the app subscribe to this topic. A name that ends with `*` must be allowed as it is
+    /// Whether the scopes let the app subscribe to this topic. A name with a wildcard must be allowed as it is
     /// written, and so must each protected topic that it covers. Otherwise the app would become a consumer group of that
     /// topic, and use up its events.
     pub fn may_subscribe(&self, topic: &str) -> bool {
+        let pattern = self.rules.read_topic(topic).map_or_else(|_| topic.to_owned(), |(pattern, _)| pattern);
         let closed: Vec<&str> = self.sharing.no_subscribing.iter().filter_map(|one| self.own_topic(one)).collect();
         let protected = self.scopes.protected.iter().map(String::as_str).chain(closed.iter().copied());
         let allows =
             |topic: &str| self.scopes.allow(self.scopes.subscribing.as_ref(), topic) && !closed.contains(&topic);
-        allows(topic) && protected.filter(|one| covers(topic, one)).all(allows)
+        allows(topic) && protected.filter(|one| covers(&pattern, one)).all(allows)
     }
 
     /// The name under which the broker keeps a topic. Apps, scopes and envelopes have the name without the namespace.
@@ -313,6 +345,21 @@ impl GivenSettings {
             drops_oldest: when_full.unwrap_or(is_length_of_redis && max_events.is_some()),
             is_spread: self.choice(ORDER, "topic or none", ["topic", "none"])?.unwrap_or(false),
         })
+    }
+
+    /// Fills what the file says only in the names of its broker.
+    fn with_rules(&self, own: BrokerSettings, rules: &PubsubRules) -> BrokerSettings {
+        let has_max_length = rules.max_events.or(rules.max_bytes).is_some();
+        BrokerSettings {
+            concurrency: own.concurrency.or(rules.concurrency),
+            max_attempts: own.max_attempts.or(rules.max_attempts),
+            processing_timeout: own.processing_timeout.or(rules.timeout),
+            max_events: own.max_events.or(rules.max_events),
+            max_bytes: own.max_bytes.or(rules.max_bytes),
+            max_age: own.max_age.or(rules.max_age),
+            drops_oldest: own.drops_oldest || has_max_length && self.find(WHEN_FULL).is_none(),
+            ..own
+        }
     }
 
     /// The first of these names that is given, with its value. Of equal names the last one counts, as in Dapr.

@@ -22,6 +22,8 @@ use chrono::{DateTime, SecondsFormat};
 use serde::de::{Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
+use crate::broker_rules::{PublishTerms, PubsubRules, ROUTING_KEY, RuleError};
+
 /// The content type of an envelope.
 pub const CLOUD_EVENT: &str = "application/cloudevents+json";
 /// The content type of bytes.
@@ -50,7 +52,7 @@ pub struct OutgoingEvent {
     pub payload: Bytes,
     /// All metadata of the publish.
     pub metadata: EventMetadata,
-    /// The metadata `partitionKey`. Events with the same key arrive in order.
+    /// The order key, such as the metadata `partitionKey`. Events with the same key arrive in order.
     pub key: Option<String>,
     /// From this time on, the event is not delivered.
     pub expires_at: Option<Timestamp>,
@@ -63,6 +65,8 @@ pub struct EventOrigin<'a> {
     pub app_id: &'a str,
     /// The name of the Component.
     pub pubsub: &'a str,
+    /// What the Component makes of the metadata.
+    pub rules: &'a PubsubRules,
     /// The topic as the app names it.
     pub topic: &'a str,
     /// W3C Trace Context. Empty: there is no trace.
@@ -79,6 +83,9 @@ pub enum Error {
     /// The metadata `rawPayload` has this value.
     #[error("rawPayload value must be a valid boolean: actual is '{0}'")]
     RawPayload(String),
+    /// The metadata asks for something that the broker cannot do.
+    #[error(transparent)]
+    Rule(#[from] RuleError),
     /// The content type is [`CLOUD_EVENT`], but the data is no JSON object. The text is the parser's.
     #[error("{0}")]
     NoCloudEvent(String),
@@ -161,7 +168,7 @@ impl EventMaker<'_> {
     ///
     /// # Errors
     ///
-    /// `rawPayload` is no boolean, or the app's own envelope is no JSON object.
+    /// The metadata cannot be obeyed, or the app's own envelope is no JSON object.
     pub fn event(
         &mut self,
         id: impl Display,
@@ -170,6 +177,8 @@ impl EventMaker<'_> {
         mut metadata: EventMetadata,
     ) -> Result<OutgoingEvent, Error> {
         let origin = &self.origin;
+        let terms = origin.rules.of_publish(origin.now, |name| metadata_value(&metadata, name))?;
+        let expiry = origin.expiry(&metadata, terms.due_at);
         if is_raw(&metadata)? {
             // Without an envelope, only the metadata can carry the trace.
             for (name, value) in [("traceid", origin.traceparent), ("tracestate", origin.tracestate)] {
@@ -177,7 +186,7 @@ impl EventMaker<'_> {
                     metadata.entry(name.to_owned()).or_insert_with(|| value.to_owned());
                 }
             }
-            return Ok(outgoing(self.chunk.copy(data), origin.expiry(&metadata), metadata));
+            return Ok(outgoing(self.chunk.copy(data), expiry, metadata, terms));
         }
         self.id.clear();
         write!(self.id, "{id}").expect("a string takes every write");
@@ -187,14 +196,14 @@ impl EventMaker<'_> {
         } else {
             EnvelopeFields::around(&self.id, data, content_type)
         };
-        let expires_at = origin.set_expiration(&mut fields, &metadata);
+        let expires_at = fields.set_expiration(expiry);
         if is_of_app || fields.set_overrides(&metadata) {
             origin.fill(&mut fields);
             fields.write_json(b"{}", &mut self.json);
         } else {
             fields.write_json(&self.shared, &mut self.json);
         }
-        Ok(outgoing(self.chunk.copy(&self.json), expires_at, metadata))
+        Ok(outgoing(self.chunk.copy(&self.json), expires_at, metadata, terms))
     }
 }
 
@@ -214,7 +223,21 @@ impl<'a> EventOrigin<'a> {
 
     /// The event for one upsert of a state transaction. `id` is a new random UUID, and `metadata` is that of the
     /// operation: `contentType` describes the value, and each entry but `id` and the data becomes a field.
-    pub fn outbox_event(&self, id: impl Display, value: &[u8], metadata: &EventMetadata) -> OutgoingEvent {
+    ///
+    /// # Errors
+    ///
+    /// The metadata cannot be obeyed.
+    pub fn outbox_event(
+        &self,
+        id: impl Display,
+        value: &[u8],
+        metadata: &EventMetadata,
+    ) -> Result<OutgoingEvent, Error> {
+        // This key places the state, so any other name of the order key comes first.
+        const OF_STATE: &str = "partitionKey";
+        let mut terms =
+            self.rules.of_publish(self.now, |name| metadata_value(metadata, name).filter(|_| name != OF_STATE))?;
+        terms.key = terms.key.or_else(|| metadata_value(metadata, OF_STATE).map(str::to_owned));
         let content_type = metadata_value(metadata, "contentType").unwrap_or_default();
         let id = format!("outbox-{id}");
         let mut fields = EnvelopeFields::around(&id, value, content_type);
@@ -223,8 +246,9 @@ impl<'a> EventOrigin<'a> {
         let given = metadata.iter().filter(|(name, _)| is_field(name));
         fields.set_all(given.map(|(name, value)| (name.into(), value.as_str())).collect());
         // A time to live in this metadata is that of the state, not of the event.
-        let key = partition_key(metadata);
-        OutgoingEvent { payload: fields.to_json(), metadata: EventMetadata::new(), key, expires_at: None }
+        let expires_at = self.expiry(&EventMetadata::new(), terms.due_at);
+        let routing = metadata_value(metadata, ROUTING_KEY).map(|key| (ROUTING_KEY.to_owned(), key.to_owned()));
+        Ok(outgoing(fields.to_json(), expires_at, routing.into_iter().collect(), terms))
     }
 
     /// Adds the fields that the publisher has not given.
@@ -251,18 +275,10 @@ impl<'a> EventOrigin<'a> {
         }
     }
 
-    /// When the event expires: by its time to live, or else by the field of the app's own envelope.
-    fn set_expiration(&self, fields: &mut EnvelopeFields<'_>, metadata: &EventMetadata) -> Option<Timestamp> {
-        let Some(at) = self.expiry(metadata) else { return read_time(&fields.text("expiration")?) };
-        fields.set("expiration", time_text(at));
-        Some(at)
-    }
-
-    /// The end of the time to live: whole seconds, or a duration of Go. As in Dapr, other values are ignored.
-    fn expiry(&self, metadata: &EventMetadata) -> Option<Timestamp> {
-        let text = metadata_value(metadata, "ttl").or_else(|| metadata_value(metadata, "ttlInSeconds"))?;
-        let span = text.parse().map(Duration::from_secs).ok().or_else(|| parse_go_duration(text).ok())?;
-        (!span.is_zero()).then(|| self.now.saturating_add(span.min(MAX_TIME_TO_LIVE)))
+    /// The end of the time to live, which begins when the event is due.
+    fn expiry(&self, metadata: &EventMetadata, due_at: Option<Timestamp>) -> Option<Timestamp> {
+        let span = time_to_live(metadata).or(self.rules.default_ttl)?;
+        Some(due_at.unwrap_or(self.now).saturating_add(span.min(MAX_TIME_TO_LIVE)))
     }
 }
 
@@ -294,12 +310,20 @@ fn overridden<'a>(metadata: &'a EventMetadata, field: &str) -> Option<&'a str> {
     })
 }
 
-fn partition_key(metadata: &EventMetadata) -> Option<String> {
-    metadata_value(metadata, "partitionKey").map(str::to_owned)
+/// Whole seconds, or a duration of Go. As in Dapr, other values are ignored.
+fn time_to_live(metadata: &EventMetadata) -> Option<Duration> {
+    let text = metadata_value(metadata, "ttl").or_else(|| metadata_value(metadata, "ttlInSeconds"))?;
+    let span = text.parse().map(Duration::from_secs).ok().or_else(|| parse_go_duration(text).ok())?;
+    (!span.is_zero()).then_some(span)
 }
 
-fn outgoing(payload: Bytes, expires_at: Option<Timestamp>, metadata: EventMetadata) -> OutgoingEvent {
-    OutgoingEvent { payload, key: partition_key(&metadata), metadata, expires_at }
+fn outgoing(
+    payload: Bytes,
+    expires_at: Option<Timestamp>,
+    metadata: EventMetadata,
+    terms: PublishTerms,
+) -> OutgoingEvent {
+    OutgoingEvent { payload, key: terms.key, metadata, expires_at, due_at: terms.due_at }
 }
 
 /// RFC 3339 in UTC, in whole seconds.
@@ -381,6 +405,13 @@ impl<'a> EnvelopeFields<'a> {
     fn of_app(data: &'a [u8]) -> Result<Self, Error> {
         let given = read_fields(data, MAX_FIELDS)?;
         Ok(Self(given.into_iter().map(|(name, json)| (name.into(), FieldValue::Json(compact(json.get())))).collect()))
+    }
+
+    /// When the event expires: at the end of its time to live, or else by the field of the app's own envelope.
+    fn set_expiration(&mut self, expiry: Option<Timestamp>) -> Option<Timestamp> {
+        let Some(at) = expiry else { return read_time(&self.text("expiration")?) };
+        self.set("expiration", time_text(at));
+        Some(at)
     }
 
     /// Sets the fields that the metadata `cloudevent.<field>` gives, and returns whether there is one.

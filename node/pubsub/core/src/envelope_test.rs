@@ -10,6 +10,7 @@ const TRACE: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 const ORIGIN: EventOrigin<'static> = EventOrigin {
     app_id: "shop",
     pubsub: "bus",
+    rules: &PubsubRules::BUILT_IN,
     topic: "orders",
     traceparent: "",
     tracestate: "",
@@ -122,7 +123,7 @@ fn a_raw_event_has_no_envelope_until_a_raw_subscription_wraps_it() {
 #[test]
 fn metadata_of_an_upsert_becomes_fields_of_its_event() {
     let metadata = pairs(&[("contentType", "application/json"), ("id", "x"), ("data", "x"), ("ttlInSeconds", "1")]);
-    let event = ORIGIN.outbox_event("1", b"[1]", &metadata);
+    let event = ORIGIN.outbox_event("1", b"[1]", &metadata).unwrap();
     let found = fields(&event);
     assert_eq!([&found["id"], &found["data"], &found["ttlInSeconds"]], [&json!("outbox-1"), &json!([1]), &json!("1")]);
     assert_eq!(event.expires_at, None);

@@ -6,6 +6,7 @@
 //!   sharing        the protected topics that those names tell each other
 //!   server_identity  whether two Components name the same server
 //!   broker_kind    the broker that the type of a Component names
+//!   broker_rules   the settings and metadata of other brokers: obeyed or refused
 //!   envelope       makes the event that is stored out of what an app publishes
 //!   bulk           reads the entries of a bulk publish
 //!   received       reads a stored event for a subscriber
@@ -18,6 +19,7 @@
 
 pub mod aliases;
 pub mod broker_kind;
+pub mod broker_rules;
 pub mod bulk;
 pub mod component;
 pub mod delivery;

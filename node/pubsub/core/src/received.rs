@@ -63,7 +63,9 @@ impl ReceivedEvent {
     fn with_at_most(payload: Bytes, fields: u64) -> Result<Self, Error> {
         let fields = read_fields(&payload, fields).map_err(|error| match error {
             envelope::Error::OverBudget(over) => Error::OverBudget(over),
-            envelope::Error::NoCloudEvent(_) | envelope::Error::RawPayload(_) => Error::NoCloudEvent,
+            envelope::Error::NoCloudEvent(_) | envelope::Error::RawPayload(_) | envelope::Error::Rule(_) => {
+                Error::NoCloudEvent
+            }
         })?;
         let fields = fields.into_iter().map(|(name, json)| (name, payload.slice_ref(json.get().as_bytes()))).collect();
         Ok(Self { json: payload, fields })

@@ -6,6 +6,7 @@
 //! Sources: Dapr's reference pages of pub/sub brokers and state stores, and "RabbitMQ URI Specification".
 
 use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
 
 use callboard_engine::policy::fingerprint::fingerprint;
 use serde::{Deserialize, Serialize};
@@ -100,6 +101,25 @@ impl ServerIdentity {
         let all = [block, product].into_iter().chain(digests.iter().map(String::as_str));
         Some(Self(fingerprint(all.map(str::as_bytes))))
     }
+}
+
+/// Whether a pub/sub Component names a broker on another host, which may have readers that we never reach. Redis does
+/// not count: it is Dapr's default, and seldom has other readers. The parameters are those of [`ServerIdentity::of`].
+pub fn is_remote_broker(kind: &str, setting: impl Fn(&str) -> Option<String>) -> bool {
+    let broker = BrokerKind::of(kind);
+    if matches!(broker, BrokerKind::BuiltIn | BrokerKind::InMemory | BrokerKind::Redis) {
+        return false;
+    }
+    // These are in their cloud, unless `endpoint` names an emulator.
+    let is_of_cloud = matches!(broker, BrokerKind::SnsSqs | BrokerKind::GooglePubSub);
+    let names: &[&str] = if is_of_cloud { &["endpoint"] } else { ADDRESSES };
+    let mut parts = ServerParts::default();
+    for text in names.iter().filter_map(|name| setting(name)) {
+        parts.add_connection(text.trim());
+    }
+    let is_own = |host: &str| host == "localhost" || host.parse::<Ipv4Addr>().is_ok_and(|ip| ip.is_loopback());
+    let mut addresses = parts.addresses.iter().filter_map(|address| address.rsplit_once(':'));
+    addresses.any(|(host, _port)| !is_own(host)) || is_of_cloud && parts.addresses.is_empty()
 }
 
 /// The parts of an identity, each in one spelling.
@@ -209,6 +229,22 @@ mod tests {
         let distinct: BTreeSet<_> = servers.iter().filter_map(|[one, _]| identity(one)).collect();
         assert_eq!(distinct.len(), servers.len());
         assert_eq!(["redis | redisDB 1", "in-memory | host a", "callboard | host a"].map(identity), [None, None, None]);
+    }
+
+    #[test]
+    fn a_broker_is_remote_if_any_of_its_hosts_is_not_this_one() {
+        for (kind, name, value, is_remote) in [
+            ("redis", "redisHost", "redis.example:6379", false),
+            ("kafka", "brokers", "localhost:9092,127.0.0.2,[::1]:9092", false),
+            ("kafka", "brokers", "localhost:9092,kafka:9092", true),
+            ("rabbitmq", "host", "amqp://localhost:x@mq", true),
+            ("azure.servicebus", "connectionString", "Endpoint=sb://a.example/;SharedAccessKey=x", true),
+            ("aws.snssqs", "region", "eu-west-1", true),
+            ("gcp.pubsub", "endpoint", "http://localhost:8085", false),
+        ] {
+            let found = is_remote_broker(&format!("pubsub.{kind}"), |asked| (asked == name).then(|| value.to_owned()));
+            assert_eq!(found, is_remote, "{value}");
+        }
     }
 
     #[test]

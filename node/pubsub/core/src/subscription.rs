@@ -17,7 +17,8 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::component::{MAX_NAME, is_valid_name};
+use crate::broker_rules::{RuleError, SubscriptionTerms};
+use crate::component::{MAX_NAME, PubsubComponent, is_valid_name};
 use crate::envelope::{self, EventMetadata, metadata_value};
 use crate::expression::{self, EventExpression, EventScope};
 use crate::received::ReceivedEvent;
@@ -298,6 +299,29 @@ impl SubscriptionSpec {
 }
 
 impl TopicSubscription {
+    /// What the topic and the metadata mean to the broker that the Component names.
+    ///
+    /// # Errors
+    ///
+    /// The built-in broker cannot obey them.
+    pub fn terms(&self, component: &PubsubComponent) -> Result<SubscriptionTerms, RuleError> {
+        let terms = component.rules.of_subscription(&self.topic, |name| metadata_value(&self.metadata, name))?;
+        if terms.group.as_deref().is_some_and(|group| !is_valid_name(group)) {
+            return Err(RuleError { name: "queueName", expected: "at most 255 bytes, without a control character" });
+        }
+        Ok(terms)
+    }
+
+    /// The subscription with the dead letter topic of its Component, unless it has its own.
+    pub fn with_defaults_of(self: Arc<Self>, component: &PubsubComponent) -> Arc<Self> {
+        match &component.rules.dead_letter_topic {
+            Some(topic) if self.dead_letter_topic.is_none() && *topic != self.topic => {
+                Arc::new(Self { dead_letter_topic: Some(topic.clone()), ..Self::clone(&self) })
+            }
+            Some(_) | None => self,
+        }
+    }
+
     /// The path of the first rule that matches. `None`: no rule matches, and there is no default.
     ///
     /// # Errors

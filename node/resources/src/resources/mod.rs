@@ -23,7 +23,7 @@ use super::files::ResourceFiles;
 use super::middleware::{HttpMiddleware, HttpPipeline};
 use super::secrets::SecretStores;
 use super::store::StateComponent;
-use super::{binding, document, files, pubsub, secrets, store};
+use super::{binding, broker_checks, document, files, pubsub, secrets, store};
 
 /// The types of lock stores begin with this.
 const LOCKS: &str = "lock.";
@@ -95,6 +95,8 @@ pub struct ResourceCheck {
     pub ignored: usize,
     /// As [`Resources::redis_stores`].
     pub redis_stores: Vec<String>,
+    /// The pub/sub Components that name a broker on another host, and lack the setting `builtInBroker`.
+    pub remote_brokers: Vec<String>,
 }
 
 impl Resources {
@@ -133,8 +135,10 @@ impl Resources {
         let missing = resources
             .missing()
             .map(|name| format!("Resiliency: a target names the policy {name}, which no resource defines"));
-        let faults = broken.chain(missing).collect();
-        Ok(ResourceCheck { faults, ignored: others.len(), redis_stores: resources.redis_stores() })
+        let refused = broker_checks::refused_subscriptions(&resources.pubsubs, &resources.subscriptions);
+        let faults = broken.chain(missing).chain(refused).collect();
+        let remote_brokers = broker_checks::remote(&resources.pubsubs);
+        Ok(ResourceCheck { faults, ignored: others.len(), redis_stores: resources.redis_stores(), remote_brokers })
     }
 
     /// The names of the state stores of the type `state.redis`.

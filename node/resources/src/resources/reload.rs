@@ -25,8 +25,8 @@ use super::{ResourceCheck, ResourceKey, Resources};
 use crate::document::ResourceDocument;
 use crate::files::{FolderState, is_deleted, read_named};
 use crate::{
-    EnvVars, Error, IgnoredResource, LiveResources, ResourceFiles, ResourceReader, StateComponent, document,
-    encryption, store,
+    EnvVars, Error, IgnoredResource, LiveResources, ResourceFiles, ResourceReader, StateComponent, broker_checks,
+    document, encryption, store,
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -47,6 +47,8 @@ pub struct ResourceSource {
     pub app_speaks_grpc: bool,
     /// There is a state store with the default name, also if the files only define others.
     pub default_store: bool,
+    /// `--built-in-broker`.
+    pub means_built_in_broker: bool,
     /// A resource with `scopes` must name this app.
     pub app_id: String,
     /// `NAMESPACE`, if the environment sets it.
@@ -146,7 +148,19 @@ impl ResourceSource {
     /// As [`Resources::load`].
     pub fn check(&self) -> Result<ResourceCheck, Error> {
         self.find_unused_rules()?;
-        Resources::check(&self.folders, &self.configurations, self.reader())
+        let mut found = Resources::check(&self.folders, &self.configurations, self.reader())?;
+        if !self.means_built_in_broker {
+            found.faults.extend(found.remote_brokers.iter().map(|name| broker_checks::remote_fault(name)));
+        }
+        Ok(found)
+    }
+
+    /// Lists the Components that name a broker on another host.
+    fn report_brokers(&self, problems: &NodeProblems, resources: &Resources) {
+        if !self.means_built_in_broker {
+            let names = broker_checks::remote(&resources.pubsubs);
+            problems.set(ProblemKind::BrokerNotReached, names.into_iter().map(broker_checks::remote_problem));
+        }
     }
 
     /// Chooses the files that have no errors, and at least one resource that is supported.
@@ -183,6 +197,7 @@ impl ResourceSource {
         let source = Arc::new(self);
         let (mut known, mut last) = (None, None);
         report(tasks.problems(), &live.now(), Vec::new());
+        source.report_brokers(tasks.problems(), &live.now());
         let read_again = || {
             let source = source.clone();
             let live = live.clone();
@@ -238,6 +253,7 @@ impl ResourceSource {
             }
         };
         report(problems, &resources, unused);
+        self.report_brokers(problems, &resources);
         let is_news = |complaint: &&IgnoredResource| {
             let fault = complaint.fault().map(|fault| (complaint.path.clone(), fault.clone()));
             now.files.text(&complaint.path) != resources.files.text(&complaint.path)

@@ -30,6 +30,7 @@ impl ReloadScene {
             app_speaks_grpc: false,
             own_files: OwnFiles::default(),
             ignored_middleware: Vec::new(),
+            means_built_in_broker: false,
             default_store: false,
             app_id: "app".into(),
             namespace: None,

@@ -122,6 +122,8 @@ pub static FLAGS: &[FlagSpec] = &[
     FlagSpec::new("resources-path", Values, Api, "DIR", "Folder with YAML resources; repeatable")
         .short('d')
         .alias(&["components-path"]),
+    FlagSpec::new("built-in-broker", Switch, Api, "", "Confirm that remote brokers are not used")
+        .env("CALLBOARD_BUILT_IN_BROKER"),
     FlagSpec::new("config", Values, Api, "FILE", "Configuration file; repeatable, later ones win").short('c'),
     FlagSpec::new("ignore-middleware", Values, Api, "NAME,...", "Handlers of HTTP pipelines that the node leaves out")
         .env("CALLBOARD_IGNORE_MIDDLEWARE"),

@@ -45,7 +45,7 @@ impl<'a> OutboxEvents<'a> {
     ///
     /// # Errors
     ///
-    /// The outbox is not complete, or the app may not publish to its topic.
+    /// The outbox is not complete, the metadata cannot be obeyed, or the app may not publish to its topic.
     /// Or the request has an idempotency key: its caller would repeat it, and so publish twice.
     pub async fn of(
         node: &'a NodeContext,
@@ -58,7 +58,7 @@ impl<'a> OutboxEvents<'a> {
             return Err(ApiError::bad_request("a transaction with an outbox takes no idempotency key: use an ETag"));
         }
         let call = PublishCall::new(node, head, pubsub, topic).await.map_err(refused)?;
-        let events = call.outbox_events(contents(operations, form));
+        let events = call.outbox_events(contents(operations, form))?;
         Ok(Self { call, events })
     }
 

@@ -82,6 +82,11 @@ impl EventClassifier {
         if !self.is_meant(stored) {
             return EventClass::Unwanted;
         }
+        // The routing key of a dead letter was meant for its first topic.
+        let is_letter = stored.origin.as_ref().is_some_and(|origin| origin.letter.is_some());
+        if stored.only_group.is_none() && !is_letter && !self.terms.is_bound_to(&stored.event.metadata) {
+            return EventClass::Unwanted;
+        }
         let of_key = stored.event.key.as_ref().map(|key| xxh3_64_with_seed(key.as_bytes(), 1));
         let of_actor = match &self.actor_id {
             Some(expression) => self.actor_of(expression, stored, budget).map(|id| xxh3_64_with_seed(id.as_bytes(), 2)),

@@ -2,11 +2,13 @@
 //!
 //! Gossip brings the offers, so they are only hints. A node without the subscriber gives the events back.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use callboard_types::{NodeId, TopicKey, covers};
 use serde::{Deserialize, Serialize};
+
+use crate::broker_rules::{BindingKey, ROUTING_KEY};
 
 /// What a node says about one subscription whose app or stream takes events.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -18,7 +20,7 @@ pub struct SubscriberOffer {
     pub app_id: String,
     /// The stored name of the component.
     pub pubsub: String,
-    /// The stored name of the topic. A `*` at its end stands for one or more characters.
+    /// The stored name of the topic, or a pattern for [`covers`].
     pub topic: String,
     /// The name of the consumer group.
     pub group: String,
@@ -30,6 +32,12 @@ pub struct SubscriberOffer {
     pub linger: Duration,
     /// `concurrency: 1`: events without a key go one at a time and in order, as if they had the same key.
     pub is_ordered: bool,
+    /// `singleActiveConsumer`: one instance of the group gets all events.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_single_active: bool,
+    /// The routing keys that the group wants. Empty: all events.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub bindings: BTreeSet<BindingKey>,
     /// The expression for the id of the actor, if the events go to actors.
     pub actor_id: Option<String>,
     /// The subscription has `rawPayload`.
@@ -50,6 +58,25 @@ impl SubscriberOffer {
         covers(&self.topic, topic)
     }
 
+    /// Whether the bindings let an event with this metadata through.
+    pub fn is_bound_to(&self, metadata: &[(String, String)]) -> bool {
+        if self.bindings.is_empty() {
+            return true;
+        }
+        let found = metadata.iter().find(|(name, _)| name.eq_ignore_ascii_case(ROUTING_KEY));
+        let key = found.map_or("", |(_, key)| key.as_str());
+        self.bindings.iter().any(|binding| binding.matches(key))
+    }
+
+    /// Also wants the events that `other` wants. A queue has the bindings of all its consumers.
+    pub fn add_bindings(&mut self, other: &Self) {
+        if self.bindings.is_empty() || other.bindings.is_empty() {
+            self.bindings.clear();
+        } else {
+            self.bindings.extend(other.bindings.iter().cloned());
+        }
+    }
+
     /// Whose share of the compute pool the expressions of the subscription take.
     pub fn compute_user(&self) -> String {
         format!("events/{}/{}", self.namespace, self.app_id)
@@ -64,6 +91,22 @@ impl SubscriberOffer {
 
 /// The instances of one group, by node.
 pub type GroupOffers = BTreeMap<NodeId, SubscriberOffer>;
+
+/// Keeps the instances that may get events which were classified under `terms`. All owners choose the same single
+/// active consumer: the one with the lowest node id.
+pub(super) fn keep_active(offers: &mut GroupOffers, terms: &SubscriberOffer) {
+    offers.retain(|_, offer| offer.orders_like(terms) && offer.bindings == terms.bindings);
+    if offers.values().any(|offer| offer.is_single_active) {
+        *offers = offers.pop_first().into_iter().collect();
+    }
+}
+
+/// Gives each instance the bindings of all. Otherwise one of them would skip events that another one wants.
+fn share_bindings(offers: &mut GroupOffers) {
+    let Some(mut all) = offers.values().find(|offer| !offer.bindings.is_empty()).cloned() else { return };
+    offers.values().for_each(|offer| all.add_bindings(offer));
+    offers.values_mut().for_each(|offer| offer.bindings.clone_from(&all.bindings));
+}
 
 /// The offers of all nodes at one moment.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -89,6 +132,7 @@ impl SubscriberDirectory {
                 }
             }
         }
+        groups.values_mut().for_each(share_bindings);
         groups
     }
 }
@@ -96,6 +140,25 @@ impl SubscriberDirectory {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_single_active_consumer_has_the_bindings_of_all_instances() {
+        let offer = |key: &str| SubscriberOffer {
+            topic: "t".to_owned(),
+            is_single_active: true,
+            bindings: [BindingKey::Exact(key.to_owned())].into(),
+            ..SubscriberOffer::default()
+        };
+        let directory = SubscriberDirectory::new([(NodeId(2), offer("b")), (NodeId(1), offer("a"))]);
+        let mut offers = directory.groups_of(&TopicKey::new("", "", "t")).remove("").unwrap();
+        let terms = offers[&NodeId(1)].clone();
+        let wanted = ["a", "b", "c"].map(|key| terms.is_bound_to(&[(ROUTING_KEY.to_owned(), key.to_owned())]));
+        assert_eq!(wanted, [true, true, false]);
+        keep_active(&mut offers, &terms);
+        assert_eq!(offers.keys().collect::<Vec<_>>(), [&NodeId(1)]);
+        keep_active(&mut offers, &offer("a"));
+        assert!(offers.is_empty(), "a window with former bindings ends");
+    }
 
     #[test]
     fn a_topic_has_the_offers_of_its_namespace_and_component_that_cover_its_name() {

@@ -30,7 +30,7 @@ use callboard_machine::partition::topic::{BacklogLimit, TopicOp};
 use callboard_types::{NodeId, Timestamp};
 
 use super::classifier::{ClassifiedEvents, EventClass, EventClassifier};
-use super::directory::{GroupOffers, SubscriberOffer};
+use super::directory::{GroupOffers, SubscriberOffer, keep_active};
 use super::instances::GroupInstances;
 use super::outcome::DeliveryOutcome;
 use super::publish::backlog_limit;
@@ -179,7 +179,7 @@ impl GroupWindow {
 
     /// Replaces the instances. What is at work in one that is gone stays at work.
     pub fn set_offers(&mut self, mut offers: GroupOffers) {
-        offers.retain(|_, offer| offer.orders_like(&self.classifier.terms));
+        keep_active(&mut offers, &self.classifier.terms);
         self.instances.set_offers(offers);
     }
 

@@ -14,6 +14,7 @@ use callboard_base::tasks::Tasks;
 use callboard_engine::policy::resiliency::retry::RetryPolicy;
 use callboard_engine::work::{INLINE_STEPS, OverBudget, WorkBudget};
 use callboard_http::server::{OpenCount, OpenCounter};
+use callboard_pubsub_core::broker_rules::SubscriptionTerms;
 use callboard_pubsub_core::component::PubsubComponent;
 use callboard_pubsub_core::delivery::{AppVerdict, DropReason};
 use callboard_pubsub_core::expression::EVENT_STEPS;
@@ -84,21 +85,24 @@ impl TopicHandler {
         parts: Arc<SubscriberParts>,
         subscription: Arc<TopicSubscription>,
         component: Arc<PubsubComponent>,
+        terms: SubscriptionTerms,
         stream: Option<Arc<TopicStream>>,
     ) -> Self {
         let settings = &component.settings;
         let usual = if subscription.actor.is_some() { CONCURRENCY_OF_ACTORS } else { CONCURRENCY };
-        let window = settings.concurrency.unwrap_or(usual).clamp(1, MAX_CONCURRENCY);
+        let window = settings.concurrency.unwrap_or(usual).min(terms.most_calls).clamp(1, MAX_CONCURRENCY);
         let offer = SubscriberOffer {
             namespace: parts.namespace.clone(),
             app_id: parts.app_id.clone(),
             pubsub: component.stored_name().to_owned(),
-            topic: component.stored_topic(&subscription.topic),
-            group: subscription.group.as_ref().unwrap_or(&component.group).clone(),
+            topic: component.stored_topic(&terms.pattern),
+            group: terms.group.as_ref().unwrap_or(&component.group).clone(),
             window,
             batch: subscription.bulk.map_or(1, |bulk| u32::try_from(bulk.max_events).unwrap_or(u32::MAX)),
             linger: subscription.bulk.map_or(Duration::ZERO, |bulk| bulk.max_wait),
-            is_ordered: window == 1,
+            is_ordered: window == 1 || terms.is_ordered,
+            is_single_active: terms.is_single_active,
+            bindings: terms.bindings,
             actor_id: subscription.actor.as_ref().map(|target| target.id.as_str().to_owned()),
             is_raw: subscription.is_raw,
             starts_now: settings.starts_now,
@@ -279,7 +283,8 @@ impl TopicHandler {
                 let max_attempts = settings.max_attempts.or(self.component.is_local.then_some(1));
                 let pause = match retry {
                     Some(policy) => retry_pause(policy, attempt, kind, rand::random()),
-                    None => default_pause(settings.first_retry, max_attempts, attempt),
+                    None => default_pause(settings.first_retry, max_attempts, attempt)
+                        .map(|usual| self.component.listed_pause(attempt).unwrap_or(usual)),
                 };
                 if let Some(after) = pause {
                     if attempt == 1 {

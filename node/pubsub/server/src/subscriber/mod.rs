@@ -431,10 +431,18 @@ impl Subscriber {
                 table.forbidden.push(subscription);
                 continue;
             }
+            let terms = match subscription.terms(component) {
+                Ok(terms) => terms,
+                Err(why) => {
+                    refused.push(refusal(&subscription.pubsub, &subscription.topic, &format!("correct it: {why}")));
+                    continue;
+                }
+            };
+            let subscription = subscription.with_defaults_of(component);
             let is_healthy = takes_events && (stream.is_some() || is_app_healthy);
             let served = match before.iter().position(|one| one.handler.is_for(&subscription, component, &stream)) {
                 Some(at) => before.remove(at),
-                None => self.serve(TopicHandler::new(parts.clone(), subscription, component.clone(), stream)),
+                None => self.serve(TopicHandler::new(parts.clone(), subscription, component.clone(), terms, stream)),
             };
             table.served.push(ServedSubscription { is_healthy, ..served });
         }
@@ -490,7 +498,10 @@ impl Subscriber {
             all.push(offer.clone());
             if one.is_healthy {
                 match healthy.iter().position(|first| is_same_group(first, offer)) {
-                    Some(at) if takes_share(&healthy[at], offer) => healthy[at].window += offer.window,
+                    Some(at) if takes_share(&healthy[at], offer) => {
+                        healthy[at].window += offer.window;
+                        healthy[at].add_bindings(offer);
+                    }
                     Some(_) => {}
                     None => healthy.push(offer.clone()),
                 }

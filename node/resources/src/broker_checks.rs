@@ -1,0 +1,42 @@
+//! Finds where the built-in broker cannot stand in for the one that a Component names.
+//!
+//! No text has an address, because that may come from a secret.
+
+use std::sync::Arc;
+
+use callboard_base::problems::{Problem, ProblemKind};
+use callboard_pubsub_core::component::PubsubComponent;
+use callboard_pubsub_core::subscription::TopicSubscription;
+
+const REMOTE: &str = "names a broker on another host, but no event goes to that broker or comes from it";
+const ADVICE: &str = "if the built-in broker is meant, start with --built-in-broker, \
+                      or add `- {name: builtInBroker, value: \"true\"}` to spec.metadata";
+
+/// The Components that name a broker on another host, and lack the setting `builtInBroker`.
+pub(super) fn remote(components: &[Arc<PubsubComponent>]) -> Vec<String> {
+    let remote = components.iter().filter(|one| one.is_remote && !one.rules.is_confirmed);
+    remote.map(|one| one.name.clone()).collect()
+}
+
+/// The line of `--check` for such a Component.
+pub(super) fn remote_fault(name: &str) -> String {
+    format!("Component {name:?}: it {REMOTE}; {ADVICE}")
+}
+
+/// The listed problem of such a Component.
+pub(super) fn remote_problem(name: String) -> Problem {
+    Problem::new(ProblemKind::BrokerNotReached, format!("the Component {name} {REMOTE}"), ADVICE).about(name)
+}
+
+/// A line of `--check` for each subscription that the broker cannot obey.
+pub(super) fn refused_subscriptions(
+    components: &[Arc<PubsubComponent>],
+    subscriptions: &[Arc<TopicSubscription>],
+) -> Vec<String> {
+    let refusal = |subscription: &Arc<TopicSubscription>| {
+        let component = components.iter().find(|one| one.name == subscription.pubsub)?;
+        let why = subscription.terms(component).err()?;
+        Some(format!("Subscription to {:?} of {:?}: {why}", subscription.topic, subscription.pubsub))
+    };
+    subscriptions.iter().filter_map(refusal).collect()
+}

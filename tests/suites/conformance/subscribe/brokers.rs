@@ -1,0 +1,110 @@
+//! Components, metadata and wildcards that were written for other brokers.
+
+use callboard_tests::app::App;
+use callboard_tests::node::{Setup, document};
+use callboard_tests::wait::{TIMEOUT, eventually};
+use serde_json::{Value, json};
+
+use super::{entry, publish, subscribing};
+
+fn component(name: &str, kind: &str, settings: &[(&str, &str)]) -> String {
+    let settings: Vec<_> = settings.iter().map(|(name, value)| json!({"name": name, "value": value})).collect();
+    document("Component", name, json!({"type": kind, "version": "v1", "metadata": settings}))
+}
+
+fn with_metadata(mut entry: Value, metadata: Value) -> Value {
+    entry["metadata"] = metadata;
+    entry
+}
+
+/// The data of the events at a path, as soon as there are so many.
+async fn data_at(app: &App, path: &str, count: usize) -> Vec<Value> {
+    app.wait_for(count, path, TIMEOUT).await.iter().map(|call| call.json()["data"].clone()).collect()
+}
+
+#[tokio::test]
+async fn wildcards_routing_keys_sessions_and_queues_work_as_with_their_brokers() {
+    let mut failing = with_metadata(entry("rabbit", "bad", "/fails"), json!({"routingKey": "k"}));
+    failing["deadLetterTopic"] = json!("dead");
+    let app = subscribing(json!([
+        entry("mqtt", "$share/g/dev/+/temp", "/in/mqtt"),
+        with_metadata(entry("rabbit", "logs", "/in/rabbit"), json!({"routingKey": "*.error,audit.#"})),
+        failing,
+        entry("rabbit", "dead", "/in/dead"),
+        entry("bus", "jobs", "/session"),
+    ]))
+    .await;
+    app.answers("/fails", 200, r#"{"status": "DROP"}"#);
+    app.answers("/session", 500, "");
+    let rabbit = [("exchangeKind", "topic"), ("concurrencyMode", "single")];
+    let bus = [("maxDeliveryCount", "2"), ("redeliverInterval", "200ms")];
+    let setup = Setup::default()
+        .resource("mqtt.yaml", &component("mqtt", "pubsub.mqtt3", &[]))
+        .resource("rabbit.yaml", &component("rabbit", "pubsub.rabbitmq", &rabbit))
+        .resource("bus.yaml", &component("bus", "pubsub.azure.servicebus.queues", &bus));
+    let node = setup.app(&app).ready().await;
+
+    for topic in ["dev/1/2/temp", "dev/1/temp"] {
+        publish(&node, "mqtt", topic, json!(topic)).await;
+    }
+    for key in ["db.info", "db.error", "", "audit"] {
+        publish(&node, "rabbit", &format!("logs?metadata.routingKey={key}"), json!(key)).await;
+    }
+    publish(&node, "rabbit", "bad?metadata.routingKey=k", json!("letter")).await;
+    publish(&node, "bus", "jobs?metadata.SessionId=s&metadata.ScheduledEnqueueTimeUtc=2099-01-01T00:00:00Z", json!(0))
+        .await;
+    for number in [1, 2] {
+        publish(&node, "bus", "jobs?metadata.SessionId=s", json!(number)).await;
+    }
+    assert_eq!(data_at(&app, "/session", 4).await, [1, 1, 2, 2]);
+    assert_eq!(data_at(&app, "/in/mqtt", 1).await, ["dev/1/temp"]);
+    assert_eq!(data_at(&app, "/in/rabbit", 2).await, ["db.error", "audit"]);
+    assert_eq!(data_at(&app, "/in/dead", 1).await, ["letter"]);
+    let topics = node.get("/cluster/v1/topics").send().await.expect(200).json().to_string();
+    assert!(topics.contains("\"@queue\""), "{topics}");
+}
+
+#[tokio::test]
+async fn a_publish_a_bulk_entry_and_an_outbox_refuse_a_time_that_cannot_be_read() {
+    let outbox = [("outboxPublishPubsub", "pubsub"), ("outboxPublishTopic", "t")];
+    let node = Setup::default().resource("s.yaml", &component("s", "state.callboard", &outbox)).ready().await;
+    let metadata = json!({"ScheduledEnqueueTimeUtc": "soon"});
+    let bulk = json!([{"entryId": "1", "event": "a", "contentType": "text/plain", "metadata": metadata}]);
+    let upsert = json!({"operation": "upsert", "request": {"key": "k", "value": 1, "metadata": metadata}});
+    for (path, body) in [
+        ("/v1.0/publish/pubsub/t?metadata.ScheduledEnqueueTimeUtc=soon", json!(1)),
+        ("/v1.0/publish/bulk/pubsub/t", bulk),
+        ("/v1.0/state/s/transaction", json!({"operations": [upsert]})),
+    ] {
+        let answer = node.post(path).json(&body).send().await;
+        answer.expect_error(400, "ERR_PUBSUB_REQUEST_METADATA", "ScheduledEnqueueTimeUtc must be");
+    }
+    node.get("/v1.0/state/s/k").send().await.expect(204);
+}
+
+#[tokio::test]
+async fn a_remote_broker_and_a_refused_subscription_are_problems_and_fail_the_check() {
+    let address = ("connectionString", "amqp://mq.example:5672");
+    let setup = Setup::default().resource("mq.yaml", &component("mq", "pubsub.rabbitmq", &[address]));
+    let mut check = setup.clone().args(&["--check", "--built-in-broker"]).spawn();
+    assert!(check.wait_end(TIMEOUT).await.success(), "{}", check.log());
+
+    let urgent = with_metadata(entry("mq", "t", "/in/t"), json!({"maxPriority": "3"}));
+    let setup = setup.resource("urgent.yaml", &document("Subscription", "urgent", urgent));
+    let mut check = setup.clone().arg("--check").spawn();
+    assert_eq!(check.wait_end(TIMEOUT).await.code(), Some(2), "{}", check.log());
+    for word in ["--built-in-broker", "builtInBroker", "maxPriority"] {
+        assert!(check.log().contains(word), "{}", check.log());
+    }
+
+    let app = subscribing(json!([entry("mq", "plain", "/in/plain")])).await;
+    let node = setup.app(&app).ready().await;
+    for kind in ["broker-not-reached", "subscription-refused"] {
+        eventually(TIMEOUT, kind, async || node.listed_problem(kind).await).await;
+    }
+    publish(&node, "mq", "plain", json!(1)).await;
+    assert_eq!(data_at(&app, "/in/plain", 1).await, [1]);
+    node.write_resource("mq.yaml", &component("mq", "pubsub.rabbitmq", &[address, ("builtInBroker", "true")]));
+    let is_gone = async || node.listed_problem("broker-not-reached").await.is_none().then_some(());
+    eventually(TIMEOUT, "the line ends the problem", is_gone).await;
+}
