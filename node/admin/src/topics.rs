@@ -36,6 +36,12 @@ pub struct TopicLine {
     pub events: u64,
     /// Their size, in bytes.
     pub bytes: u64,
+    /// How many of `events` all groups have handled. They stay for the retention time; the others wait for a group.
+    #[serde(default)]
+    pub retained: u64,
+    /// Their size, in bytes.
+    #[serde(default)]
+    pub retained_bytes: u64,
     /// How many events a limit, their expiry or a purge has removed before all groups had them.
     pub dropped: u64,
     /// Ordered by name.

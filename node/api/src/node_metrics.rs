@@ -131,6 +131,8 @@ fn topics(broker: &Broker) -> Vec<MetricFamily> {
     vec![
         of_topics("callboard_pubsub_kept_events", "Events that a topic keeps.", |line| line.events),
         of_topics("callboard_pubsub_kept_bytes", "Size of the events that a topic keeps.", |line| line.bytes),
+        of_topics("callboard_pubsub_retained_events", "Kept events that no group needs.", |line| line.retained),
+        of_topics("callboard_pubsub_retained_bytes", "Size of the retained events.", |line| line.retained_bytes),
         of_groups("callboard_pubsub_lag_events", "Events that a group has not handled.", &|group| group.lag as f64),
         of_groups("callboard_pubsub_oldest_waiting_seconds", "Age of the oldest event that waits; 0 if none.", &age),
         of_groups("callboard_pubsub_retrying_events", "Events that have failed, and get another attempt.", &|group| {

@@ -77,10 +77,12 @@ impl DiskUpkeep {
                 let began = clock::monotonic();
                 let readers: Vec<_> = self.joined.groups().partitions().iter().map(PartitionReplica::reader).collect();
                 // The store itself reports a partition that cannot be read.
-                let measure =
-                    move || readers.iter().filter_map(|reader| reader.topic_bytes().ok()).fold(0, u64::saturating_add);
-                let Ok(bytes) = tokio::task::spawn_blocking(measure).await else { return };
-                self.disk.set_topic_bytes(bytes);
+                let measure = move || -> (Vec<u64>, Vec<u64>) {
+                    readers.iter().filter_map(|reader| reader.topic_bytes().ok()).unzip()
+                };
+                let Ok((backlogs, retained)) = tokio::task::spawn_blocking(measure).await else { return };
+                self.disk.set_topic_bytes(backlogs.into_iter().fold(0, u64::saturating_add));
+                self.disk.set_retained_bytes(retained.into_iter().fold(0, u64::saturating_add));
                 // A measurement also takes long if the processor is busy, and that is when the topics grow fastest.
                 let slow_by = clock::monotonic().saturating_since(began).saturating_sub(QUICK_MEASUREMENT);
                 tokio::time::sleep(slow_by * REST_AFTER_MEASURING).await;

@@ -68,6 +68,7 @@ impl ShortDiskWatch {
             self.gossip.publish(|me| {
                 me.topics_over_budget = disk.topic_pressure() > TopicPressure::WithinBudget;
                 me.topics_at_limit = disk.topic_pressure() == TopicPressure::AtLimit;
+                me.evicts_events = disk.evicts_events();
                 me.disk_short = disk.is_short();
                 me.disk_slow = is_slow;
             });
@@ -100,6 +101,10 @@ impl ShortDiskWatch {
         for status in self.led(view) {
             if !can_store(&status, view) {
                 limited.without_room.insert(status.group);
+            }
+            let running = status.members.values().filter(|node| view.is_up(**node));
+            if running.filter_map(|node| view.node(*node)).any(|report| report.evicts_events) {
+                limited.evicting.insert(status.group);
             }
             limited.topic_pressure.insert(status.group, topic_pressure(&status, view));
         }

@@ -18,11 +18,12 @@ use clap::{Args, Subcommand};
 use crate::context::{ClientContext, NodeSelector, OutputForm, ReportArgs};
 use crate::table;
 
-const TOPIC_COLUMNS: [&str; 11] = [
+const TOPIC_COLUMNS: [&str; 12] = [
     "NAMESPACE",
     "PUBSUB",
     "TOPIC",
-    "KEPT",
+    "WAITING",
+    "RETAINED",
     "DROPPED",
     "GROUP",
     "SUBSCRIBERS",
@@ -203,8 +204,9 @@ fn changed(change: TopicChange) -> String {
 
 /// One row for each group. A topic without a group has one row, too.
 fn topic_rows(line: &TopicLine) -> Vec<Vec<String>> {
-    let TopicLine { namespace, pubsub, topic, events, dropped, groups, .. } = line;
-    let own = vec![namespace.clone(), pubsub.clone(), topic.clone(), events.to_string(), dropped.to_string()];
+    let TopicLine { namespace, pubsub, topic, events, retained, dropped, groups, .. } = line;
+    let mut own = vec![namespace.clone(), pubsub.clone(), topic.clone()];
+    own.extend([events.saturating_sub(*retained), *retained, *dropped].map(|count| count.to_string()));
     let with_group = |line: &ConsumerGroupLine| {
         let mut row = own.clone();
         row.push(line.group.clone());
@@ -250,12 +252,12 @@ mod tests {
 
     #[test]
     fn a_topic_has_one_row_for_each_group_and_at_least_one() {
-        let mut line = TopicLine { topic: "orders".to_owned(), events: 7, ..TopicLine::default() };
-        assert_eq!(topic_rows(&line), [["", "", "orders", "7", "0"]]);
+        let mut line = TopicLine { topic: "orders".to_owned(), events: 7, retained: 2, ..TopicLine::default() };
+        assert_eq!(topic_rows(&line), [["", "", "orders", "5", "2", "0"]]);
         let (group, oldest_at) = ("shop".to_owned(), Some("noon".to_owned()));
         line.groups = vec![ConsumerGroupLine { group, subscribers: 1, lag: 2, oldest_at, retrying: 3, parked: 4 }; 2];
         let rows = topic_rows(&line);
         assert_eq!((rows.len(), rows[1].len()), (2, TOPIC_COLUMNS.len()));
-        assert_eq!(rows[1][5..], ["shop", "1", "2", "3", "4", "noon"]);
+        assert_eq!(rows[1][6..], ["shop", "1", "2", "3", "4", "noon"]);
     }
 }

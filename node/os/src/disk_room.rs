@@ -10,7 +10,8 @@
 //!
 //! Room that overdue compactions will need does not count as free.
 //!
-//! Topics stop earlier ([`TopicPressure`]), so that state and actors go on.
+//! Topics stop earlier ([`TopicPressure`]), so that state and actors go on. Their retained events go before that
+//! ([`DiskRoom::evicts_events`]).
 
 use callboard_base::clock;
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,8 +45,10 @@ struct RoomState {
     space: RwLock<Option<DiskSpace>>,
     /// The bytes of all [`PendingBytes`].
     in_flight: AtomicU64,
-    /// The size of the events in all copies on this node.
+    /// The size of the events in all copies on this node, without the retained ones.
     topic_bytes: AtomicU64,
+    /// The size of the retained ones.
+    retained_bytes: AtomicU64,
     limited: RwLock<LimitedGroups>,
 }
 
@@ -60,6 +63,8 @@ struct DiskSpace {
 pub struct LimitedGroups {
     /// Most of their copies have no room.
     pub without_room: BTreeSet<GroupId>,
+    /// The node of a copy needs the room of retained events.
+    pub evicting: BTreeSet<GroupId>,
     /// The highest pressure on the nodes of their copies.
     pub topic_pressure: BTreeMap<GroupId, TopicPressure>,
 }
@@ -179,9 +184,10 @@ impl DiskRoom {
         PendingBytes { room: self.clone(), bytes }
     }
 
-    /// How much of this disk the topics have taken.
+    /// How much of this disk the topics have taken. The room of retained events counts as free.
     pub fn topic_pressure(&self) -> TopicPressure {
-        TopicPressure::of(self.0.topic_bytes.load(Ordering::Relaxed), self.headroom())
+        let headroom = self.headroom().saturating_add(self.0.retained_bytes.load(Ordering::Relaxed));
+        TopicPressure::of(self.0.topic_bytes.load(Ordering::Relaxed), headroom)
     }
 
     /// The same for a group that this node leads. The disks of its other copies count, too.
@@ -190,7 +196,24 @@ impl DiskRoom {
         self.0.limited.read().topic_pressure.get(&group).map_or(own, |others| own.max(*others))
     }
 
-    /// Sets the size of the events in all copies on this node.
+    /// Whether retained events must go: with them, the topics have more than a quarter of their room. That is long
+    /// before any refusal, because only a compaction frees their room.
+    pub fn evicts_events(&self) -> bool {
+        let retained = self.0.retained_bytes.load(Ordering::Relaxed);
+        retained > 0 && retained.saturating_add(self.0.topic_bytes.load(Ordering::Relaxed)) > self.headroom() / 3
+    }
+
+    /// The same for a group that this node leads. The disks of its other copies count, too.
+    pub fn evicts_events_of(&self, group: GroupId) -> bool {
+        self.evicts_events() || self.0.limited.read().evicting.contains(&group)
+    }
+
+    /// Sets the size of the retained events in all copies on this node.
+    pub fn set_retained_bytes(&self, bytes: u64) {
+        self.0.retained_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Sets the size of all other events in these copies.
     pub fn set_topic_bytes(&self, bytes: u64) {
         self.0.topic_bytes.store(bytes, Ordering::Relaxed);
     }
@@ -289,6 +312,16 @@ mod tests {
         assert!(room.is_short_for(GroupId::Meta));
         drop(second);
         assert!(!room.is_short_for(GroupId::Meta));
+    }
+
+    #[test]
+    fn retained_events_are_evicted_early_and_cause_no_refusal() {
+        let room = small_disk();
+        for (backlog, retained, evicts) in [(90, 0, false), (0, 33, false), (1, 33, true), (150, 900, true)] {
+            room.set_topic_bytes(backlog << 20);
+            room.set_retained_bytes(retained << 20);
+            assert_eq!((room.evicts_events(), room.topic_pressure()), (evicts, TopicPressure::WithinBudget));
+        }
     }
 
     #[test]

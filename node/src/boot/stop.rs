@@ -142,8 +142,10 @@ pub async fn drain(node: &NodeContext, servers: &RunningServers, child: Option<S
     node.app().drain();
     node.subscriber.drain();
     let turns_by = actors::turns_by(grace);
+    let offers = node.subscriber.offers().borrow().clone();
     // If all nodes stop together, the majority may be gone when this one ends. So the backup gets a cut here, too.
     tokio::join!(
+        node.broker.end_ephemeral_groups(&offers.all),
         node.cluster.hand_over(grace / 2, turns_by),
         flush_backup(node, LAST_BACKUP.min(grace / 5)),
         // Before the actors end, because the handler of an event may call them.

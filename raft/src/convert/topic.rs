@@ -1,9 +1,13 @@
 //! The operations on shards of topics. The machine encodes the rows of shards itself.
 
+use std::time::Duration;
+
 use callboard_machine::partition::ActorOp;
-use callboard_machine::partition::topic::{BacklogLimit, BacklogOverflow, EventRecord, TopicOp};
+use callboard_machine::partition::topic::{
+    BacklogLimit, BacklogOverflow, CursorTerms, EventRecord, GroupTerms, NodeRun, TopicOp,
+};
 use callboard_proto::disk::{self, topic_change::Op};
-use callboard_types::{ShardKey, Timestamp, TopicKey};
+use callboard_types::{NodeId, ShardKey, Timestamp, TopicKey};
 
 use super::{Invalid, need};
 
@@ -18,6 +22,12 @@ pub fn change_to_disk(shard: &ShardKey, op: &TopicOp) -> disk::TopicChange {
             drops_oldest: limit.overflow == BacklogOverflow::DropOldest,
         }),
         TopicOp::Join { group } => Op::Join(of_group(group)),
+        TopicOp::JoinAt { group, position, terms } => Op::JoinAt(disk::JoinAtPosition {
+            group: group.clone(),
+            position: *position,
+            is_ephemeral: terms.is_ephemeral,
+            skips_expired_by: terms.skips_expired_by.map(Timestamp::as_micros),
+        }),
         TopicOp::Leave { group } => Op::Leave(of_group(group)),
         TopicOp::Acknowledge { group, positions } => {
             Op::Acknowledge(disk::AcknowledgeEvents { group: group.clone(), positions: positions.clone() })
@@ -36,18 +46,23 @@ pub fn change_to_disk(shard: &ShardKey, op: &TopicOp) -> disk::TopicChange {
         }),
         TopicOp::Redeliver { group, position } => Op::Redeliver(at(group, Some(*position))),
         TopicOp::Discard { group, position } => Op::Discard(at(group, *position)),
+        TopicOp::Retain { before, time } => Op::Retain(disk::RetainEvents { before: *before, time_ms: millis(*time) }),
         TopicOp::Trim { before } => Op::TrimBefore(*before),
         TopicOp::Purge { before } => Op::PurgeBefore(*before),
         TopicOp::Seen { group, position, revision } => {
             Op::Seen(disk::SeenEvent { group: group.clone(), position: *position, revision: *revision })
         }
-        TopicOp::Register { topic, group, since } => Op::Register(disk::ConsumerGroup {
+        TopicOp::Register { topic, group, since, terms } => Op::Register(disk::ConsumerGroup {
             topic: topic.clone(),
             group: group.clone(),
             since: since.map(Timestamp::as_micros),
+            retention_ms: terms.retention.map(millis),
+            node: terms.ends_with.map(|run| run.node.0),
+            node_start: terms.ends_with.map_or(0, |run| run.node_start),
+            gets_all_if_first: terms.gets_all_if_first,
         }),
         TopicOp::Unregister { topic, group } => {
-            Op::Unregister(disk::ConsumerGroup { topic: topic.clone(), group: group.clone(), since: None })
+            Op::Unregister(disk::ConsumerGroup { topic: topic.clone(), group: group.clone(), ..Default::default() })
         }
     };
     disk::TopicChange {
@@ -68,6 +83,10 @@ pub fn change_from_disk(change: disk::TopicChange) -> Result<ActorOp, Invalid> {
             TopicOp::Publish { events: events.into_iter().map(event_from_disk).collect(), limit }
         }
         Op::Join(of) => TopicOp::Join { group: of.group },
+        Op::JoinAt(disk::JoinAtPosition { group, position, is_ephemeral, skips_expired_by }) => {
+            let terms = CursorTerms { is_ephemeral, skips_expired_by: skips_expired_by.map(Timestamp::from_micros) };
+            TopicOp::JoinAt { group, position, terms }
+        }
         Op::Leave(of) => TopicOp::Leave { group: of.group },
         Op::Acknowledge(disk::AcknowledgeEvents { group, positions }) => TopicOp::Acknowledge { group, positions },
         Op::Attempt(disk::EventAttempt { group, position, attempts, next_at }) => {
@@ -78,15 +97,30 @@ pub fn change_from_disk(change: disk::TopicChange) -> Result<ActorOp, Invalid> {
         }
         Op::Redeliver(of) => TopicOp::Redeliver { group: of.group, position: need("position", of.position)? },
         Op::Discard(of) => TopicOp::Discard { group: of.group, position: of.position },
+        Op::Retain(retain) => TopicOp::Retain { before: retain.before, time: Duration::from_millis(retain.time_ms) },
         Op::TrimBefore(before) => TopicOp::Trim { before },
         Op::PurgeBefore(before) => TopicOp::Purge { before },
         Op::Seen(disk::SeenEvent { group, position, revision }) => TopicOp::Seen { group, position, revision },
-        Op::Register(disk::ConsumerGroup { topic, group, since }) => {
-            TopicOp::Register { topic, group, since: since.map(Timestamp::from_micros) }
+        Op::Register(disk::ConsumerGroup {
+            topic,
+            group,
+            since,
+            retention_ms,
+            node,
+            node_start,
+            gets_all_if_first,
+        }) => {
+            let ends_with = node.map(|node| NodeRun { node: NodeId(node), node_start });
+            let terms = GroupTerms { retention: retention_ms.map(Duration::from_millis), ends_with, gets_all_if_first };
+            TopicOp::Register { topic, group, since: since.map(Timestamp::from_micros), terms }
         }
-        Op::Unregister(disk::ConsumerGroup { topic, group, since: _ }) => TopicOp::Unregister { topic, group },
+        Op::Unregister(disk::ConsumerGroup { topic, group, .. }) => TopicOp::Unregister { topic, group },
     };
     Ok(ActorOp::Topic { shard, op })
+}
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn event_to_disk(event: &EventRecord) -> disk::PublishedEvent {
@@ -150,7 +184,7 @@ mod tests {
             (TopicOp::Purge { before: 4 }, b"\x70\x04"),
             (TopicOp::Seen { group: g(), position: 5, revision: 6 }, b"\x7a\x07\x0a\x01g\x10\x05\x18\x06"),
             (
-                TopicOp::Register { topic: t(), group: g(), since: Some(Timestamp(6)) },
+                TopicOp::Register { topic: t(), group: g(), since: Some(Timestamp(6)), terms: GroupTerms::default() },
                 b"\x82\x01\x08\x0a\x01t\x12\x01g\x18\x06",
             ),
             (TopicOp::Unregister { topic: t(), group: g() }, b"\x8a\x01\x06\x0a\x01t\x12\x01g"),
@@ -161,6 +195,23 @@ mod tests {
             let stored: disk::ActorOp = op.to_disk();
             assert_eq!(stored.encode_to_vec(), [vec![0x4a, change.len() as u8], change].concat(), "{op:?}");
             assert_eq!(ActorOp::from_disk(stored).ok(), Some(op));
+        }
+    }
+
+    #[test]
+    fn the_terms_of_groups_and_cursors_survive_the_log() {
+        let time = Duration::from_millis(1);
+        let ends_with = Some(NodeRun { node: NodeId(2), node_start: 3 });
+        let terms = GroupTerms { retention: Some(time), ends_with, gets_all_if_first: true };
+        let of_cursor = CursorTerms { is_ephemeral: true, skips_expired_by: Some(Timestamp(4)) };
+        for op in [
+            TopicOp::Register { topic: "t".to_owned(), group: "g".to_owned(), since: None, terms },
+            TopicOp::JoinAt { group: "g".to_owned(), position: 5, terms: of_cursor },
+            TopicOp::Retain { before: 6, time },
+        ] {
+            let shard = TopicKey::new("n", "p", "t").shard(3);
+            let stored = change_to_disk(&shard, &op);
+            assert_eq!(change_from_disk(stored).ok(), Some(ActorOp::Topic { shard, op }));
         }
     }
 

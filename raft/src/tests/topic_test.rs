@@ -6,7 +6,7 @@ use bytes::Bytes;
 use callboard_machine::partition::topic::{BacklogLimit, BacklogOverflow, EventRecord, TopicOp, event_key};
 use callboard_machine::partition::{ActorOp, PartitionResponse};
 use callboard_storage::{CacheLookup, MemoryDisk};
-use callboard_types::{Epoch, PartitionId, ShardKey, TopicKey};
+use callboard_types::{Epoch, PartitionId, ShardKey, Timestamp, TopicKey};
 
 use super::{actor, claim, command, first, start_in};
 use crate::{CapturedRow, PartitionReplica};
@@ -30,7 +30,8 @@ async fn a_reader_finds_shards_events_groups_and_marks_and_a_backup_sees_a_trim(
     let (epoch, reader, group) = (claim(&partition).await.epoch(), partition.reader(), || "g".to_owned());
     let [orders, stock] = ["orders", "stock"].map(|name| TopicKey::new("default", "pubsub", name).shard(0));
     assert!(reader.shards(None, 9).unwrap().is_empty());
-    let register = TopicOp::Register { topic: "orders".to_owned(), group: group(), since: None };
+    let register =
+        TopicOp::Register { topic: "orders".to_owned(), group: group(), since: None, terms: Default::default() };
     run(&partition, epoch, &ShardKey::of_groups("default", "pubsub"), vec![register]).await;
     run(&partition, epoch, &stock, vec![publish(1)]).await;
     run(&partition, epoch, &orders, vec![publish(200), TopicOp::Join { group: group() }]).await;
@@ -58,6 +59,10 @@ async fn a_reader_finds_shards_events_groups_and_marks_and_a_backup_sees_a_trim(
         [0, 159, 191, 199, 200].map(positions),
         [vec![150, 151], vec![159, 160], vec![191, 192], vec![199], vec![]]
     );
+    let head = reader.head(&orders).unwrap();
+    let published_at = reader.events(&orders, 170, 1).unwrap()[0].published_at;
+    let times = [Timestamp::MIN, published_at, Timestamp::MAX];
+    assert_eq!(times.map(|time| reader.position_at(&orders, head, time).unwrap()), [150, 150, 200]);
     let is_cached = |position| match reader.cached_batch(&orders, position).unwrap() {
         CacheLookup::Hit(mut batch) => batch.take(position).is_some(),
         CacheLookup::Miss => panic!("the store is in memory"),

@@ -91,8 +91,8 @@ async fn a_group_without_a_subscriber_has_a_lag_and_can_be_removed(node: &Node) 
     wait_for_metric(node, "lag_events", 2).await;
     let table = topics(node, &[]);
     let row: Vec<_> = table.lines().nth(1).expect("a row").split_whitespace().collect();
-    assert_eq!(row[5..10], ["shop", "0", "2", "0", "0"], "{table}");
-    assert!(chrono::DateTime::parse_from_rfc3339(row[10]).is_ok(), "{table}");
+    assert_eq!(row[6..11], ["shop", "0", "2", "0", "0"], "{table}");
+    assert!(chrono::DateTime::parse_from_rfc3339(row[11]).is_ok(), "{table}");
     topics(node, &["remove-group", "orders", "--group=shop"]);
     assert_eq!(ask(node, "GET", &format!("topics?{ORDERS}")).await["topics"][0]["groups"], json!([]));
 }

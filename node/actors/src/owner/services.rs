@@ -123,6 +123,11 @@ impl OwnedEpoch {
         RunningJob::of_service(&self.scheduler)
     }
 
+    /// Waits for the next check of the disks after which a copy of the partition needs the room of retained events.
+    pub async fn eviction_due(&self) {
+        self.writes.eviction_due().await;
+    }
+
     /// Waits until [`Self::begin_work`] may succeed. If the partition moves, this never returns.
     pub async fn takes_work(&self) {
         while self.begin_work().is_err() {

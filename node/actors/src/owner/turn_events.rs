@@ -94,7 +94,7 @@ pub(super) async fn admit_events(
     let of = shard.clone();
     let head = reads.scan(move |reader| reader.shard(&of)).await?.head;
     let (kept, kept_bytes) = match limit.overflow {
-        BacklogOverflow::Refuse => (head.events(), head.bytes()),
+        BacklogOverflow::Refuse => (head.waiting(), head.waiting_bytes()),
         BacklogOverflow::DropOldest => (0, 0),
     };
     let bytes: u64 = events.iter().map(|event| event.size() as u64).sum();

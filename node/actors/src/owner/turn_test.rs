@@ -345,6 +345,7 @@ fn report(node: NodeId, presence: NodePresence) -> Arc<NodeReport> {
         owns: BTreeMap::new(),
         topics_over_budget: false,
         topics_at_limit: false,
+        evicts_events: false,
         disk_short: false,
         disk_slow: false,
         data_damaged: false,

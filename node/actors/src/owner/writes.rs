@@ -84,9 +84,19 @@ impl OwnerWrites {
             TopicPressure::WithinBudget => Ok(true),
             TopicPressure::OverBudget => {
                 let head = self.partition.reader().head(shard).map_err(|error| Error::Storage(error.to_string()))?;
-                Ok(head.all_bytes() <= TopicPressure::BACKLOG_BYTES)
+                Ok(head.backlog_bytes() <= TopicPressure::BACKLOG_BYTES)
             }
             TopicPressure::AtLimit => Ok(false),
+        }
+    }
+
+    /// Waits for the next check of the disks after which a copy of the partition needs the room of retained events.
+    pub async fn eviction_due(&self) {
+        loop {
+            clock::next_beat(self.disk.check_interval()).await;
+            if self.disk.evicts_events_of(GroupId::Partition(self.partition.id())) {
+                return;
+            }
         }
     }
 

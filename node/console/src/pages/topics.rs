@@ -61,13 +61,24 @@ pub async fn list_page(visit: &PageVisit) -> ConsolePage {
 }
 
 fn topic_table(topics: &[TopicLine]) -> Markup {
-    let mut table =
-        DataTable::new(&["*Topic", ">Kept", "Group", "Subscribers", ">Lag", "Oldest waiting", ">Retrying", ">Parked"]);
+    let mut table = DataTable::new(&[
+        "*Topic",
+        ">Waiting",
+        ">Retained",
+        "Group",
+        "Subscribers",
+        ">Lag",
+        "Oldest waiting",
+        ">Retrying",
+        ">Parked",
+    ]);
     for line in topics {
         let topic = ShownTopic::of(line);
         let name = link("mono", human::shortened(&line.topic, CELL_TEXT), topic.url("/topic", "", ""));
         let name = name.note(format!("{} {}", line.pubsub, unusual(&line.namespace)).trim_end());
-        let own = [name, plain(human::count(line.events)).note(human::size(line.bytes))];
+        let amount = |events: u64, bytes: u64| plain(human::count(events)).note(human::size(bytes));
+        let waiting = amount(line.events.saturating_sub(line.retained), line.bytes.saturating_sub(line.retained_bytes));
+        let own = [name, waiting, amount(line.retained, line.retained_bytes)];
         let key = |group: &str| row_key(&[&line.namespace, &line.pubsub, &line.topic, group]);
         if line.groups.is_empty() {
             let rest = [inline("dim", "none yet"), dash(), dash(), dash(), dash(), dash()];

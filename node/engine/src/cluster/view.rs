@@ -56,6 +56,8 @@ pub struct NodeReport {
     pub topics_over_budget: bool,
     /// The topics have reached the hard limit of its disk, so no shard with a copy there takes events.
     pub topics_at_limit: bool,
+    /// Its disk needs the room of retained events.
+    pub evicts_events: bool,
     /// Its disk is nearly full.
     pub disk_short: bool,
     /// Its disk takes a second or longer to sync.
@@ -338,6 +340,7 @@ mod tests {
             owns: BTreeMap::new(),
             topics_over_budget: false,
             topics_at_limit: false,
+            evicts_events: false,
             disk_short: false,
             disk_slow: false,
             data_damaged: false,

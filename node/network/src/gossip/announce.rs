@@ -69,6 +69,8 @@ pub struct NodeAnnouncement {
     pub topics_over_budget: bool,
     /// The topics have reached the hard limit of its disk, so no shard with a copy there takes events.
     pub topics_at_limit: bool,
+    /// Its disk needs the room of retained events.
+    pub evicts_events: bool,
     /// The node's disk is nearly full.
     pub disk_short: bool,
     /// Its disk takes a second or longer to sync.
@@ -99,6 +101,7 @@ impl Default for NodeAnnouncement {
             owned: BTreeMap::new(),
             topics_over_budget: false,
             topics_at_limit: false,
+            evicts_events: false,
             disk_short: false,
             disk_slow: false,
             data_damaged: false,
@@ -158,6 +161,8 @@ struct OwnAnnouncement {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     topics_at_limit: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    evicts_events: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     disk_short: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     disk_slow: bool,
@@ -204,6 +209,7 @@ impl NodeAnnouncement {
             app: self.app.as_ref().map(|app| AppText { id: short(&app.id), healthy: app.healthy }),
             topics_over_budget: self.topics_over_budget,
             topics_at_limit: self.topics_at_limit,
+            evicts_events: self.evicts_events,
             disk_short: self.disk_short,
             disk_slow: self.disk_slow,
             data_damaged: self.data_damaged,
@@ -275,6 +281,7 @@ impl NodeAnnouncement {
             owned,
             topics_over_budget: me.topics_over_budget,
             topics_at_limit: me.topics_at_limit,
+            evicts_events: me.evicts_events,
             disk_short: me.disk_short,
             disk_slow: me.disk_slow,
             data_damaged: me.data_damaged,

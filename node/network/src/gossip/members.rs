@@ -201,6 +201,7 @@ fn report(one: &SeenMember, presence: NodePresence) -> NodeReport {
         owns: said.owned.clone(),
         topics_over_budget: said.topics_over_budget,
         topics_at_limit: said.topics_at_limit,
+        evicts_events: said.evicts_events,
         disk_short: said.disk_short,
         disk_slow: said.disk_slow,
         data_damaged: said.data_damaged,

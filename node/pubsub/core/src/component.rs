@@ -13,6 +13,8 @@ use callboard_engine::parse::duration::parse_go_duration;
 use callboard_engine::parse::quantity;
 use callboard_types::covers;
 
+use crate::group_start::{GroupStart, UUID_PLACEHOLDER};
+
 /// The name of the component that exists without any file.
 pub const DEFAULT_PUBSUB: &str = "pubsub";
 /// The settings that limit who uses which topic.
@@ -31,7 +33,11 @@ const CONCURRENCY: &[&str] = &["concurrency", "prefetchCount", "maxActiveMessage
 const MAX_ATTEMPTS: &[&str] = &["maxDeliveryCount"];
 const FIRST_RETRY: &[&str] = &["redeliverInterval"];
 const PROCESSING_TIMEOUT: &[&str] = &["processingTimeout"];
-const POSITION: &[&str] = &["initialPosition"];
+const POSITION: &[&str] =
+    &["initialPosition", "initialOffset", "deliverPolicy", "subscribeInitialPosition", "fromWhere", "consumeFromWhere"];
+const START_TIME: &[&str] = &["startTime"];
+const START_SEQUENCE: &[&str] = &["startSequence"];
+const RETENTION: &[&str] = &["retention"];
 const MAX_EVENTS: &[&str] = &["maxEvents", LENGTH_OF_REDIS];
 const MAX_BYTES: &[&str] = &["maxBytes"];
 const MAX_AGE: &[&str] = &["maxAge", "streamTTL"];
@@ -39,7 +45,7 @@ const WHEN_FULL: &[&str] = &["whenFull"];
 const ORDER: &[&str] = &["order"];
 /// Redis removes the oldest events at this length.
 const LENGTH_OF_REDIS: &str = "maxLenApprox";
-const KNOWN: [&[&str]; 12] = [
+const KNOWN: [&[&str]; 15] = [
     &SCOPE_SETTINGS,
     GROUP,
     CONCURRENCY,
@@ -47,6 +53,9 @@ const KNOWN: [&[&str]; 12] = [
     FIRST_RETRY,
     PROCESSING_TIMEOUT,
     POSITION,
+    START_TIME,
+    START_SEQUENCE,
+    RETENTION,
     MAX_EVENTS,
     MAX_BYTES,
     MAX_AGE,
@@ -67,6 +76,8 @@ pub struct PubsubComponent {
     pub is_local: bool,
     /// The consumer group of the app: `consumerID`, or else the app id.
     pub group: String,
+    /// The setting of `group` has `{uuid}`, so the group ends with this node.
+    pub is_group_ephemeral: bool,
     /// How the broker keeps and delivers the events.
     pub settings: BrokerSettings,
     /// The names of the settings that have no effect.
@@ -87,8 +98,10 @@ pub struct BrokerSettings {
     pub first_retry: Option<Duration>,
     /// `processingTimeout`: how long one attempt may take, without a Resiliency policy.
     pub processing_timeout: Option<Duration>,
-    /// `initialPosition: now`: a new group does not get the events that are kept.
-    pub starts_now: bool,
+    /// `initialPosition`: where a new group begins.
+    pub start: Option<GroupStart>,
+    /// `retention`: how long after its publish a delivered event stays.
+    pub retention: Option<Duration>,
     /// `maxEvents`: the limit of a backlog, in events.
     pub max_events: Option<u64>,
     /// `maxBytes`: the limit of a backlog, in bytes.
@@ -152,6 +165,7 @@ impl PubsubComponent {
             version: "v1".to_owned(),
             is_local: false,
             group: app_id.to_owned(),
+            is_group_ephemeral: false,
             settings: BrokerSettings::default(),
             ignored: Vec::new(),
             topic_prefix: String::new(),
@@ -185,6 +199,7 @@ impl PubsubComponent {
             version: version.to_owned(),
             is_local: kind == IN_MEMORY,
             group: group.to_owned(),
+            is_group_ephemeral: !user.uuid.is_empty() && group.contains(user.uuid),
             settings: given.of_broker()?,
             ignored: settings.iter().map(|(name, _)| name.clone()).filter(|name| !is_known_setting(name)).collect(),
             topic_prefix: if has_namespace { user.namespace.to_owned() } else { String::new() },
@@ -252,7 +267,7 @@ impl GivenSettings {
                 .replace("{appID}", user.app_id)
                 .replace("{namespace}", &format!("{}.{}", user.namespace, user.app_id))
                 .replace("{podName}", user.pod_name)
-                .replace("{uuid}", user.uuid);
+                .replace(UUID_PLACEHOLDER, user.uuid);
             given.push((name.trim().to_owned(), value));
         }
         Ok(Self(given))
@@ -277,13 +292,29 @@ impl GivenSettings {
             max_attempts: count(MAX_ATTEMPTS)?,
             first_retry: span(FIRST_RETRY)?,
             processing_timeout: span(PROCESSING_TIMEOUT)?,
-            starts_now: self.choice(POSITION, "oldest or now", ["oldest", "now"])?.unwrap_or(false),
+            start: self.start()?,
+            retention: self.parsed(RETENTION, "a duration such as 24h", |text| parse_go_duration(text).ok())?,
             max_events,
             max_bytes: positive(self.parsed(MAX_BYTES, "a size such as 512Mi", |text| quantity::parse(text).ok())?),
             max_age: span(MAX_AGE)?,
             drops_oldest: when_full.unwrap_or(is_length_of_redis && max_events.is_some()),
             is_spread: self.choice(ORDER, "topic or none", ["topic", "none"])?.unwrap_or(false),
         })
+    }
+
+    /// A topic has many shards, so it has neither one last event nor one sequence of numbers.
+    fn start(&self) -> Result<Option<GroupStart>, Error> {
+        const WORDS: &str = "oldest or now, a broker's word for one of them, or time with a startTime";
+        let time = self.parsed(START_TIME, "a Unix time in seconds", |text| text.parse().ok().map(GroupStart::At))?;
+        let sequence = self.parsed(START_SEQUENCE, "1: events have other numbers here, so use startTime", |text| {
+            matches!(text, "0" | "1").then_some(GroupStart::Oldest)
+        })?;
+        let named = self.parsed(POSITION, WORDS, |word| match word {
+            "time" => time,
+            "sequence" => sequence,
+            _ => GroupStart::named(word),
+        })?;
+        Ok(named.or(time).or(sequence))
     }
 
     /// The first of these names that is given, with its value. Of equal names the last one counts, as in Dapr.

@@ -55,6 +55,7 @@ fn settings_have_the_names_of_other_brokers() {
         ("maxBytes", "1Mi"),
         ("initialPosition", "now"),
         ("order", "None"),
+        ("retention", "0s"),
     ]);
     let component = component.unwrap();
     let expected = BrokerSettings {
@@ -62,7 +63,8 @@ fn settings_have_the_names_of_other_brokers() {
         max_attempts: Some(3),
         first_retry: Some(Duration::from_millis(250)),
         processing_timeout: None,
-        starts_now: true,
+        start: Some(GroupStart::Now),
+        retention: Some(Duration::ZERO),
         max_events: Some(100),
         max_bytes: Some(1 << 20),
         max_age: Some(Duration::from_secs(3_600)),
@@ -76,11 +78,28 @@ fn settings_have_the_names_of_other_brokers() {
 }
 
 #[test]
+fn offsets_have_the_names_and_words_of_other_brokers() {
+    for (settings, start) in [
+        (vec![("initialOffset", "Oldest")], GroupStart::Oldest),
+        (vec![("initialOffset", "newest")], GroupStart::Now),
+        (vec![("deliverPolicy", "time"), ("startTime", "9")], GroupStart::At(9)),
+        (vec![("deliverPolicy", "sequence"), ("startSequence", "1")], GroupStart::Oldest),
+        (vec![("fromWhere", "CONSUME_FROM_LAST_OFFSET")], GroupStart::Now),
+    ] {
+        assert_eq!(read(&settings).unwrap().settings.start, Some(start), "{settings:?}");
+    }
+}
+
+#[test]
 fn a_known_setting_that_cannot_be_read_refuses_the_component() {
     for setting in [
         ("concurrency", "many"),
         ("maxAge", "-1s"),
         ("whenFull", "drop"),
+        ("retention", "24"),
+        ("deliverPolicy", "last"),
+        ("deliverPolicy", "time"),
+        ("startSequence", "7"),
         ("publishingScopes", "shop"),
         ("publishingScopes", "other=a,shop=b"),
         ("subscriptionScopes", "other,shop=b"),

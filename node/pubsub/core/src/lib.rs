@@ -3,6 +3,7 @@
 //! ```text
 //!   component      a Component `pubsub.*`: its settings, and which app may use which topic
 //!   broker_kind    the broker that the type of a Component names
+//!   group_start    where a new consumer group begins
 //!   envelope       makes the event that is stored out of what an app publishes
 //!   bulk           reads the entries of a bulk publish
 //!   received       reads a stored event for a subscriber
@@ -19,6 +20,7 @@ pub mod component;
 pub mod delivery;
 pub mod envelope;
 pub mod expression;
+pub mod group_start;
 mod pattern;
 pub mod received;
 pub mod shard;

@@ -15,6 +15,7 @@ use callboard_base::clock;
 use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 use callboard_machine::limits::MAX_GROUPS;
 use callboard_machine::partition::topic::GroupRecord;
+use callboard_pubsub_core::group_start::GroupSettings;
 use callboard_pubsub_core::shard::retention::GROUP_LIFE;
 use callboard_registry_core::names::{ClaimPreview, ClaimVerdict, NameClaim, OwnedKind, OwnedName, OwnedPeriod};
 use callboard_resources::LiveResources;
@@ -34,8 +35,8 @@ const SUBJECT: &str = "subscriptions";
 
 /// A consumer group of a topic.
 pub(crate) type RegisteredGroup = (TopicKey, String);
-/// The groups of a node's subscriptions, and whether each has `initialPosition: now`.
-pub(crate) type WantedGroups = BTreeMap<RegisteredGroup, bool>;
+/// The groups of a node's subscriptions, with their settings.
+pub(crate) type WantedGroups = BTreeMap<RegisteredGroup, GroupSettings>;
 
 /// Knows which apps own which consumer groups.
 pub trait GroupOwners: Send + Sync {
@@ -92,14 +93,14 @@ impl GroupClaims {
         let mut shares = BTreeMap::new();
         let mut next = WantedGroups::new();
         while next.len() < most
-            && let Some(((topic, group), starts_now)) = due.pop_first()
+            && let Some(((topic, group), settings)) = due.pop_first()
         {
             if self.names.is_on() && !shares.contains_key(&topic.pubsub) {
                 let records = self.broker.registered(&topic).boxed().await?;
                 shares.insert(topic.pubsub.clone(), ComponentShare::new(records, self.names.owned()));
             }
             if shares.get_mut(&topic.pubsub).is_none_or(|share| share.take(&topic.name, &group)) {
-                next.insert((topic, group), starts_now);
+                next.insert((topic, group), settings);
             } else {
                 refused.push((topic, group));
             }
@@ -193,7 +194,7 @@ mod tests {
                 owned.iter().map(|group| (group.to_string(), 0..i64::MAX)).collect(),
             );
             let topics: Vec<_> = (0..4_100).map(|n| n.to_string()).filter(|topic| share.take(topic, group)).collect();
-            let record = |topic| GroupRecord { topic, group: group.to_owned(), since: None, seen_at: Timestamp(0) };
+            let record = |topic| GroupRecord { topic, group: group.to_owned(), ..GroupRecord::default() };
             records.extend(topics.iter().cloned().map(record));
             topics.len()
         };
@@ -205,12 +206,8 @@ mod tests {
 
     #[test]
     fn records_count_and_expire_for_the_app_that_had_their_group() {
-        let record = |n: usize| GroupRecord {
-            topic: n.to_string(),
-            group: "shop".to_owned(),
-            since: None,
-            seen_at: Timestamp(0),
-        };
+        let record =
+            |n: usize| GroupRecord { topic: n.to_string(), group: "shop".to_owned(), ..GroupRecord::default() };
         let records: Vec<_> = (0..APP_RECORDS).map(record).collect();
         let of_thief = BTreeMap::from([("shop".to_owned(), i64::MIN..1)]);
         let of_shop = BTreeMap::from([("shop".to_owned(), 1..i64::MAX)]);

@@ -12,8 +12,10 @@ use callboard_base::clock;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_engine::Instant;
 use callboard_engine::cluster::view::NodePresence;
+use callboard_machine::partition::topic::NodeRun;
 use callboard_network::gossip::GossipHandle;
 use callboard_network::questions::{NodeQuestion, NodeQuestions, QuestionHandlers};
+use callboard_pubsub_core::group_start::GroupSettings;
 use callboard_pubsub_core::shard::directory::{SubscriberDirectory, SubscriberOffer};
 use callboard_pubsub_core::shard::retention::WATCHED_FOR;
 use callboard_types::{NodeId, TopicKey};
@@ -93,13 +95,17 @@ impl SubscriberSync {
         let (mut offers, mut registered) = (self.subscriber.offers(), BTreeMap::<RegisteredGroup, Instant>::new());
         let (mut failure, mut number) = (None::<String>, 0);
         let began = clock::monotonic();
+        let mut wanted_before = WantedGroups::new();
         let mut owners = self.claims.names.changes();
         let mut files = self.claims.resources.changes();
         loop {
             let own = offers.borrow_and_update().clone();
-            let mut wanted: WantedGroups = own.all.iter().map(|offer| (group_of(offer), offer.starts_now)).collect();
+            let mut wanted: WantedGroups =
+                own.all.iter().map(|offer| (group_of(offer), offer.group_settings)).collect();
             let is_claimed = self.claims.keep_owned(&mut wanted).await;
-            registered.retain(|group, _| wanted.contains_key(group));
+            // A group with other settings registers again.
+            registered.retain(|group, _| wanted.get(group) == wanted_before.get(group));
+            wanted_before.clone_from(&wanted);
             self.publish(&own.healthy, &registered, &mut number);
             let failed = self.register_due(wanted, &mut registered, began).await;
             if let Some(why) = failed.as_ref().filter(|_| failed != failure) {
@@ -135,7 +141,7 @@ impl SubscriberSync {
                 Ok(next) => next,
                 Err(error) => return Some(error.to_string()),
             };
-            let writes: Vec<_> = next.into_iter().map(|(group, starts_now)| self.register(group, starts_now)).collect();
+            let writes: Vec<_> = next.into_iter().map(|(group, settings)| self.register(group, settings)).collect();
             for result in join_all(writes).await {
                 match result {
                     Ok(group) => {
@@ -159,11 +165,13 @@ impl SubscriberSync {
     fn register(
         &self,
         group: RegisteredGroup,
-        starts_now: bool,
+        settings: GroupSettings,
     ) -> BoxFuture<'static, Result<RegisteredGroup, String>> {
         let broker = self.broker.clone();
+        let node_start = self.gossip.view().borrow().node(self.node).map_or(0, |report| report.node_start);
+        let run = NodeRun { node: self.node, node_start };
         Box::pin(async move {
-            let written = broker.register(&group.0, &group.1, starts_now).await;
+            let written = broker.register(&group.0, &group.1, settings, run).await;
             written.map(|()| group).map_err(|error| error.to_string())
         })
     }
@@ -195,6 +203,7 @@ impl SubscriberSync {
                 .filter(|report| report.node != me && report.presence == NodePresence::Up && report.subscriptions != 0)
                 .map(|report| (report.node, report.subscriptions))
                 .collect();
+            self.broker.set_nodes(&view.borrow());
             let before = known.len();
             known.retain(|node, _| numbers.contains_key(node));
             for (node, number) in numbers {

@@ -53,7 +53,7 @@ pub struct Resources {
     /// No file has defined a pub/sub component since the node started, so `pubsubs` has the default one.
     has_default_pubsub: bool,
     /// Replaces `{uuid}` in settings. It stays the same when the files are read again.
-    uuid: String,
+    pub uuid: String,
     /// The bindings of the types that a node runs.
     pub bindings: Vec<BindingComponent>,
     /// The types of all other bindings, by name. The error of a call names the type.

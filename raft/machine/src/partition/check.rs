@@ -111,7 +111,7 @@ fn check_topic_op(op: &TopicOp) -> Result<usize, LimitExceeded> {
             events.iter().try_for_each(|event| within("event", event.size(), MAX_EVENT_BYTES))?;
             ("", events.iter().map(|event| event.size()).sum::<usize>())
         }
-        TopicOp::Trim { .. } | TopicOp::Purge { .. } => ("", 0),
+        TopicOp::Retain { .. } | TopicOp::Trim { .. } | TopicOp::Purge { .. } => ("", 0),
         TopicOp::Acknowledge { group, positions } => (group.as_str(), size_of_val(positions.as_slice())),
         TopicOp::Park { group, reason, .. } => (group.as_str(), reason.len()),
         TopicOp::Register { topic, group, .. } | TopicOp::Unregister { topic, group } => {
@@ -119,6 +119,7 @@ fn check_topic_op(op: &TopicOp) -> Result<usize, LimitExceeded> {
             (group.as_str(), topic.len())
         }
         TopicOp::Join { group }
+        | TopicOp::JoinAt { group, .. }
         | TopicOp::Leave { group }
         | TopicOp::Attempt { group, .. }
         | TopicOp::Redeliver { group, .. }

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Range;
+use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_types::{ActorKey, ShardKey, Timestamp, marks_place};
@@ -14,11 +15,15 @@ use super::command::{ActorCommand, PartitionEffect};
 use super::row::{StateValue, visible};
 use super::table::PartitionRows;
 use super::topic::{
-    BacklogLimit, BacklogOverflow, EventBatch, EventRecord, EventStamp, FailedAttempts, GROUPS_KEY, GroupProgress,
-    GroupRecord, HEAD_KEY, JOINED_KEY, MARK_LIFE, ParkedRecord, ShardHead, StoredEvent, TopicOp, TopicRejection,
-    TopicRow, batch_end, event_key, keys_of_event, mark_key, parked_key, parked_keys, progress_key,
+    BacklogLimit, BacklogOverflow, CursorTerms, EventBatch, EventRecord, EventStamp, FailedAttempts, GROUPS_KEY,
+    GroupProgress, GroupRecord, GroupTerms, HEAD_KEY, JOINED_KEY, MARK_LIFE, ParkedRecord, ShardHead, StoredEvent,
+    TopicOp, TopicRejection, TopicRow, batch_end, event_key, keys_of_event, mark_key, parked_key, parked_keys,
+    progress_key,
 };
 use crate::limits::{self, MAX_GROUPS};
+
+/// A full shard removes one in this many of its retained events beyond its need, so that few publishes must delete.
+const SPARE_ROOM: u64 = 16;
 
 /// Whether an operation is accepted, or the error of the disk.
 type OpVerdict<T> = Result<Result<(), TopicRejection>, <T as PartitionRows>::Error>;
@@ -77,7 +82,8 @@ impl TopicDraft {
         let mut edit = ShardEdit::open(tables, &mut self.shards, shard, command.now, self.revision)?;
         match op {
             TopicOp::Publish { events, limit } => return edit.publish(&shard.topic.name, events, *limit),
-            TopicOp::Join { group } => return edit.join(group),
+            TopicOp::Join { group } => return edit.join(group, 0, CursorTerms::default()),
+            TopicOp::JoinAt { group, position, terms } => return edit.join(group, *position, *terms),
             TopicOp::Leave { group } => edit.leave(group)?,
             TopicOp::Acknowledge { group, positions } => edit.acknowledge(group, positions)?,
             TopicOp::Attempt { group, position, attempts, next_at } => {
@@ -87,9 +93,10 @@ impl TopicDraft {
             TopicOp::Redeliver { group, position } => edit.redeliver(group, *position)?,
             TopicOp::Discard { group, position: Some(position) } => drop(edit.unpark(group, *position)?),
             TopicOp::Discard { group, position: None } => edit.discard_all(group)?,
+            TopicOp::Retain { before, time } => edit.retain(*before, *time)?,
             TopicOp::Trim { before } => edit.trim(*before)?,
             TopicOp::Purge { before } => edit.purge(*before)?,
-            TopicOp::Register { topic, group, since } => return edit.register(topic, group, *since),
+            TopicOp::Register { topic, group, since, terms } => return edit.register(topic, group, *since, *terms),
             TopicOp::Unregister { topic, group } => edit.unregister(topic, group)?,
             // It changes no shard.
             TopicOp::Seen { .. } => {}
@@ -136,6 +143,10 @@ impl TopicDraft {
             debug_assert!(head.next >= before.next, "no position is given out twice");
             debug_assert!(head.first >= before.first, "a deleted event does not come back");
             debug_assert!(head.first == before.first || head.first <= head.next, "a deletion ends at the last event");
+            debug_assert!(
+                groups.values().all(|progress| progress.cursor.max(head.first) >= head.first_waiting()),
+                "no group needs a retained event"
+            );
             let has_other_head = head != before;
             if has_other_head || (stored_head.is_none() && rows.contains_key(JOINED_KEY)) {
                 rows.insert(HEAD_KEY.to_owned(), Some(head.to_row()));
@@ -210,12 +221,13 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         let room_bytes = limit.bytes.checked_sub(head.parked_bytes.saturating_add(size));
         let Some((room, room_bytes)) = room.zip(room_bytes) else { return full() };
         if head.events() > room || head.bytes() > room_bytes {
-            if limit.overflow == BacklogOverflow::Refuse {
+            let has_backlog = head.waiting() > room || head.waiting_bytes() > room_bytes;
+            if has_backlog && limit.overflow == BacklogOverflow::Refuse {
                 return full();
             }
             let by_count = head.first.max(head.next.saturating_sub(room));
             let before = self.first_at_offset(by_count, head.next_offset.saturating_sub(room_bytes))?;
-            self.purge(before)?;
+            self.purge(before + head.first_waiting().saturating_sub(before) / SPARE_ROOM)?;
         }
         self.append(events, None);
         debug_assert!(
@@ -302,6 +314,27 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         Ok(self.event(position)?.map_or(self.writes.head.next_offset, |stored| stored.offset))
     }
 
+    fn retain(&mut self, before: u64, time: Duration) -> Result<(), T::Error> {
+        let before = before.min(self.slowest_cursor()?);
+        self.writes.head.retained.time = Some(time);
+        self.set_first_waiting(before.max(self.writes.head.first_waiting()))
+    }
+
+    /// The rule "no group needs a retained event". Each operation that puts a cursor back must call this.
+    fn need_from(&mut self, cursor: u64) -> Result<(), T::Error> {
+        self.set_first_waiting(cursor.min(self.writes.head.first_waiting()))
+    }
+
+    fn set_first_waiting(&mut self, position: u64) -> Result<(), T::Error> {
+        if position != self.writes.head.first_waiting() {
+            let offset = self.offset_of(position)?;
+            let head = &mut self.writes.head;
+            head.retained.events = position.saturating_sub(head.first);
+            head.retained.bytes = offset.saturating_sub(head.first_offset);
+        }
+        Ok(())
+    }
+
     /// The rule "a trim stays behind the slowest group".
     fn trim(&mut self, before: u64) -> Result<(), T::Error> {
         let slowest = self.slowest_cursor()?;
@@ -324,7 +357,11 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         let batch = self.batch_of(before)?.unwrap_or_default().0;
         let (removed, kept): (Vec<_>, Vec<_>) = batch.into_iter().partition(|stored| stored.position < before);
         let head = &mut self.writes.head;
-        (head.first, head.first_offset) = (before, kept.first().map_or(head.next_offset, |stored| stored.offset));
+        let offset = kept.first().map_or(head.next_offset, |stored| stored.offset);
+        head.retained.events = head.retained.events.saturating_sub(before - first);
+        head.retained.bytes = head.retained.bytes.saturating_sub(offset.saturating_sub(head.first_offset));
+        head.first = before;
+        head.first_offset = offset;
         self.clear(event_key(first)..event_key(before));
         if !removed.is_empty() {
             self.put_events(kept);
@@ -332,16 +369,16 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         Ok(())
     }
 
-    /// Without a group, all events are still needed.
+    /// Without a group, all events but the retained ones are still needed.
     fn slowest_cursor(&self) -> Result<u64, T::Error> {
         let mut cursors = Vec::new();
         for group in self.joined()? {
             cursors.push(self.read_progress(&group)?.cursor);
         }
-        Ok(cursors.into_iter().min().unwrap_or(self.writes.head.first))
+        Ok(cursors.into_iter().min().unwrap_or(self.writes.head.first_waiting()))
     }
 
-    fn join(&mut self, group: &str) -> OpVerdict<T> {
+    fn join(&mut self, group: &str, position: u64, terms: CursorTerms) -> OpVerdict<T> {
         let mut joined = self.joined()?;
         let Err(at) = joined.binary_search_by(|one| one.as_str().cmp(group)) else { return Ok(Ok(())) };
         if joined.len() >= MAX_GROUPS {
@@ -349,7 +386,9 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         }
         joined.insert(at, group.to_owned());
         self.put(JOINED_KEY.to_owned(), &joined);
-        let progress = GroupProgress { cursor: self.writes.head.first, ..GroupProgress::default() };
+        let cursor = position.min(self.writes.head.next).max(self.writes.head.first);
+        self.need_from(cursor)?;
+        let progress = GroupProgress { cursor, terms, ..GroupProgress::default() };
         self.writes.groups.insert(group.to_owned(), progress);
         self.writes.has_other_groups = true;
         Ok(Ok(()))
@@ -439,14 +478,19 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         Ok(())
     }
 
-    fn register(&mut self, topic: &str, group: &str, since: Option<Timestamp>) -> OpVerdict<T> {
+    fn register(&mut self, topic: &str, group: &str, since: Option<Timestamp>, terms: GroupTerms) -> OpVerdict<T> {
         let mut records = self.get::<Vec<GroupRecord>>(GROUPS_KEY)?.unwrap_or_default();
         match records.binary_search_by(|one| (one.topic.as_str(), one.group.as_str()).cmp(&(topic, group))) {
-            Ok(at) => records[at].seen_at = records[at].seen_at.max(self.now),
+            Ok(at) => {
+                let known = &mut records[at];
+                known.seen_at = known.seen_at.max(self.now);
+                known.terms = GroupTerms { gets_all_if_first: known.terms.gets_all_if_first, ..terms };
+            }
             Err(_) if records.len() >= MAX_GROUPS => return Ok(Err(TopicRejection::TooManyGroups)),
             Err(at) => {
                 let (topic, group) = (topic.to_owned(), group.to_owned());
-                records.insert(at, GroupRecord { topic, group, since, seen_at: self.now });
+                let order = records.iter().map(|one| one.order).max().unwrap_or(0).saturating_add(1);
+                records.insert(at, GroupRecord { topic, group, since, seen_at: self.now, order, terms });
                 self.writes.has_other_groups = true;
             }
         }

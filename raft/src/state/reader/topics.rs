@@ -23,18 +23,22 @@ impl PartitionReader {
         self.row_of_each_shard(after, HEAD_KEY, limit.min(MAX_SCAN))
     }
 
-    /// The size of the kept and parked events of all shards, in bytes. It reads one row of each shard.
+    /// The size of the backlogs of all shards, and that of their retained events, in bytes. It reads each head.
     ///
     /// # Errors
     ///
     /// The store cannot be read, or a row is damaged.
-    pub fn topic_bytes(&self) -> Result<u64, Error> {
-        let mut bytes = 0_u64;
+    pub fn topic_bytes(&self) -> Result<(u64, u64), Error> {
+        let mut backlog = 0_u64;
+        let mut retained = 0_u64;
         let mut after = None;
         loop {
             let mut shards = self.shards(after.as_ref(), MAX_SCAN)?;
-            bytes = shards.iter().map(|(_, head)| head.all_bytes()).fold(bytes, u64::saturating_add);
-            let Some((last, _)) = shards.pop() else { return Ok(bytes) };
+            for (_, head) in &shards {
+                backlog = backlog.saturating_add(head.backlog_bytes());
+                retained = retained.saturating_add(head.retained.bytes);
+            }
+            let Some((last, _)) = shards.pop() else { return Ok((backlog, retained)) };
             after = Some(last);
         }
     }
@@ -101,6 +105,27 @@ impl PartitionReader {
             }
         }
         Ok(events)
+    }
+
+    /// The first kept position whose event was published at or after `time`, or else `head.next`. This is a binary
+    /// search: where a clock has gone back over `time`, it finds one of the places at which the times pass it.
+    ///
+    /// # Errors
+    ///
+    /// The store cannot be read, or a row is damaged.
+    pub fn position_at(&self, shard: &ShardKey, head: ShardHead, time: Timestamp) -> Result<u64, Error> {
+        let mut range = head.first..head.next;
+        while !range.is_empty() {
+            let middle = range.start.midpoint(range.end);
+            // An event that is deleted meanwhile counts as earlier.
+            let found = self.events(shard, middle, 1)?.pop().filter(|stored| stored.position == middle);
+            if found.is_some_and(|stored| stored.published_at >= time) {
+                range.end = middle;
+            } else {
+                range.start = middle + 1;
+            }
+        }
+        Ok(range.start)
     }
 
     /// The row that has this event if it is kept, and if the store has the answer in memory. The batch may be empty.

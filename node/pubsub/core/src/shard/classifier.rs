@@ -5,7 +5,7 @@
 
 use callboard_engine::work::{OverBudget, WorkBudget};
 use callboard_machine::partition::topic::{GroupProgress, StoredEvent};
-use callboard_types::{Timestamp, TopicKey};
+use callboard_types::TopicKey;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::directory::SubscriberOffer;
@@ -24,8 +24,6 @@ pub struct EventClassifier {
     pub terms: SubscriberOffer,
     /// `terms.actor_id`. `None` also if this node cannot compile it.
     pub actor_id: Option<EventExpression>,
-    /// The group wants no event that was published before this time.
-    pub since: Option<Timestamp>,
     /// What the log had when the group's window was opened.
     pub stored: GroupProgress,
 }
@@ -94,7 +92,7 @@ impl EventClassifier {
     fn is_meant(&self, stored: &StoredEvent) -> bool {
         match &stored.only_group {
             Some(group) => *group == self.terms.group,
-            None => self.since.is_none_or(|since| since <= stored.published_at),
+            None => stored.event.expires_at.zip(self.stored.terms.skips_expired_by).is_none_or(|(end, by)| end > by),
         }
     }
 

@@ -8,6 +8,8 @@ use std::time::Duration;
 use callboard_types::{NodeId, TopicKey, covers};
 use serde::{Deserialize, Serialize};
 
+use crate::group_start::GroupSettings;
+
 /// What a node says about one subscription whose app or stream takes events.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -34,8 +36,8 @@ pub struct SubscriberOffer {
     pub actor_id: Option<String>,
     /// The subscription has `rawPayload`.
     pub is_raw: bool,
-    /// The component has `initialPosition: now`.
-    pub starts_now: bool,
+    /// What the node registers for the group.
+    pub group_settings: GroupSettings,
     /// The component's `maxEvents`, for its dead letter topics.
     pub max_events: Option<u64>,
     /// The component's `maxBytes`, for its dead letter topics.

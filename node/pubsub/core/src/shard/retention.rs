@@ -1,6 +1,7 @@
 //! Which events of a shard may be deleted, and which consumer groups are forgotten.
 //!
-//! An event is kept until every group has passed it. A topic without a group keeps everything, up to its limit. An
+//! An event waits until every group has passed it. Then it is retained, until it is older than the retention time or
+//! its room is needed. In a topic without a group all new events wait, up to its limit. An
 //! expired event goes earlier if only absent groups still need it; a group that runs gets it, for its dead letters.
 //!
 //! The shell reads the cursors first and the registry of groups afterwards. So every group that was registered before
@@ -9,7 +10,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use callboard_machine::partition::topic::{GroupRecord, MARK_LIFE, ShardProgress, StoredEvent, TopicOp};
+use callboard_machine::partition::topic::{
+    GroupProgress, GroupRecord, MARK_LIFE, ShardHead, ShardProgress, StoredEvent, TopicOp,
+};
 use callboard_types::Timestamp;
 
 /// A group that has not registered for this long is forgotten.
@@ -19,6 +22,10 @@ pub const GROUP_LIFE: Duration = Duration::from_secs(7 * 24 * 3_600);
 pub const WATCHED_FOR: Duration = Duration::from_secs(3_600);
 /// An expired event stays this much longer, so that a subscriber that restarts still makes its dead letter.
 const EXPIRED_FOR: Duration = Duration::from_secs(60);
+/// The retention time, unless the component sets `retention`.
+const RETENTION: Duration = Duration::from_secs(24 * 3_600);
+/// The longest time that an old event waits for later ones, to share their trim.
+const TRIM_TOGETHER: Duration = Duration::from_secs(60);
 
 /// What the owner knows of a shard.
 #[derive(Debug)]
@@ -33,6 +40,8 @@ pub struct RetentionFacts<'a> {
     pub running: &'a BTreeSet<String>,
     /// All kept events before this position have [expired](expired_before).
     pub expired_before: u64,
+    /// All kept events before this position are older than the [retention time](retention_time).
+    pub aged_before: u64,
     /// For how long this owner has had the shard in memory, while no group lost its subscribers.
     pub watched_for: Duration,
     /// The wall clock.
@@ -42,11 +51,13 @@ pub struct RetentionFacts<'a> {
 /// What the owner has to commit.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct RetentionPlan {
+    /// The groups that must get a cursor first, in the command of `ops`.
+    pub joining: Vec<String>,
     /// One command for the shard.
     pub ops: Vec<TopicOp>,
     /// Groups to remove from the registry. Each shard then removes their cursors.
     pub forgotten: Vec<GroupRecord>,
-    /// For each group whose cursor `ops` removes: the number of its waiting and parked events.
+    /// For each durable group whose cursor `ops` removes: the number of its waiting and parked events.
     pub lost: Vec<(String, u64)>,
 }
 
@@ -55,6 +66,25 @@ pub fn expired_before(events: &[StoredEvent], now: Timestamp) -> Option<u64> {
     let has_expired = |end: Timestamp| end.saturating_add(EXPIRED_FOR) <= now;
     let expired = events.iter().take_while(|stored| stored.event.expires_at.is_some_and(has_expired));
     expired.last().map(|stored| stored.position.saturating_add(1))
+}
+
+/// The longest retention time among the groups of a topic. Without a group, it is the last one of the shard.
+pub fn retention_time(registry: &[GroupRecord], topic: &str, head: ShardHead) -> Duration {
+    let covering = registry.iter().filter(|record| record.covers(topic));
+    let longest = covering.map(|record| record.terms.retention.unwrap_or(RETENTION)).max();
+    longest.or(head.retained.time).unwrap_or(RETENTION)
+}
+
+/// When a shard needs its next trim, if this is its oldest event and no group needs it.
+pub fn trim_due(oldest: &StoredEvent, retention: Duration) -> Timestamp {
+    let aged = oldest.published_at.saturating_add(retention).saturating_add(TRIM_TOGETHER.min(retention / 16));
+    oldest.event.expires_at.map_or(aged, |end| aged.min(end.saturating_add(EXPIRED_FOR)))
+}
+
+/// One step that makes room on a disk: it deletes the oldest quarter of the retained events. `None`: there are none.
+pub fn eviction(head: ShardHead) -> Option<TopicOp> {
+    let count = head.retained.events.div_ceil(4);
+    (count > 0).then_some(TopicOp::Trim { before: head.first.saturating_add(count) })
 }
 
 /// Whether the mark that an actor may have for this event can have expired. A day covers the difference of clocks.
@@ -71,15 +101,17 @@ impl RetentionFacts<'_> {
         let wanted: BTreeSet<&String> = covering.iter().map(|record| &record.group).chain(self.running).collect();
 
         let joining = wanted.iter().copied().filter(|group| !groups.contains_key(*group));
-        let mut ops: Vec<TopicOp> = joining.map(|group| TopicOp::Join { group: group.clone() }).collect();
-        let leaving = groups.iter().filter(|(group, _)| !wanted.contains(group) && may_forget(group));
-        let lost: Vec<_> = leaving.map(|(group, left)| (group.clone(), left.lag(head.next) + left.parked)).collect();
-        debug_assert!(lost.iter().all(|(group, _)| !self.running.contains(group)), "a running group keeps its cursor");
-        ops.extend(lost.iter().map(|(group, _)| TopicOp::Leave { group: group.clone() }));
+        let joining = joining.cloned().collect();
 
-        let slowest = groups.values().map(|progress| progress.cursor).min().unwrap_or(head.first);
-        if slowest > head.first {
-            ops.push(TopicOp::Trim { before: slowest });
+        let mut ops = Vec::new();
+        let slowest = groups.values().map(|progress| progress.cursor).min().unwrap_or(head.first_waiting());
+        let trimmed = slowest.min(self.aged_before.max(self.expired_before)).max(head.first);
+        if trimmed > head.first {
+            ops.push(TopicOp::Trim { before: trimmed });
+        }
+        let time = retention_time(self.registry, self.topic, *head);
+        if slowest > trimmed && (slowest > head.first_waiting() || head.retained.time != Some(time)) {
+            ops.push(TopicOp::Retain { before: slowest, time });
         }
         let cursors = self.running.iter().map(|group| groups.get(group).map_or(head.first, |progress| progress.cursor));
         let before = cursors.fold(self.expired_before, u64::min);
@@ -87,22 +119,36 @@ impl RetentionFacts<'_> {
             ops.push(TopicOp::Purge { before });
         }
 
+        // Last, because a shard without a cursor does not know which events were delivered.
+        let mut lost = Vec::new();
+        let may_leave = |group: &String, left: &GroupProgress| left.terms.is_ephemeral || may_forget(group);
+        for (group, left) in groups.iter().filter(|(group, left)| !wanted.contains(group) && may_leave(group, left)) {
+            debug_assert!(!self.running.contains(group), "a running group keeps its cursor");
+            ops.push(TopicOp::Leave { group: group.clone() });
+            if !left.terms.is_ephemeral {
+                lost.push((group.clone(), left.lag(head.next) + left.parked));
+            }
+        }
+
         let is_old = |record: &&GroupRecord| self.now.saturating_since(record.seen_at) >= GROUP_LIFE;
         let forgotten = covering.iter().copied().filter(is_old).filter(|record| may_forget(&record.group));
-        RetentionPlan { ops, forgotten: forgotten.cloned().collect(), lost }
+        RetentionPlan { joining, ops, forgotten: forgotten.cloned().collect(), lost }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use callboard_machine::partition::topic::{EventRecord, GroupProgress, ShardHead};
+    use callboard_machine::partition::topic::{CursorTerms, EventRecord};
 
     use super::*;
 
     /// The groups of `registered` were last seen long ago.
     fn plan(cursors: &[(&str, u64)], registered: &[&str], running: &[&str], expired: u64, hours: u64) -> RetentionPlan {
-        let at = |cursor: u64| GroupProgress { cursor, ..GroupProgress::default() };
-        let groups = cursors.iter().map(|(group, cursor)| (group.to_string(), at(*cursor))).collect();
+        let at = |group: &str, cursor: u64| {
+            let terms = CursorTerms { is_ephemeral: group == "uuid", ..CursorTerms::default() };
+            GroupProgress { cursor, terms, ..GroupProgress::default() }
+        };
+        let groups = cursors.iter().map(|(group, cursor)| (group.to_string(), at(group, *cursor))).collect();
         let progress = ShardProgress { head: ShardHead { first: 2, next: 20, ..ShardHead::default() }, groups };
         let registry: Vec<_> = registered.iter().map(|group| record(group)).collect();
         let facts = RetentionFacts {
@@ -111,6 +157,7 @@ mod tests {
             registry: &registry,
             running: &running.iter().map(|group| group.to_string()).collect(),
             expired_before: expired,
+            aged_before: 10,
             watched_for: Duration::from_secs(hours * 3_600),
             now: Timestamp(0).saturating_add(GROUP_LIFE),
         };
@@ -118,15 +165,32 @@ mod tests {
     }
 
     fn record(group: &str) -> GroupRecord {
-        GroupRecord { topic: "ord*".into(), group: group.into(), since: None, seen_at: Timestamp(0) }
+        GroupRecord { topic: "ord*".into(), group: group.into(), ..GroupRecord::default() }
     }
 
     #[test]
     fn a_registered_group_gets_its_cursor_before_the_trim() {
         assert_eq!(plan(&[], &[], &[], 0, 0), RetentionPlan::default());
         assert_eq!(plan(&[("a", 9), ("b", 5)], &["a", "b"], &[], 0, 0).ops, [TopicOp::Trim { before: 5 }]);
-        let ops = plan(&[("a", 9)], &["a", "late"], &["a"], 0, 0).ops;
-        assert_eq!(ops, [TopicOp::Join { group: "late".into() }, TopicOp::Trim { before: 9 }]);
+        let RetentionPlan { joining, ops, .. } = plan(&[("a", 9)], &["a", "late"], &["a"], 0, 0);
+        assert_eq!(joining, ["late"]);
+        assert_eq!(ops, [TopicOp::Trim { before: 9 }]);
+    }
+
+    #[test]
+    fn delivered_events_are_retained_until_they_are_old_or_have_expired() {
+        for (expired, before) in [(0, 10), (12, 12)] {
+            let ops = plan(&[("a", 15)], &["a"], &["a"], expired, 0).ops;
+            assert_eq!(ops, [TopicOp::Trim { before }, TopicOp::Retain { before: 15, time: RETENTION }]);
+        }
+    }
+
+    #[test]
+    fn an_ephemeral_cursor_ends_with_its_registration_and_loses_nothing() {
+        assert_eq!(plan(&[("uuid", 2)], &["uuid"], &[], 0, 0), RetentionPlan::default());
+        assert_eq!(plan(&[("uuid", 2)], &[], &["uuid"], 0, 0), RetentionPlan::default());
+        let ops = vec![TopicOp::Leave { group: "uuid".into() }];
+        assert_eq!(plan(&[("uuid", 2)], &[], &[], 0, 0), RetentionPlan { ops, ..RetentionPlan::default() });
     }
 
     #[test]
@@ -153,7 +217,12 @@ mod tests {
         let ops = vec![TopicOp::Leave { group: "unknown".into() }];
         assert_eq!(
             plan(&cursors, &["old"], &[], 0, 1),
-            RetentionPlan { ops, forgotten: vec![record("old")], lost: vec![("unknown".into(), 18)] }
+            RetentionPlan {
+                joining: Vec::new(),
+                ops,
+                forgotten: vec![record("old")],
+                lost: vec![("unknown".into(), 18)]
+            }
         );
     }
 }

@@ -1,12 +1,12 @@
 //! What all shards of a node share, and the way to the registry of consumer groups.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use callboard_actors::{Actors, Error};
 use callboard_admin::topics::TopicLine;
 use callboard_base::tasks::Tasks;
-use callboard_machine::partition::topic::{GROUPS_KEY, GroupRecord, TopicOp, TopicRow};
+use callboard_machine::partition::topic::{GROUPS_KEY, GroupRecord, NodeRun, TopicOp, TopicRow};
 use callboard_pubsub_core::shard::directory::SubscriberDirectory;
 use callboard_types::{Epoch, NodeId, ShardKey, TopicKey};
 use parking_lot::Mutex;
@@ -33,6 +33,8 @@ pub(super) struct BrokerContext {
     pub publishes: Arc<PublishBatcher<Actors>>,
     pub deliveries: DeliveryLinks,
     pub directory: watch::Sender<Arc<SubscriberDirectory>>,
+    /// The nodes that are up.
+    pub nodes: watch::Sender<BTreeSet<NodeRun>>,
     pub counts: Mutex<BrokerCounts>,
     /// Of each shard that has a task. The task of an earlier epoch may end after that of the next one has begun.
     pub figures: Mutex<BTreeMap<(ShardKey, Epoch), TopicLine>>,

@@ -33,6 +33,8 @@ pub(super) fn shard_line(
 ) -> Result<TopicLine, callboard_storage::Error> {
     let (events, bytes, dropped) = (head.events(), head.bytes(), head.dropped);
     let mut line = TopicLine { events, bytes, dropped, ..topic_line(&shard.topic) };
+    line.retained = head.retained.events;
+    line.retained_bytes = head.retained.bytes;
     for (group, progress) in groups {
         let lag = progress.lag(head.next);
         let oldest = if lag > 0 { reader.events(shard, progress.cursor, 1)?.pop() } else { None };
@@ -93,6 +95,8 @@ fn sum_of(topic: &TopicKey, lines: Vec<TopicLine>, directory: &SubscriberDirecto
     for line in lines {
         sum.events += line.events;
         sum.bytes += line.bytes;
+        sum.retained += line.retained;
+        sum.retained_bytes += line.retained_bytes;
         sum.dropped += line.dropped;
         for part in line.groups {
             let group = groups.entry(part.group.clone()).or_default();

@@ -1,6 +1,6 @@
 //! The handle of a node's broker.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use callboard_actors::owner::{EpochService, OwnedEpoch, OwnerService};
@@ -9,13 +9,15 @@ use callboard_admin::topics::{EventContent, EventPage, TopicChange, TopicList};
 use callboard_base::clock;
 use callboard_base::problems::Problem;
 use callboard_base::tasks::Tasks;
+use callboard_engine::cluster::view::ClusterView;
 use callboard_machine::partition::idempotency::IdempotencyKey;
-use callboard_machine::partition::topic::{EventRecord, GroupRecord, TopicOp};
+use callboard_machine::partition::topic::{EventRecord, GroupRecord, NodeRun, TopicOp};
 use callboard_network::node_client::NodeClient;
 use callboard_network::peer::PeerHandlers;
 use callboard_pubsub_core::component::BrokerSettings;
 use callboard_pubsub_core::envelope::OutgoingEvent;
-use callboard_pubsub_core::shard::directory::SubscriberDirectory;
+use callboard_pubsub_core::group_start::GroupSettings;
+use callboard_pubsub_core::shard::directory::{SubscriberDirectory, SubscriberOffer};
 use callboard_pubsub_core::shard::publish::{backlog_limit, record_of, shard_of};
 use callboard_types::{NodeId, TopicKey};
 use futures_util::future::join_all;
@@ -25,6 +27,7 @@ use tokio::sync::watch;
 use super::batcher::PublishBatcher;
 use super::context::{BrokerContext, BrokerCounts};
 use super::delivery::{DeliveryLinks, EventReceiver};
+use super::ephemeral;
 use super::figures;
 use super::keyed;
 use super::operators::{self, EventAddress, TopicEdit, TopicFilter};
@@ -62,6 +65,7 @@ impl Broker {
             tasks,
             deliveries: DeliveryLinks::new(links),
             directory: watch::Sender::new(Arc::default()),
+            nodes: watch::Sender::new(BTreeSet::new()),
             counts: Mutex::default(),
             figures: Mutex::default(),
         });
@@ -88,6 +92,13 @@ impl Broker {
             }
             is_other
         });
+    }
+
+    /// Replaces what this node knows of the nodes that are up.
+    pub fn set_nodes(&self, view: &ClusterView) {
+        let up = view.nodes().filter(|report| view.is_up(report.node));
+        let nodes = up.map(|report| NodeRun { node: report.node, node_start: report.node_start }).collect();
+        self.0.nodes.send_if_modified(|known| std::mem::replace(known, nodes) != *known);
     }
 
     /// Commits the events, those of one shard together and in their order. If the result is empty, a majority has
@@ -124,16 +135,21 @@ impl Broker {
         failures.into_iter().map(|(indexes, error)| FailedPublish { indexes, error }).collect()
     }
 
-    /// Records that a consumer group runs. From then on, the topic keeps its events for the group. With `starts_now`, a
-    /// group that is not known yet gets no earlier event. The name of the topic may end with `*`.
+    /// Records that a consumer group runs. From then on, the topic keeps its events for the group. `run` is that of
+    /// this node. The name of the topic may end with `*`.
     ///
     /// # Errors
     ///
     /// The component has too many groups, or the owner of the first partition has not committed the record. A repeat is
     /// harmless.
-    pub async fn register(&self, topic: &TopicKey, group: &str, starts_now: bool) -> Result<(), Error> {
-        let since = starts_now.then(clock::wall);
-        let op = TopicOp::Register { topic: topic.name.to_string(), group: group.to_owned(), since };
+    pub async fn register(
+        &self,
+        topic: &TopicKey,
+        group: &str,
+        settings: GroupSettings,
+        run: NodeRun,
+    ) -> Result<(), Error> {
+        let op = settings.register_op(&topic.name, group, run, clock::wall());
         self.0.change_registry(topic, op).await
     }
 
@@ -145,6 +161,11 @@ impl Broker {
     pub async fn unregister(&self, topic: &TopicKey, group: &str) -> Result<(), Error> {
         let op = TopicOp::Unregister { topic: topic.name.to_string(), group: group.to_owned() };
         self.0.change_registry(topic, op).await
+    }
+
+    /// Ends the ephemeral groups of these offers, because this node stops. It takes a second at most.
+    pub async fn end_ephemeral_groups(&self, offers: &[SubscriberOffer]) {
+        ephemeral::end_own(&self.0, offers).await;
     }
 
     /// The groups of all topics of this topic's component.

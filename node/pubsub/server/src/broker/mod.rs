@@ -7,6 +7,7 @@
 //!   partition    one epoch of a partition: starts a task for each shard that has events
 //!   runner       the task of one shard: moves events through the window of each group
 //!   upkeep       trims a shard, and refreshes its figures
+//!   ephemeral    ends a `{uuid}` group with its node
 //!   operators    what operators ask and do, on their node and at the owners
 //!   figures      a shard in the types of the cluster API
 //!   shard_log    reads the events of a shard, and commits outcomes
@@ -14,11 +15,12 @@
 //!   delivery     the way of a delivery to the subscriber's node
 //! ```
 //!
-//! A shard without events has no task and no timer.
+//! A shard without events or an ephemeral group has no task and no timer.
 
 mod batcher;
 mod context;
 mod delivery;
+mod ephemeral;
 mod figures;
 mod handle;
 mod keyed;

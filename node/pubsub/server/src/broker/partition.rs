@@ -6,18 +6,21 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use callboard_actors::owner::{EpochService, Error, OwnedEpoch};
 use callboard_base::tasks::TaskKind;
-use callboard_machine::partition::PartitionEffect;
 use callboard_machine::partition::topic::ShardHead;
-use callboard_types::ShardKey;
+use callboard_machine::partition::{ActorOp, PartitionEffect};
+use callboard_pubsub_core::shard::retention;
+use callboard_raft::PartitionReader;
+use callboard_types::{PartitionId, ShardKey};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::context::BrokerContext;
+use super::ephemeral;
 use super::operators;
 use super::runner::{RunnerEnd, ShardRunner};
-use super::shard_log::{AGAIN_AFTER, ShardLog};
+use super::shard_log::{AGAIN_AFTER, OPS_AT_ONCE, ShardLog};
 use crate::dropped::{self, DropCause};
 
 /// The most shards of one read.
@@ -48,20 +51,52 @@ impl PartitionBroker {
         let mut after: Option<ShardKey> = None;
         loop {
             let from = after.clone();
-            let Ok(found) = self.epoch.read(move |reader| reader.shards(from.as_ref(), SHARDS_AT_ONCE)).await else {
+            let Ok(found) = self.epoch.read(move |reader| shards_after(reader, from.as_ref())).await else {
                 tokio::time::sleep(AGAIN_AFTER).await;
                 continue;
             };
-            let Some((last, _)) = found.last() else { return };
+            let Some((last, ..)) = found.last() else { return };
             after = Some(last.clone());
             let mut shards = self.shards.lock();
-            for (shard, head) in found {
+            for (shard, head, needs_task) in found {
                 // A head from `applied` may be later than this one.
-                if (head.events() > 0 || head.parked > 0) && !shards.heads.contains_key(&shard) {
+                if needs_task && !shards.heads.contains_key(&shard) {
                     shards.add(shard, head);
                 }
             }
         }
+    }
+
+    /// Starts the tasks of shards, and evicts their retained events. Without a shard, no timer runs.
+    async fn serve_shards(self: &Arc<Self>, ended: &CancellationToken) {
+        loop {
+            self.start_waiting(ended);
+            let has_shards = !self.shards.lock().heads.is_empty();
+            tokio::select! {
+                biased;
+                () = self.epoch.eviction_due(), if has_shards => {
+                    if let Err(error) = self.evict().await {
+                        tracing::debug!(%error, "cannot evict retained events yet; trying again");
+                    }
+                }
+                () = self.has_waiting.notified() => {}
+            }
+        }
+    }
+
+    /// Deletes the oldest retained events of each shard, because a disk needs their room.
+    async fn evict(&self) -> Result<(), Error> {
+        let mut trims = Vec::new();
+        for (shard, head) in &self.shards.lock().heads {
+            trims.extend(retention::eviction(*head.borrow()).map(|op| (shard.clone(), op)));
+        }
+        for some in trims.chunks(OPS_AT_ONCE) {
+            // A restore may be replacing the shards.
+            drop(self.epoch.begin_work()?);
+            let ops = some.iter().cloned().map(|(shard, op)| ActorOp::Topic { shard, op }).collect();
+            self.epoch.commit(some[0].0.place(), ops).await?;
+        }
+        Ok(())
     }
 
     fn start_waiting(self: &Arc<Self>, ended: &CancellationToken) {
@@ -115,6 +150,20 @@ impl PartitionBroker {
     }
 }
 
+/// The next shards of the store, and whether each needs a task.
+fn shards_after(
+    reader: &PartitionReader,
+    after: Option<&ShardKey>,
+) -> Result<Vec<(ShardKey, ShardHead, bool)>, callboard_storage::Error> {
+    let mut found = Vec::new();
+    for (shard, head) in reader.shards(after, SHARDS_AT_ONCE)? {
+        let needs_task =
+            head.all_bytes() > 0 || reader.shard(&shard)?.groups.values().any(|group| group.terms.is_ephemeral);
+        found.push((shard, head, needs_task));
+    }
+    Ok(found)
+}
+
 impl ActiveShards {
     fn add(&mut self, shard: ShardKey, head: ShardHead) {
         let (sender, receiver) = watch::channel(head);
@@ -129,9 +178,10 @@ impl EpochService for PartitionBroker {
             let ended = CancellationToken::new();
             let _ends_tasks = ended.clone().drop_guard();
             self.find_shards().await;
-            loop {
-                self.start_waiting(&ended);
-                self.has_waiting.notified().await;
+            tokio::select! {
+                biased;
+                () = self.serve_shards(&ended) => {}
+                () = ephemeral::end_orphans(&self.context, &self.epoch), if self.epoch.partition() == PartitionId(0) => {}
             }
         })
     }

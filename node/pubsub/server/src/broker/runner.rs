@@ -23,7 +23,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::watch;
 
 use super::shard_log::{AGAIN_AFTER, ShardLog};
-use super::upkeep::{ShardUpkeep, UpkeepEnd};
+use super::upkeep::{NextUpkeep, ShardUpkeep, UPKEEP_AFTER, UPKEEP_EVERY, UpkeepEnd};
 
 /// An outcome waits this long for others, to share their commit.
 const GATHER_FOR: Duration = Duration::from_millis(10);
@@ -31,10 +31,6 @@ const GATHER_FOR: Duration = Duration::from_millis(10);
 const GATHER_AT_MOST: usize = 1_024;
 /// How often the task looks whether a hand-over has ended without a move.
 const LOOK_FOR_WORK: Duration = Duration::from_millis(20);
-/// The upkeep follows a change after this time.
-const UPKEEP_AFTER: Duration = Duration::from_secs(1);
-/// Without a change it runs this often. An empty shard loses its task instead.
-const UPKEEP_EVERY: Duration = Duration::from_secs(60);
 
 /// Why [`ShardRunner::run`] has returned.
 pub(super) enum RunnerEnd {
@@ -77,6 +73,7 @@ pub(super) struct ShardRunner {
     began: Instant,
     /// When the last round of the upkeep has ended. `None`: one runs.
     kept_up_at: Option<Instant>,
+    next_upkeep: NextUpkeep,
     /// The first change since the last round began.
     changed_at: Option<Instant>,
 }
@@ -95,6 +92,7 @@ impl ShardRunner {
             jobs: Vec::new(),
             began: now,
             kept_up_at: Some(now),
+            next_upkeep: NextUpkeep { after: UPKEEP_EVERY, has_ephemeral_group: false },
             changed_at: Some(now),
         }
     }
@@ -128,7 +126,7 @@ impl ShardRunner {
     }
 
     fn has_ended(&self, now: Instant) -> bool {
-        let is_quiet = self.changed_at.is_none() && self.upkeep_at() <= now;
+        let is_quiet = self.changed_at.is_none() && self.upkeep_at() <= now && !self.next_upkeep.has_ephemeral_group;
         let is_idle = self.steps.is_empty() && matches!(self.recording, RecordPhase::Idle);
         is_quiet && is_idle && self.head.events() == 0 && self.head.parked == 0
     }
@@ -138,6 +136,9 @@ impl ShardRunner {
         // If the wall clock jumps ahead, a group that has just left must not look as if it had been away for days.
         if self.offers.keys().any(|group| !offers.contains_key(group)) {
             self.began = clock::monotonic();
+        }
+        if self.offers != offers {
+            self.changed_at.get_or_insert_with(clock::monotonic);
         }
         self.offers = offers;
         for (group, window) in &mut self.windows {
@@ -190,7 +191,10 @@ impl ShardRunner {
                 self.changed_at.get_or_insert_with(clock::monotonic);
             }
             ShardStep::KeptUp(Some(UpkeepEnd::CursorGone)) => return Some(RunnerEnd::Outdated),
-            ShardStep::KeptUp(Some(UpkeepEnd::Done)) => self.kept_up_at = Some(clock::monotonic()),
+            ShardStep::KeptUp(Some(UpkeepEnd::Done(next))) => {
+                self.kept_up_at = Some(clock::monotonic());
+                self.next_upkeep = next;
+            }
             ShardStep::KeptUp(None) => {
                 self.kept_up_at = Some(clock::monotonic());
                 self.changed_at = self.kept_up_at;
@@ -202,7 +206,11 @@ impl ShardRunner {
 
     /// Begins all that can begin. Returns when to look again, if nothing happens before.
     fn begin_steps(&mut self, now: Instant) -> Instant {
+        let opened = self.windows.len();
         self.windows.retain(|group, window| !window.is_over() || self.reading.contains(group));
+        if self.windows.len() < opened {
+            self.changed_at.get_or_insert(now);
+        }
         self.begin_opening();
         let deliver_at = self.begin_deliveries(now);
         self.begin_reads();
@@ -291,7 +299,7 @@ impl ShardRunner {
         match (self.kept_up_at, self.changed_at) {
             (None, _) => Instant::MAX,
             (Some(_), Some(changed_at)) => changed_at.saturating_add(UPKEEP_AFTER),
-            (Some(kept_up_at), None) => kept_up_at.saturating_add(UPKEEP_EVERY),
+            (Some(kept_up_at), None) => kept_up_at.saturating_add(self.next_upkeep.after),
         }
     }
 

@@ -7,8 +7,11 @@ use callboard_actors::owner::{Error, OwnedEpoch};
 use callboard_base::clock;
 use callboard_engine::work::REQUEST_STEPS;
 use callboard_machine::partition::ActorOp;
-use callboard_machine::partition::topic::{BacklogLimit, EventBatch, EventRecord, ShardProgress, StoredEvent, TopicOp};
+use callboard_machine::partition::topic::{
+    BacklogLimit, CursorTerms, EventBatch, EventRecord, GroupRecord, ShardHead, ShardProgress, StoredEvent, TopicOp,
+};
 use callboard_pubsub_core::expression::{EVENT_STEPS, EventExpression};
+use callboard_pubsub_core::group_start::CursorStart;
 use callboard_pubsub_core::shard::classifier::{ClassifiedEvents, EventClassifier};
 use callboard_pubsub_core::shard::directory::SubscriberOffer;
 use callboard_pubsub_core::shard::outcome::{DeliveredEvent, DeliveryOutcome, DeliveryRequest};
@@ -28,7 +31,7 @@ pub(super) const AGAIN_AFTER: Duration = Duration::from_millis(100);
 /// This many events at the end of a shard are looked up in the store's memory. That saves a change of thread.
 const FRESH_EVENTS: u64 = 8;
 /// The most operations in one command. With the largest acknowledgements they stay below its limit.
-const OPS_AT_ONCE: usize = 200;
+pub(super) const OPS_AT_ONCE: usize = 200;
 /// How many dead letters of one shard are committed at a time.
 const DEAD_LETTERS_AT_ONCE: usize = 16;
 const TOO_OLD: &str = "the event is older than 29 days, so its actor may have forgotten that it has handled it";
@@ -55,13 +58,6 @@ impl ShardLog {
     /// Gives the group of `terms` a cursor if it has none, and opens its window there.
     pub async fn open(&self, terms: SubscriberOffer) -> Result<Option<GroupWindow>, callboard_actors::Error> {
         let (topic, group) = (&self.shard.topic, terms.group.clone());
-        let mut since = None;
-        if terms.starts_now {
-            let registry = self.context.registry(topic).await?;
-            let records = registry.iter().filter(|record| record.group == group && record.covers(&topic.name));
-            let Some(earliest) = records.map(|record| record.since).min() else { return Ok(None) };
-            since = earliest;
-        }
         let mut actor_id = None;
         if let Some(text) = terms.actor_id.clone() {
             let user = terms.compute_user();
@@ -72,12 +68,31 @@ impl ShardLog {
         }
         let mut progress = self.progress().await?;
         if !progress.groups.contains_key(&group) {
-            self.commit(vec![TopicOp::Join { group: group.clone() }]).await?;
+            let registry = self.context.registry(topic).await?;
+            let join = self.join_op(&registry, group.clone(), progress.head).await?;
+            self.commit(vec![join]).await?;
             progress = self.progress().await?;
         }
         let Some(stored) = progress.groups.remove(&group) else { return Ok(None) };
-        let classifier = EventClassifier { topic: topic.clone(), terms, actor_id, since, stored };
+        let classifier = EventClassifier { topic: topic.clone(), terms, actor_id, stored };
         Ok(Some(GroupWindow::new(self.context.node, classifier)))
+    }
+
+    /// The operation that gives a group its cursor, at the place where the group begins.
+    pub async fn join_op(&self, registry: &[GroupRecord], group: String, head: ShardHead) -> Result<TopicOp, Error> {
+        let shard = self.shard.clone();
+        let Some(CursorStart { since, terms }) = CursorStart::of(registry, &shard.topic.name, &group, head) else {
+            // A restore or a long silence of its node has removed the record of a group that runs. It gets what waits.
+            let offers = self.context.directory.borrow().groups_of(&shard.topic).remove(&group).unwrap_or_default();
+            let is_ephemeral = offers.values().all(|offer| offer.group_settings.is_ephemeral);
+            let terms = CursorTerms { is_ephemeral, skips_expired_by: None };
+            return Ok(TopicOp::JoinAt { group, position: head.first_waiting(), terms });
+        };
+        let position = match since {
+            Some(time) => self.epoch.read(move |reader| reader.position_at(&shard, head, time)).await?,
+            None => head.first,
+        };
+        Ok(TopicOp::JoinAt { group, position, terms })
     }
 
     /// The classes of the first of [`Self::events`]. `None`: the disk or the compute pool cannot do it at the moment.

@@ -1,16 +1,16 @@
-//! One round of a shard's upkeep: refreshes its figures, and deletes what no group needs any more.
+//! One round of a shard's upkeep: refreshes its figures, and retains or deletes what no group needs any more.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use callboard_actors::Error;
 use callboard_base::clock;
-use callboard_machine::partition::topic::{GroupRecord, ShardHead, TopicOp};
+use callboard_machine::partition::topic::{GroupRecord, ShardHead, ShardProgress, TopicOp};
 use callboard_pubsub_core::shard::retention::{self, RetentionFacts};
 use callboard_pubsub_core::shard::window::READ_AT_ONCE;
 use callboard_raft::PartitionReader;
 use callboard_storage::Error as StoreError;
-use callboard_types::ShardKey;
+use callboard_types::{ShardKey, Timestamp};
 
 use super::figures;
 use super::shard_log::ShardLog;
@@ -18,6 +18,14 @@ use crate::dropped::{self, DropCause};
 
 /// The most reads of expired events in one round. Their purge changes the shard, so the next round follows soon.
 const EXPIRED_READS: usize = 64;
+/// A round follows a change after this time.
+pub(super) const UPKEEP_AFTER: Duration = Duration::from_secs(1);
+/// Without a change, rounds run this often. An empty shard loses its task instead.
+pub(super) const UPKEEP_EVERY: Duration = Duration::from_secs(60);
+/// The same if all events are retained, and no trim is due earlier.
+const IF_ALL_RETAINED: Duration = Duration::from_secs(3_600);
+/// The same while an ephemeral group has no subscriber, because it may end.
+const IF_GROUP_ENDS: Duration = Duration::from_secs(2);
 
 /// What the task of the shard knows when the round begins.
 pub(super) struct ShardUpkeep {
@@ -28,9 +36,17 @@ pub(super) struct ShardUpkeep {
     pub watched_for: Duration,
 }
 
+/// What a shard needs if it does not change.
+#[derive(Clone, Copy)]
+pub(super) struct NextUpkeep {
+    pub after: Duration,
+    /// The shard keeps its task even if it is empty, to remove that cursor.
+    pub has_ephemeral_group: bool,
+}
+
 /// How a round has ended.
 pub(super) enum UpkeepEnd {
-    Done,
+    Done(NextUpkeep),
     /// The cursor of an open window has been removed, so the window does not match the log.
     CursorGone,
 }
@@ -53,20 +69,30 @@ impl ShardUpkeep {
         may_delete?;
         let topic = &log.shard.topic;
         let registry = log.context.registry(topic).await?;
-        // A restore may have begun meanwhile.
-        drop(log.epoch.begin_work()?);
+        let head = progress.head;
+        let time = retention::retention_time(&registry, &topic.name, head);
+        let shard = log.shard.clone();
+        let (aged_before, trim_due) = log.epoch.read(move |reader| aged(reader, &shard, head, time)).await?;
         let facts = RetentionFacts {
             topic: &topic.name,
             progress: &progress,
             registry: &registry,
             running: &self.running,
             expired_before,
+            aged_before,
             watched_for: self.watched_for,
             now: clock::wall(),
         };
         let plan = facts.plan();
-        if !plan.ops.is_empty() {
-            log.commit(plan.ops).await?;
+        let mut ops = Vec::new();
+        for group in plan.joining {
+            ops.push(log.join_op(&registry, group, head).await?);
+        }
+        ops.extend(plan.ops);
+        // A restore may have begun meanwhile.
+        drop(log.epoch.begin_work()?);
+        if !ops.is_empty() {
+            log.commit(ops).await?;
         }
         for (group, count) in plan.lost {
             log.context.counts.lock().dropped += count;
@@ -79,8 +105,45 @@ impl ShardUpkeep {
             );
             log.context.change_registry(topic, TopicOp::Unregister { topic: name, group }).await?;
         }
-        Ok(UpkeepEnd::Done)
+        Ok(UpkeepEnd::Done(self.next_round(&progress, trim_due)))
     }
+
+    fn next_round(&self, progress: &ShardProgress, trim_due: Timestamp) -> NextUpkeep {
+        let head = progress.head;
+        let mut next = NextUpkeep { after: UPKEEP_EVERY, has_ephemeral_group: false };
+        if head.retained.events > 0 {
+            let longest = if head.backlog_bytes() == 0 { IF_ALL_RETAINED } else { UPKEEP_EVERY };
+            next.after = trim_due.saturating_since(clock::wall()).clamp(UPKEEP_AFTER, longest);
+        }
+        for (group, _) in progress.groups.iter().filter(|(_, cursor)| cursor.terms.is_ephemeral) {
+            next.has_ephemeral_group = true;
+            if !self.running.contains(group) {
+                next.after = next.after.min(IF_GROUP_ENDS);
+            }
+        }
+        next
+    }
+}
+
+/// The position before which events are older than the retention `time`, and when the oldest event needs its trim.
+/// Until then this reads only that event.
+fn aged(
+    reader: &PartitionReader,
+    shard: &ShardKey,
+    head: ShardHead,
+    time: Duration,
+) -> Result<(u64, Timestamp), StoreError> {
+    let now = clock::wall();
+    if time.is_zero() {
+        return Ok((head.next, now));
+    }
+    let oldest = reader.events(shard, head.first, 1)?.pop();
+    let due = oldest.map_or(Timestamp::MAX, |oldest| retention::trim_due(&oldest, time));
+    if now < due {
+        return Ok((head.first, due));
+    }
+    let kept_from = now.as_micros().saturating_sub(i64::try_from(time.as_micros()).unwrap_or(i64::MAX));
+    Ok((reader.position_at(shard, head, Timestamp::from_micros(kept_from))?, due))
 }
 
 /// The first position that has not expired, as far as one round reads. Mostly that takes one event.

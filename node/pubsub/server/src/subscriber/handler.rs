@@ -14,9 +14,11 @@ use callboard_base::tasks::Tasks;
 use callboard_engine::policy::resiliency::retry::RetryPolicy;
 use callboard_engine::work::{INLINE_STEPS, OverBudget, WorkBudget};
 use callboard_http::server::{OpenCount, OpenCounter};
+use callboard_pubsub_core::broker_kind::BrokerKind;
 use callboard_pubsub_core::component::PubsubComponent;
 use callboard_pubsub_core::delivery::{AppVerdict, DropReason};
 use callboard_pubsub_core::expression::EVENT_STEPS;
+use callboard_pubsub_core::group_start::{GroupSettings, GroupStart, UUID_PLACEHOLDER};
 use callboard_pubsub_core::received::ReceivedEvent;
 use callboard_pubsub_core::shard::directory::SubscriberOffer;
 use callboard_pubsub_core::shard::outcome::{DeliveryOutcome, default_pause, retry_pause};
@@ -89,19 +91,22 @@ impl TopicHandler {
         let settings = &component.settings;
         let usual = if subscription.actor.is_some() { CONCURRENCY_OF_ACTORS } else { CONCURRENCY };
         let window = settings.concurrency.unwrap_or(usual).clamp(1, MAX_CONCURRENCY);
+        let own_group = subscription.group.as_ref();
+        let is_ephemeral = own_group.map_or(component.is_group_ephemeral, |group| group.contains(UUID_PLACEHOLDER));
+        let start = settings.start.unwrap_or(GroupStart::usual(BrokerKind::of(&component.kind), is_ephemeral));
         let offer = SubscriberOffer {
             namespace: parts.namespace.clone(),
             app_id: parts.app_id.clone(),
             pubsub: component.name.clone(),
             topic: component.stored_topic(&subscription.topic),
-            group: subscription.group.as_ref().unwrap_or(&component.group).clone(),
+            group: own_group.unwrap_or(&component.group).replace(UUID_PLACEHOLDER, &parts.resources.now().uuid),
             window,
             batch: subscription.bulk.map_or(1, |bulk| u32::try_from(bulk.max_events).unwrap_or(u32::MAX)),
             linger: subscription.bulk.map_or(Duration::ZERO, |bulk| bulk.max_wait),
             is_ordered: window == 1,
             actor_id: subscription.actor.as_ref().map(|target| target.id.as_str().to_owned()),
             is_raw: subscription.is_raw,
-            starts_now: settings.starts_now,
+            group_settings: GroupSettings { start, retention: settings.retention, is_ephemeral },
             max_events: settings.max_events,
             max_bytes: settings.max_bytes,
             drops_oldest: settings.drops_oldest,

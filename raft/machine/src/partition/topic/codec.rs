@@ -2,16 +2,19 @@
 //!
 //! A row is a version byte, and then its fields in order. Numbers are big-endian. Texts, bytes and lists follow their
 //! length (u32), and an optional field follows a 0 or a 1. These bytes are part of the disk and backup formats.
+//! A field that early rows lack follows a tag byte, and is left out if it has its default value.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
-use callboard_types::Timestamp;
+use callboard_types::{NodeId, Timestamp};
 
 use super::op::EventRecord;
 use super::row::{
     EventBatch, EventStamp, FailedAttempts, GroupProgress, GroupRecord, ParkedRecord, ShardHead, StoredEvent,
 };
+use super::terms::{CursorTerms, GroupTerms, NodeRun, RetainedEvents};
 
 const VERSION: u8 = 1;
 /// This bit of a position says that a revision follows. Early backups have events and marks without one.
@@ -61,27 +64,92 @@ macro_rules! numbers {
 
 numbers!(u8, u32, u64, i64);
 
+macro_rules! field {
+    (write $value:expr, $out:ident) => {
+        $value.write_fields($out)
+    };
+    (write $value:expr, $out:ident, $tag:literal) => {
+        write_tagged(&$value, $tag, $out)
+    };
+    (read $rest:ident) => {
+        TopicRow::read_fields($rest)
+    };
+    (read $rest:ident, $tag:literal) => {
+        read_tagged($rest, $tag)
+    };
+}
+
+/// `name = tag` is a tagged field. Only the end of the row, another tag or an optional field may follow it.
 macro_rules! records {
-    ($($record:ident { $($field:ident),* })*) => {$(
+    ($($record:ident { $($field:ident $(= $tag:literal)?),* })*) => {$(
         impl TopicRow for $record {
             fn write_fields(&self, out: &mut Vec<u8>) {
-                $(self.$field.write_fields(out);)*
+                $(field!(write self.$field, out $(, $tag)?);)*
             }
 
             fn read_fields(rest: &mut Bytes) -> Option<Self> {
-                Some(Self { $($field: TopicRow::read_fields(rest)?),* })
+                Some(Self { $($field: field!(read rest $(, $tag)?)?),* })
             }
         }
     )*};
 }
 
 records! {
-    ShardHead { first, next, first_offset, next_offset, parked, parked_bytes, dropped }
+    ShardHead { first, next, first_offset, next_offset, parked, parked_bytes, dropped, retained = 25 }
     EventRecord { key, metadata, expires_at, data }
     ParkedRecord { attempts, parked_at, reason, stored }
     FailedAttempts { attempts, next_at }
-    GroupProgress { cursor, acknowledged, attempts, parked, parked_bytes }
-    GroupRecord { topic, group, since, seen_at }
+    GroupProgress { cursor, acknowledged, attempts, parked, parked_bytes, terms = 25 }
+    GroupRecord { topic, group, order = 25, terms = 26, since, seen_at }
+    RetainedEvents { events, bytes, time }
+    GroupTerms { retention, ends_with, gets_all_if_first }
+    CursorTerms { is_ephemeral, skips_expired_by }
+}
+
+fn write_tagged<T: TopicRow + Default + PartialEq>(value: &T, tag: u8, out: &mut Vec<u8>) {
+    if *value != T::default() {
+        out.push(tag);
+        value.write_fields(out);
+    }
+}
+
+fn read_tagged<T: TopicRow + Default>(rest: &mut Bytes, tag: u8) -> Option<T> {
+    if rest.first() != Some(&tag) {
+        return Some(T::default());
+    }
+    bytes::Buf::advance(rest, 1);
+    T::read_fields(rest)
+}
+
+impl TopicRow for bool {
+    fn write_fields(&self, out: &mut Vec<u8>) {
+        out.push(u8::from(*self));
+    }
+
+    fn read_fields(rest: &mut Bytes) -> Option<Self> {
+        u8::read_fields(rest).filter(|byte| *byte <= 1).map(|byte| byte == 1)
+    }
+}
+
+/// In milliseconds.
+impl TopicRow for Duration {
+    fn write_fields(&self, out: &mut Vec<u8>) {
+        u64::try_from(self.as_millis()).unwrap_or(u64::MAX).write_fields(out);
+    }
+
+    fn read_fields(rest: &mut Bytes) -> Option<Self> {
+        u64::read_fields(rest).map(Duration::from_millis)
+    }
+}
+
+impl TopicRow for NodeRun {
+    fn write_fields(&self, out: &mut Vec<u8>) {
+        (self.node.0, self.node_start).write_fields(out);
+    }
+
+    fn read_fields(rest: &mut Bytes) -> Option<Self> {
+        <(u64, u64)>::read_fields(rest).map(|(node, node_start)| Self { node: NodeId(node), node_start })
+    }
 }
 
 impl TopicRow for EventStamp {
@@ -263,8 +331,16 @@ mod tests {
 
     #[test]
     fn rows_keep_their_bytes_and_damaged_ones_are_refused() {
-        let head =
-            ShardHead { first: 1, next: 2, first_offset: 3, next_offset: 4, parked: 5, parked_bytes: 6, dropped: 7 };
+        let head = ShardHead {
+            first: 1,
+            next: 2,
+            first_offset: 3,
+            next_offset: 4,
+            parked: 5,
+            parked_bytes: 6,
+            dropped: 7,
+            ..ShardHead::default()
+        };
         check(&head, "01 1L 2L 3L 4L 5L 6L 7L");
         let event = EventRecord {
             data: Bytes::from_static(b"d"),
@@ -281,10 +357,26 @@ mod tests {
         let parked = ParkedRecord { stored, attempts: 4, parked_at: Timestamp(5), reason: "r".to_owned() };
         check(&parked, &format!("01 4W 5L 1W 72 {of_event}"));
         let attempts = BTreeMap::from([(1, FailedAttempts { attempts: 4, next_at: Timestamp(5) })]);
-        let progress =
-            GroupProgress { cursor: 1, acknowledged: BTreeMap::from([(2, 3)]), attempts, parked: 6, parked_bytes: 7 };
+        let progress = GroupProgress {
+            cursor: 1,
+            acknowledged: BTreeMap::from([(2, 3)]),
+            attempts,
+            parked: 6,
+            parked_bytes: 7,
+            ..GroupProgress::default()
+        };
         check(&progress, "01 1L 1W 2L 3L 1W 1L 4W 5L 6L 7L");
-        let group = GroupRecord { topic: "t".to_owned(), group: "g".to_owned(), since: None, seen_at: Timestamp(8) };
+        let group = GroupRecord {
+            topic: "t".to_owned(),
+            group: "g".to_owned(),
+            seen_at: Timestamp(8),
+            ..GroupRecord::default()
+        };
+        let ends_with = Some(NodeRun { node: NodeId(4), node_start: 5 });
+        let terms = GroupTerms { retention: Some(Duration::from_millis(3)), ends_with, gets_all_if_first: true };
+        check(&GroupRecord { order: 2, terms, ..group.clone() }, "01 1W 74 1W 67 19 2L 1a 01 3L 01 4L 5L 01 00 8L");
+        check(&RetainedEvents { events: 1, bytes: 2, time: terms.retention }, "01 1L 2L 01 3L");
+        check(&CursorTerms { is_ephemeral: true, skips_expired_by: Some(Timestamp(2)) }, "01 01 01 2L");
         check(&vec![group], "01 1W 1W 74 1W 67 00 8L");
         check(&vec!["g".to_owned()], "01 1W 1W 67");
     }

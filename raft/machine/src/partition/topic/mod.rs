@@ -10,6 +10,7 @@
 //! - A cursor passes only events that are acknowledged, or that a limit or a purge has removed and counted.
 //! - A trim removes no event that a group with a cursor still needs. The owner gives each registered group a cursor
 //!   before it trims.
+//! - No group needs a retained event. So a limit removes those first, and does not count them.
 //! - An actor commits at most one turn for an event of a group.
 //!
 //! Deliberately absent: timers, retry policies, and the expiry of events.
@@ -17,6 +18,7 @@
 mod codec;
 mod op;
 mod row;
+mod terms;
 
 #[cfg(test)]
 mod model_test;
@@ -28,3 +30,4 @@ pub use row::{
     ParkedRecord, ShardHead, ShardProgress, StoredEvent, batch_end, event_key, keys_of_event, mark_key, parked_key,
     parked_keys, progress_key,
 };
+pub use terms::{CursorTerms, GroupTerms, NodeRun, RetainedEvents};

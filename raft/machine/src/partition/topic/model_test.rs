@@ -1,6 +1,7 @@
 //! A shard against a model that keeps every event and every acknowledgement, and examples of the rules.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_types::{ActorKey, Epoch, ShardKey, Timestamp, TopicKey, marks_place};
@@ -72,6 +73,9 @@ struct NaiveShard {
     /// Also those that are removed, each with its only group.
     events: Vec<(EventRecord, Option<String>)>,
     first: u64,
+    /// The kept events before this position are retained.
+    retained_before: u64,
+    retention: Option<Duration>,
     dropped: u64,
     groups: BTreeMap<String, NaiveGroup>,
 }
@@ -99,7 +103,16 @@ impl NaiveShard {
     }
 
     fn slowest(&self) -> u64 {
-        self.groups.values().map(|group| self.cursor(group)).min().unwrap_or(self.first)
+        self.groups.values().map(|group| self.cursor(group)).min().unwrap_or(self.first_waiting())
+    }
+
+    fn first_waiting(&self) -> u64 {
+        self.retained_before.max(self.first)
+    }
+
+    fn join(&mut self, group: String, position: u64) {
+        let done = (0..position.min(self.next())).collect();
+        self.groups.entry(group).or_insert(NaiveGroup { done, ..NaiveGroup::default() });
     }
 
     /// The group, if it still needs the event.
@@ -123,14 +136,14 @@ impl NaiveShard {
                     let kept = || (*first..self.next()).chain(self.parked());
                     kept().count() as u64 + count <= limit.events && self.size(kept()) + size <= limit.bytes
                 };
-                let last = if limit.overflow == BacklogOverflow::Refuse { self.first } else { self.next() };
+                let last = if limit.overflow == BacklogOverflow::Refuse { self.first_waiting() } else { self.next() };
                 let Some(first) = (self.first..=last).find(fits) else { return false };
-                self.purge(first);
+                let spare = if first > self.first { self.first_waiting().saturating_sub(first) / 16 } else { 0 };
+                self.purge(first + spare);
                 self.events.extend(events.into_iter().map(|event| (event, None)));
             }
-            TopicOp::Join { group } => {
-                self.groups.entry(group).or_default();
-            }
+            TopicOp::Join { group } => self.join(group, 0),
+            TopicOp::JoinAt { group, position, .. } => self.join(group, position),
             TopicOp::Leave { group } => {
                 self.groups.remove(&group);
             }
@@ -165,10 +178,15 @@ impl NaiveShard {
                     group.parked.retain(|parked| position.is_some_and(|only| only != *parked));
                 }
             }
+            TopicOp::Retain { before, time } => {
+                self.retained_before = self.retained_before.max(before.min(self.slowest()));
+                self.retention = Some(time);
+            }
             TopicOp::Trim { before } => self.first = self.first.max(before.min(self.slowest())),
             TopicOp::Purge { before } => self.purge(before),
             TopicOp::Seen { .. } | TopicOp::Register { .. } | TopicOp::Unregister { .. } => unreachable!("{op:?}"),
         }
+        self.retained_before = self.retained_before.min(self.slowest());
         true
     }
 
@@ -178,6 +196,11 @@ impl NaiveShard {
             next: self.next(),
             first_offset: self.size(0..self.first),
             next_offset: self.size(0..self.next()),
+            retained: RetainedEvents {
+                events: self.first_waiting() - self.first,
+                bytes: self.size(self.first..self.first_waiting()),
+                time: self.retention,
+            },
             parked: self.parked().count() as u64,
             parked_bytes: self.size(self.parked()),
             dropped: self.dropped,
@@ -249,6 +272,9 @@ fn any_op() -> impl Strategy<Value = TopicOp> {
         4 => (group(), position()).prop_map(|(group, position)| TopicOp::Redeliver { group, position }),
         2 => (group(), prop::option::of(position()))
             .prop_map(|(group, position)| TopicOp::Discard { group, position }),
+        3 => (group(), position())
+            .prop_map(|(group, position)| TopicOp::JoinAt { group, position, terms: CursorTerms::default() }),
+        6 => position().prop_map(|before| TopicOp::Retain { before, time: Duration::from_secs(1) }),
         4 => position().prop_map(|before| TopicOp::Trim { before }),
         1 => position().prop_map(|before| TopicOp::Purge { before }),
     ]
@@ -299,6 +325,20 @@ fn a_trim_stays_behind_the_slowest_group_and_waits_for_the_first() {
         partition.run(on(&shard(), ops));
         assert_eq!((head(&partition).first, head(&partition).dropped), (first, 0));
     }
+}
+
+#[test]
+fn retained_events_make_room_without_a_drop_until_a_later_group_needs_them() {
+    let mut partition = SamplePartition::claimed(1);
+    let limit = BacklogLimit { events: 4, ..ROOMY };
+    let retain = TopicOp::Retain { before: u64::MAX, time: Duration::from_secs(1) };
+    partition.run(on(&shard(), vec![publish(4, limit), join("early"), acknowledge("early", &[0, 1, 2]), retain]));
+    assert_eq!(partition.run(on(&shard(), vec![publish(2, limit)])).response, PartitionResponse::Done);
+    let ShardHead { first, retained, dropped, .. } = head(&partition);
+    assert_eq!((first, retained.events, dropped), (2, 1, 0));
+    partition.run(on(&shard(), vec![join("late")]));
+    let full = rejected(TopicRejection::BacklogFull { topic: "orders".to_owned() });
+    assert_eq!(partition.run(on(&shard(), vec![publish(1, limit)])).response, full);
 }
 
 #[test]
@@ -357,11 +397,18 @@ fn a_group_keeps_the_start_of_its_first_registration_and_groups_are_limited() {
     let (mut partition, registry) = (SamplePartition::claimed(1), ShardKey::of_groups("default", "pubsub"));
     let record = |group: usize, seen_at| {
         let (topic, group) = ("a*".to_owned(), format!("{group:04}"));
-        GroupRecord { topic, group, since: Some(Timestamp(1)), seen_at: Timestamp(seen_at) }
+        GroupRecord {
+            topic,
+            group,
+            since: Some(Timestamp(1)),
+            seen_at: Timestamp(seen_at),
+            order: 1,
+            terms: GroupTerms::default(),
+        }
     };
     let register = |group: usize, now| {
-        let GroupRecord { topic, group, .. } = record(group, 0);
-        at(now, owners(1, on(&registry, vec![TopicOp::Register { topic, group, since: Some(Timestamp(now)) }])))
+        let GroupRecord { topic, group, terms, .. } = record(group, 0);
+        at(now, owners(1, on(&registry, vec![TopicOp::Register { topic, group, since: Some(Timestamp(now)), terms }])))
     };
     assert_eq!([1, 2].map(|now| partition.apply(&register(0, now)).effects.len()), [1, 0]);
     assert_eq!(row::<Vec<GroupRecord>>(&partition, &registry.place(), GROUPS_KEY), Some(vec![record(0, 2)]));

@@ -1,7 +1,11 @@
 //! The operations on a shard, and why one may be refused.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use callboard_types::Timestamp;
+
+use super::terms::{CursorTerms, GroupTerms};
 
 /// An event as its publisher gave it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -60,6 +64,15 @@ pub enum TopicOp {
         /// The name of the consumer group.
         group: String,
     },
+    /// Gives a group a cursor at the kept position that is nearest to `position`, unless it has one.
+    JoinAt {
+        /// The name of the consumer group.
+        group: String,
+        /// The first event that it wants.
+        position: u64,
+        /// They stay with the cursor.
+        terms: CursorTerms,
+    },
     /// Removes the cursor, the attempts and the parked events of a group.
     Leave {
         /// The name of the consumer group.
@@ -108,7 +121,14 @@ pub enum TopicOp {
         /// `None`: all of the group.
         position: Option<u64>,
     },
-    /// Deletes the events before a position, but none that a group still needs, and none if the shard has no group.
+    /// Marks as retained the events that a `Trim` would delete.
+    Retain {
+        /// The first position that this operation does not mark.
+        before: u64,
+        /// See [`RetainedEvents::time`](super::RetainedEvents::time).
+        time: Duration,
+    },
+    /// Deletes the events before a position, but none that a group still needs. Without a group, only retained ones.
     Trim {
         /// The first position that stays in any case.
         before: u64,
@@ -136,6 +156,8 @@ pub enum TopicOp {
         group: String,
         /// See [`GroupRecord::since`](super::GroupRecord::since). The value of the first registration stays.
         since: Option<Timestamp>,
+        /// They replace those of an earlier registration.
+        terms: GroupTerms,
     },
     /// Forgets a consumer group. The shard is `ShardKey::of_groups`.
     Unregister {

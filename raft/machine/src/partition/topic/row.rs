@@ -17,6 +17,7 @@ use bytes::Bytes;
 use callboard_types::{ShardKey, Timestamp, covers};
 
 use super::op::EventRecord;
+use super::terms::{CursorTerms, GroupTerms, RetainedEvents};
 
 /// A mark is kept this long after its last change. An event comes again only until its acknowledgement is committed.
 pub const MARK_LIFE: Duration = Duration::from_secs(30 * 24 * 3_600);
@@ -79,6 +80,8 @@ pub struct ShardHead {
     pub first_offset: u64,
     /// The size of all events before `next`, in bytes.
     pub next_offset: u64,
+    /// The part of the kept events that no group needs.
+    pub retained: RetainedEvents,
     /// Parked events of all groups.
     pub parked: u64,
     /// Their size, in bytes.
@@ -96,6 +99,26 @@ impl ShardHead {
     /// Their size, in bytes.
     pub fn bytes(&self) -> u64 {
         self.next_offset.saturating_sub(self.first_offset)
+    }
+
+    /// The position after the retained events. No cursor is below it.
+    pub fn first_waiting(&self) -> u64 {
+        self.first.saturating_add(self.retained.events)
+    }
+
+    /// How many kept events are not retained: they wait for a group.
+    pub fn waiting(&self) -> u64 {
+        self.events().saturating_sub(self.retained.events)
+    }
+
+    /// Their size, in bytes.
+    pub fn waiting_bytes(&self) -> u64 {
+        self.bytes().saturating_sub(self.retained.bytes)
+    }
+
+    /// The size of all events that may cause a refusal, in bytes: all but the retained ones.
+    pub fn backlog_bytes(&self) -> u64 {
+        self.all_bytes().saturating_sub(self.retained.bytes)
     }
 
     /// The size of the kept and the parked events, in bytes.
@@ -179,6 +202,8 @@ pub struct FailedAttempts {
 pub struct GroupProgress {
     /// The first position that is not acknowledged.
     pub cursor: u64,
+    /// As the group has joined.
+    pub terms: CursorTerms,
     /// The acknowledged ranges above the cursor: start to end, without the end. They do not touch each other.
     pub acknowledged: BTreeMap<u64, u64>,
     /// By position. None of these events is acknowledged.
@@ -235,7 +260,7 @@ impl GroupProgress {
 }
 
 /// A consumer group of a topic, as the cluster has agreed on it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct GroupRecord {
     /// The name of the topic. A `*` at its end stands for one or more characters.
     pub topic: String,
@@ -245,6 +270,10 @@ pub struct GroupRecord {
     pub since: Option<Timestamp>,
     /// Wall clock of the proposer of its last registration.
     pub seen_at: Timestamp,
+    /// Higher than that of each group that the component had at its first registration. 0 in early backups.
+    pub order: u64,
+    /// What it has asked for.
+    pub terms: GroupTerms,
 }
 
 impl GroupRecord {

@@ -1,0 +1,79 @@
+//! Ends the consumer groups with `{uuid}` in their name, whose node will never use that name again.
+//!
+//! A node that stops removes its own records. After a crash, the owner of the registry removes them. The upkeep of each
+//! shard then removes the cursor. If the node was only cut off, its subscriber gets new cursors when it is back.
+
+use std::collections::BTreeMap;
+use std::sync::Weak;
+use std::time::Duration;
+
+use callboard_actors::Error;
+use callboard_actors::owner::OwnedEpoch;
+use callboard_base::clock;
+use callboard_engine::Instant;
+use callboard_machine::partition::topic::{NodeRun, TopicOp};
+use callboard_pubsub_core::shard::directory::SubscriberOffer;
+use callboard_types::TopicKey;
+use futures_util::future::join_all;
+
+use super::context::BrokerContext;
+
+/// The longest time that the groups add to the stop of their node.
+const ENDS_WITHIN: Duration = Duration::from_secs(1);
+/// A node that has been down for this long loses its groups.
+const DOWN_FOR: Duration = Duration::from_secs(30);
+/// The shortest pause between two reads of the registry.
+const LOOK_AGAIN: Duration = Duration::from_secs(2);
+/// The longest one. A restore may bring records although no node changes.
+const LOOK_EVERY: Duration = Duration::from_secs(600);
+
+/// Since when each node that has an ephemeral group is down.
+type DownNodes = BTreeMap<NodeRun, Instant>;
+
+/// Removes the records of this node. What fails is left to [`end_orphans`].
+pub(super) async fn end_own(context: &BrokerContext, offers: &[SubscriberOffer]) {
+    let mut removals = Vec::new();
+    for offer in offers {
+        if offer.group_settings.is_ephemeral {
+            let topic = TopicKey::new(offer.namespace.as_str(), offer.pubsub.as_str(), offer.topic.as_str());
+            removals.push(unregister(context, topic, offer.group.clone()));
+        }
+    }
+    let _ = tokio::time::timeout(ENDS_WITHIN, join_all(removals)).await;
+}
+
+/// Removes the records of nodes that are gone, until it is dropped. `epoch` is one of the partition of the registry.
+pub(super) async fn end_orphans(context: &Weak<BrokerContext>, epoch: &OwnedEpoch) {
+    let Some(mut nodes) = context.upgrade().map(|context| context.nodes.subscribe()) else { return };
+    let mut down = DownNodes::new();
+    loop {
+        tokio::time::sleep(LOOK_AGAIN).await;
+        let Some(context) = context.upgrade() else { return };
+        let is_done = end_due(&context, epoch, &mut down).await.is_ok() && down.is_empty();
+        drop(context);
+        if is_done {
+            let _ = tokio::time::timeout(LOOK_EVERY, nodes.changed()).await;
+        }
+    }
+}
+
+async fn end_due(context: &BrokerContext, epoch: &OwnedEpoch, down: &mut DownNodes) -> Result<(), Error> {
+    let records = epoch.read(|reader| reader.all_groups()).await?;
+    let up = context.nodes.borrow().clone();
+    let now = clock::monotonic();
+    let before = std::mem::take(down);
+    for (topic, record) in records {
+        let Some(run) = record.terms.ends_with.filter(|run| !up.contains(run)) else { continue };
+        let since = before.get(&run).copied().unwrap_or(now);
+        down.insert(run, since);
+        let has_restarted = up.iter().any(|other| other.node == run.node && other.node_start > run.node_start);
+        if has_restarted || now.saturating_since(since) >= DOWN_FOR {
+            unregister(context, topic, record.group).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn unregister(context: &BrokerContext, topic: TopicKey, group: String) -> Result<(), Error> {
+    context.change_registry(&topic, TopicOp::Unregister { topic: topic.name.to_string(), group }).await
+}
