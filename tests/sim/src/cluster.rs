@@ -63,6 +63,19 @@ pub enum Ending {
     PowerCut,
 }
 
+/// Writes a pub/sub Component with this retention time, and returns the flag that names its folder.
+fn resources_flag(retention: Duration) -> String {
+    let settings = serde_json::json!([{ "name": "retention", "value": format!("{}s", retention.as_secs()) }]);
+    let component = serde_json::json!({
+        "apiVersion": "dapr.io/v1alpha1", "kind": "Component", "metadata": { "name": "pubsub" },
+        "spec": { "type": "pubsub.callboard", "version": "v1", "metadata": settings },
+    });
+    if std::fs::create_dir("resources").is_ok() {
+        std::fs::write("resources/pubsub.yaml", component.to_string()).expect("write a file");
+    }
+    "--resources-path=resources".to_owned()
+}
+
 impl SimCluster {
     pub fn new(world: Arc<World>) -> Self {
         disk::KEPT_ENTRIES.store(world.plan.kept_entries, Ordering::Relaxed);
@@ -103,7 +116,14 @@ impl SimCluster {
         );
         let flags = self.machines[host].flags.iter().map(String::as_str);
         let commits = plan.commits_at_turn_end.then(|| format!("--commit-at-turn-end={}", crate::app::ACTOR_TYPE));
-        let argv = usual.split(' ').chain(commits.as_deref()).chain(flags).map(OsString::from).collect();
+        let resources = plan.retention.map(resources_flag);
+        let argv = usual
+            .split(' ')
+            .chain(commits.as_deref())
+            .chain(resources.as_deref())
+            .chain(flags)
+            .map(OsString::from)
+            .collect();
         self.world.starts.lock().entry(host).or_default().push(now());
         network::state().dark.remove(&host);
         let shutdown = ShutdownSignal::default();

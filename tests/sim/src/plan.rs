@@ -107,6 +107,8 @@ pub struct Plan {
     pub has_bad_clocks: bool,
     /// `None`: the cluster does not use pub/sub.
     pub events: Option<EventLoad>,
+    /// The `retention` of delivered events, short enough to end within the run. `None`: the default.
+    pub retention: Option<Duration>,
 }
 
 impl Plan {
@@ -151,6 +153,7 @@ impl Plan {
             keeps_alive: !dice.one_in(3),
             has_bad_clocks: scenario == Scenario::Storm && dice.one_in(2),
             events: (seed >= EVENTS).then_some(if seed == EVENTS { EventLoad::LARGE } else { EventLoad::SMALL }),
+            retention: (seed >= EVENTS && seed % 7 < 4).then(|| Duration::from_secs(seed % 7)),
         };
         Self { commits_at_turn_end: !plan.is_reentrant && seed.is_multiple_of(3), ..plan }
     }

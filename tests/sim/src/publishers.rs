@@ -69,7 +69,28 @@ impl RunningPublishers {
         if world.plan.scenario == Scenario::PlannedMoves && duplicates > 0 {
             return Err(format!("{duplicates} events have come twice, although there were only planned moves"));
         }
-        Ok(())
+        expect_retention(cluster)
+    }
+}
+
+/// After the last delivery, all orders are retained. With a short retention time, all are deleted. None is dropped.
+fn expect_retention(cluster: &mut SimCluster) -> Verdict {
+    let host = cluster.running()[0];
+    let end = now() + STALLED_AFTER + cluster.world.plan.clock_error();
+    let published = cluster.world.events.lock().acknowledged;
+    let expected = if cluster.world.plan.retention.is_some() { 0..=0 } else { published..=u64::MAX };
+    loop {
+        let answer = cluster.complete(SimCluster::operator(host, "GET", "topics?pubsub=pubsub&topic=orders"))?;
+        let list: Value = answer.map(|answer| answer.json()).unwrap_or_default();
+        let topic = &list["topics"][0];
+        let is_expected = topic["retained"].as_u64().is_some_and(|retained| expected.contains(&retained));
+        if is_expected && topic["events"] == topic["retained"] && topic["dropped"] == 0 {
+            return Ok(());
+        }
+        if now() >= end {
+            return Err(format!("the topic must retain {expected:?} of {published} orders: {topic}"));
+        }
+        cluster.pass(LOOK_EVERY)?;
     }
 }
 

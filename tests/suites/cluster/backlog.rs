@@ -124,7 +124,11 @@ fn bytes_below(folder: &Path) -> u64 {
 }
 
 fn with_large_limits(setup: Setup) -> Setup {
-    let settings = json!([{"name": "maxEvents", "value": "100000000"}, {"name": "maxBytes", "value": "16Gi"}]);
+    let settings = json!([
+        {"name": "maxEvents", "value": "100000000"},
+        {"name": "maxBytes", "value": "16Gi"},
+        {"name": "retention", "value": "0s"},
+    ]);
     let spec = json!({"type": "pubsub.callboard", "version": "v1", "metadata": settings});
     setup.resource("pubsub.yaml", &document("Component", "pubsub", spec))
 }

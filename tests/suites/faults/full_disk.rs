@@ -8,7 +8,9 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use callboard_tests::app::App;
 use callboard_tests::cluster::Cluster;
+use callboard_tests::events::subscribed;
 use callboard_tests::http::{Answer, Outgoing};
 use callboard_tests::lan::skip;
 use callboard_tests::node::{Node, Setup};
@@ -150,6 +152,32 @@ async fn fill_and_delete_state(cluster: &mut Cluster, disk_mib: usize) -> usize 
     delete_and_write_again(cluster.node(0), &keys, &value).await;
     assert_all_run(cluster);
     keys.len() / PER_MIB
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retained_events_give_way_on_a_small_disk() {
+    if let Some(why) = why_no_disks() {
+        return skip(&why);
+    }
+    let app = App::plain().await;
+    app.answers("/read", 200, "");
+    let setup = subscribed(Setup::new("reader").app(&app), "read", json!({"rawPayload": "true"}));
+    let (_disk, setup) = Disk::mount(setup, "384m");
+    let node = setup.ready().await;
+    let data = Bytes::from(noise());
+    // More than a quarter of the disk.
+    let count = 100 * PER_MIB;
+    for _ in 0..count {
+        until_status(204, "the topic takes an event", || publish(&node, "read", 0, data.clone())).await;
+        app.forget_calls();
+    }
+    let topic = eventually(WITHIN, "retained events are evicted", async || {
+        let list = node.get("/cluster/v1/topics?pubsub=pubsub&topic=read").send().await.json();
+        let topic = list["topics"][0].clone();
+        (topic["events"].as_u64()? < count as u64).then_some(topic)
+    });
+    assert_eq!(topic.await["dropped"], 0);
+    until_status(204, "state goes on", || save(&node, 0, "small")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -62,6 +62,8 @@ pub fn answer(handlers: QuestionHandlers, published: &PublishedOffers) -> Questi
 pub struct SubscriberSync {
     /// This node.
     pub node: NodeId,
+    /// The number of this start of it, as gossip has it.
+    pub node_start: u64,
     /// Carries the number of each node's offers.
     pub gossip: GossipHandle,
     /// Asks other nodes for their offers.
@@ -168,8 +170,7 @@ impl SubscriberSync {
         settings: GroupSettings,
     ) -> BoxFuture<'static, Result<RegisteredGroup, String>> {
         let broker = self.broker.clone();
-        let node_start = self.gossip.view().borrow().node(self.node).map_or(0, |report| report.node_start);
-        let run = NodeRun { node: self.node, node_start };
+        let run = NodeRun { node: self.node, node_start: self.node_start };
         Box::pin(async move {
             let written = broker.register(&group.0, &group.1, settings, run).await;
             written.map(|()| group).map_err(|error| error.to_string())

@@ -101,6 +101,7 @@ impl TopicDraft {
             // It changes no shard.
             TopicOp::Seen { .. } => {}
         }
+        ShardEdit::open(tables, &mut self.shards, shard, command.now, self.revision)?.unretain_needed()?;
         Ok(Ok(()))
     }
 
@@ -320,9 +321,12 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         self.set_first_waiting(before.max(self.writes.head.first_waiting()))
     }
 
-    /// The rule "no group needs a retained event". Each operation that puts a cursor back must call this.
-    fn need_from(&mut self, cursor: u64) -> Result<(), T::Error> {
-        self.set_first_waiting(cursor.min(self.writes.head.first_waiting()))
+    /// The rule "no group needs a retained event": the events after a cursor that was put back wait again.
+    fn unretain_needed(&mut self) -> Result<(), T::Error> {
+        let head = self.writes.head;
+        let cursors = self.writes.groups.values().map(|progress| progress.cursor.max(head.first));
+        let needed = cursors.fold(head.first_waiting(), u64::min);
+        self.set_first_waiting(needed)
     }
 
     fn set_first_waiting(&mut self, position: u64) -> Result<(), T::Error> {
@@ -387,10 +391,10 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         joined.insert(at, group.to_owned());
         self.put(JOINED_KEY.to_owned(), &joined);
         let cursor = position.min(self.writes.head.next).max(self.writes.head.first);
-        self.need_from(cursor)?;
         let progress = GroupProgress { cursor, terms, ..GroupProgress::default() };
         self.writes.groups.insert(group.to_owned(), progress);
         self.writes.has_other_groups = true;
+        self.unretain_needed()?;
         Ok(Ok(()))
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use callboard_tests::app::{App, Reply};
 use callboard_tests::cluster::Cluster;
 use callboard_tests::events::{keyed_bulk, subscribed};
-use callboard_tests::node::{Node, Setup};
+use callboard_tests::node::{Node, Setup, document};
 use callboard_tests::wait::{Gate, TIMEOUT, eventually};
 use serde_json::{Value, json};
 
@@ -147,6 +147,12 @@ async fn a_group_continues_at_its_cursor_in_a_cluster_with_other_partitions() {
         let names: Vec<Value> = got.iter().filter(|data| data["key"] == key).map(|data| data["name"].clone()).collect();
         assert_eq!(names, [json!("waiting"), json!("later")], "{key}");
     }
+    // The backup has the delivered events, too.
+    app.answers("/audit", 200, "");
+    let audit =
+        json!({"pubsubname": "pubsub", "topic": "orders", "route": "/audit", "metadata": {"consumerID": "audit"}});
+    node.write_resource("audit.yaml", &document("Subscription", "audit", audit));
+    app.wait_for(3 * KEYS, "/audit", TIMEOUT).await;
     let text = succeeded(&node.run_command(&["restore", &url, "--overwrite"]));
     assert!(text.contains("The topics of the cluster stay as they are"), "{text}");
 }
@@ -296,7 +302,9 @@ async fn no_shard_is_trimmed_while_a_restore_holds_it() {
     let app = App::hosting(&[CAT]).await;
     let gate = Arc::new(Gate::closed());
     app.hold_at("/orders", &gate);
-    let node = subscribed(Setup::default().app(&app), "orders", json!({})).arg("--log-level=debug").ready().await;
+    let spec = json!({"type": "pubsub.callboard", "version": "v1", "metadata": [{"name": "retention", "value": "0s"}]});
+    let setup = Setup::default().app(&app).resource("bus.yaml", &document("Component", "pubsub", spec));
+    let node = subscribed(setup, "orders", json!({})).arg("--log-level=debug").ready().await;
     node.post("/v1.0/publish/pubsub/orders").json(&json!(1)).send().await.expect_empty();
     app.wait_for(1, "/orders", TIMEOUT).await;
     let plan = json!({

@@ -44,10 +44,10 @@ fn failed(dead_letter: Option<&str>) -> DeliveryOutcome {
     DeliveryOutcome::Failed { reason: String::new(), dead_letter: dead_letter.map(str::to_owned) }
 }
 
-fn opened(offer: &SubscriberOffer, progress: &GroupProgress, since: Option<Timestamp>) -> GroupWindow {
+fn opened(offer: &SubscriberOffer, progress: &GroupProgress) -> GroupWindow {
     let actor_id = offer.actor_id.as_ref().and_then(|text| EventExpression::compile(text, &WorkBudget::default()).ok());
     let topic = TopicKey::new("n", "p", "t");
-    let classifier = EventClassifier { topic, terms: offer.clone(), actor_id, since, stored: progress.clone() };
+    let classifier = EventClassifier { topic, terms: offer.clone(), actor_id, stored: progress.clone() };
     let mut window = GroupWindow::new(NodeId(1), classifier);
     window.set_offers([(NodeId(1), offer.clone())].into());
     window
@@ -57,7 +57,7 @@ impl WindowRig {
     fn new(offer: SubscriberOffer, events: impl IntoIterator<Item = StoredEvent>) -> Self {
         let events = (0..).zip(events).map(|(position, event)| StoredEvent { position, ..event }).collect();
         let progress = GroupProgress::default();
-        let window = opened(&offer, &progress, None);
+        let window = opened(&offer, &progress);
         Self { events, offer, progress, window, now: Instant::ZERO, at_work: Vec::new() }
     }
 
@@ -107,7 +107,7 @@ impl WindowRig {
 
     fn crash(&mut self) {
         self.at_work.clear();
-        self.window = opened(&self.offer, &self.progress, None);
+        self.window = opened(&self.offer, &self.progress);
     }
 
     fn wait(&mut self) {
@@ -209,14 +209,15 @@ fn a_dead_letter_for_the_same_subscription_is_parked() {
 }
 
 #[test]
-fn events_for_another_group_or_from_before_its_start_are_acknowledged_without_a_delivery() {
-    let made = |at: i64, only_group: Option<&str>| StoredEvent {
-        published_at: Timestamp(at),
-        only_group: only_group.map(str::to_owned),
-        ..event(None, 0)
+fn events_for_another_group_or_expired_before_its_start_are_acknowledged_without_a_delivery() {
+    let made = |expires_at: i64, only_group: Option<&str>| {
+        let mut stored = StoredEvent { only_group: only_group.map(str::to_owned), ..event(None, 0) };
+        stored.event.expires_at = Some(Timestamp(expires_at));
+        stored
     };
     let mut rig = WindowRig::new(offer(), [made(4, None), made(5, None), made(6, Some("h")), made(1, Some("g"))]);
-    rig.window = opened(&rig.offer, &rig.progress, Some(Timestamp(5)));
+    rig.progress.terms.skips_expired_by = Some(Timestamp(4));
+    rig.window = opened(&rig.offer, &rig.progress);
     assert_eq!(rig.send(), [(1, 1), (3, 1)]);
     assert_eq!(rig.window.take_outcomes().acknowledged, [0, 2]);
 }
