@@ -1,4 +1,5 @@
-//! Delivered events stay for later groups, until they are old or their room is needed. A `{uuid}` group ends with its node.
+//! Delivered events stay for later groups, until they are old or their room is needed.
+//! A `{uuid}` group ends with its node.
 
 use callboard_tests::app::App;
 use callboard_tests::events::subscribed;

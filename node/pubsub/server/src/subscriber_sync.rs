@@ -62,8 +62,6 @@ pub fn answer(handlers: QuestionHandlers, published: &PublishedOffers) -> Questi
 pub struct SubscriberSync {
     /// This node.
     pub node: NodeId,
-    /// The number of this start of it, as gossip has it.
-    pub node_start: u64,
     /// Carries the number of each node's offers.
     pub gossip: GossipHandle,
     /// Asks other nodes for their offers.
@@ -170,8 +168,13 @@ impl SubscriberSync {
         settings: GroupSettings,
     ) -> BoxFuture<'static, Result<RegisteredGroup, String>> {
         let broker = self.broker.clone();
-        let run = NodeRun { node: self.node, node_start: self.node_start };
+        let node = self.node;
+        let mut view = self.gossip.view();
         Box::pin(async move {
+            // Other nodes know this run by the number that gossip has. The view is empty until gossip has begun.
+            let _ = view.wait_for(|view| view.node(node).is_some()).await;
+            let node_start = view.borrow().node(node).map_or(0, |report| report.node_start);
+            let run = NodeRun { node, node_start };
             let written = broker.register(&group.0, &group.1, settings, run).await;
             written.map(|()| group).map_err(|error| error.to_string())
         })

@@ -190,7 +190,6 @@ pub fn subscriber_sync(member: &ClusterMember, blocks: &BuildingBlocks, publishe
     let joined = &member.joined;
     SubscriberSync {
         node: joined.node(),
-        node_start: member.record.node_start,
         gossip: member.gossip.clone(),
         questions: member.questions.clone(),
         broker: blocks.broker.clone(),

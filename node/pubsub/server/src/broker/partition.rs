@@ -178,10 +178,11 @@ impl EpochService for PartitionBroker {
             let ended = CancellationToken::new();
             let _ends_tasks = ended.clone().drop_guard();
             self.find_shards().await;
+            let has_registry = self.epoch.partition() == PartitionId(0);
             tokio::select! {
                 biased;
                 () = self.serve_shards(&ended) => {}
-                () = ephemeral::end_orphans(&self.context, &self.epoch), if self.epoch.partition() == PartitionId(0) => {}
+                () = ephemeral::end_orphans(&self.context, &self.epoch), if has_registry => {}
             }
         })
     }
