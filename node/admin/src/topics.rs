@@ -39,6 +39,12 @@ pub struct TopicLine {
     pub events: u64,
     /// Their size, in bytes.
     pub bytes: u64,
+    /// How many of `events` all groups have handled. They stay for the retention time; the others wait for a group.
+    #[serde(default)]
+    pub retained: u64,
+    /// Their size, in bytes.
+    #[serde(default)]
+    pub retained_bytes: u64,
     /// How many events are gone although a group has not handled them. Dead letters and parked events are not gone.
     pub dropped: u64,
     /// Ordered by name.

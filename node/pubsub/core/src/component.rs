@@ -14,7 +14,9 @@ use callboard_engine::parse::quantity;
 use callboard_types::covers;
 
 use crate::broker_kind::BrokerKind;
-use crate::broker_rules::{self, PubsubRules, RuleError};
+use crate::broker_rules;
+use crate::broker_rules::{PubsubRules, RuleError};
+use crate::group_start::{GroupStart, UUID_PLACEHOLDER};
 use crate::server_identity::ServerIdentity;
 use crate::sharing::{ProtectedTopics, TopicGrants, TopicSharing};
 
@@ -36,7 +38,11 @@ const CONCURRENCY: &[&str] = &["concurrency", "prefetchCount", "maxActiveMessage
 const MAX_ATTEMPTS: &[&str] = &["maxDeliveryCount"];
 const FIRST_RETRY: &[&str] = &["redeliverInterval"];
 const PROCESSING_TIMEOUT: &[&str] = &["processingTimeout"];
-const POSITION: &[&str] = &["initialPosition"];
+const POSITION: &[&str] =
+    &["initialPosition", "initialOffset", "deliverPolicy", "subscribeInitialPosition", "fromWhere", "consumeFromWhere"];
+const START_TIME: &[&str] = &["startTime"];
+const START_SEQUENCE: &[&str] = &["startSequence"];
+const RETENTION: &[&str] = &["retention"];
 const MAX_EVENTS: &[&str] = &["maxEvents", LENGTH_OF_REDIS];
 const MAX_BYTES: &[&str] = &["maxBytes"];
 const MAX_AGE: &[&str] = &["maxAge", "streamTTL"];
@@ -44,7 +50,7 @@ const WHEN_FULL: &[&str] = &["whenFull"];
 const ORDER: &[&str] = &["order"];
 /// Redis removes the oldest events at this length.
 const LENGTH_OF_REDIS: &str = "maxLenApprox";
-const KNOWN: [&[&str]; 12] = [
+const KNOWN: [&[&str]; 15] = [
     &SCOPE_SETTINGS,
     GROUP,
     CONCURRENCY,
@@ -52,6 +58,9 @@ const KNOWN: [&[&str]; 12] = [
     FIRST_RETRY,
     PROCESSING_TIMEOUT,
     POSITION,
+    START_TIME,
+    START_SEQUENCE,
+    RETENTION,
     MAX_EVENTS,
     MAX_BYTES,
     MAX_AGE,
@@ -72,6 +81,8 @@ pub struct PubsubComponent {
     pub is_local: bool,
     /// The consumer group of the app: `consumerID`, or else the app id.
     pub group: String,
+    /// The setting of `group` has `{uuid}`, so the group ends with this node.
+    pub is_group_ephemeral: bool,
     /// How the broker keeps and delivers the events.
     pub settings: BrokerSettings,
     /// What the settings of the named broker ask for.
@@ -102,8 +113,10 @@ pub struct BrokerSettings {
     pub first_retry: Option<Duration>,
     /// `processingTimeout`: how long one attempt may take, without a Resiliency policy.
     pub processing_timeout: Option<Duration>,
-    /// `initialPosition: now`: a new group does not get the events that are kept.
-    pub starts_now: bool,
+    /// `initialPosition`: where a new group begins.
+    pub start: Option<GroupStart>,
+    /// `retention`: how long after its publish a delivered event stays.
+    pub retention: Option<Duration>,
     /// `maxEvents`: the limit of a backlog, in events.
     pub max_events: Option<u64>,
     /// `maxBytes`: the limit of a backlog, in bytes.
@@ -176,6 +189,7 @@ impl PubsubComponent {
             version: "v1".to_owned(),
             is_local: false,
             group: app_id.to_owned(),
+            is_group_ephemeral: false,
             settings: BrokerSettings::default(),
             rules: PubsubRules::BUILT_IN,
             ignored: Vec::new(),
@@ -219,6 +233,7 @@ impl PubsubComponent {
             version: version.to_owned(),
             is_local: kind == IN_MEMORY,
             group: group.to_owned(),
+            is_group_ephemeral: !user.uuid.is_empty() && group.contains(user.uuid),
             settings: given.with_rules(given.of_broker()?, &rules),
             rules,
             ignored: settings.iter().map(|(name, _)| name.clone()).filter(|name| is_ignored(kind, name)).collect(),
@@ -313,7 +328,7 @@ impl GivenSettings {
                 .replace("{appID}", user.app_id)
                 .replace("{namespace}", &format!("{}.{}", user.namespace, user.app_id))
                 .replace("{podName}", user.pod_name)
-                .replace("{uuid}", user.uuid);
+                .replace(UUID_PLACEHOLDER, user.uuid);
             given.push((name.trim().to_owned(), value));
         }
         Ok(Self(given))
@@ -338,7 +353,8 @@ impl GivenSettings {
             max_attempts: count(MAX_ATTEMPTS)?,
             first_retry: span(FIRST_RETRY)?,
             processing_timeout: span(PROCESSING_TIMEOUT)?,
-            starts_now: self.choice(POSITION, "oldest or now", ["oldest", "now"])?.unwrap_or(false),
+            start: self.start()?,
+            retention: self.parsed(RETENTION, "a duration such as 24h", |text| parse_go_duration(text).ok())?,
             max_events,
             max_bytes: positive(self.parsed(MAX_BYTES, "a size such as 512Mi", |text| quantity::parse(text).ok())?),
             max_age: span(MAX_AGE)?,
@@ -360,6 +376,21 @@ impl GivenSettings {
             drops_oldest: own.drops_oldest || has_max_length && self.find(WHEN_FULL).is_none(),
             ..own
         }
+    }
+
+    /// A topic has many shards, so it has neither one last event nor one sequence of numbers.
+    fn start(&self) -> Result<Option<GroupStart>, Error> {
+        const WORDS: &str = "oldest or now, a broker's word for one of them, or time with a startTime";
+        let time = self.parsed(START_TIME, "a Unix time in seconds", |text| text.parse().ok().map(GroupStart::At))?;
+        let sequence = self.parsed(START_SEQUENCE, "1: events have other numbers here, so use startTime", |text| {
+            matches!(text, "0" | "1").then_some(GroupStart::Oldest)
+        })?;
+        let named = self.parsed(POSITION, WORDS, |word| match word {
+            "time" => time,
+            "sequence" => sequence,
+            _ => GroupStart::named(word),
+        })?;
+        Ok(named.or(time).or(sequence))
     }
 
     /// The first of these names that is given, with its value. Of equal names the last one counts, as in Dapr.

@@ -7,6 +7,7 @@
 //!   server_identity  whether two Components name the same server
 //!   broker_kind    the broker that the type of a Component names
 //!   broker_rules   the settings and metadata of other brokers: obeyed or refused
+//!   group_start    where a new consumer group begins
 //!   envelope       makes the event that is stored out of what an app publishes
 //!   bulk           reads the entries of a bulk publish
 //!   received       reads a stored event for a subscriber
@@ -25,6 +26,7 @@ pub mod component;
 pub mod delivery;
 pub mod envelope;
 pub mod expression;
+pub mod group_start;
 mod pattern;
 pub mod received;
 pub mod server_identity;

@@ -111,7 +111,7 @@ fn check_topic_op(op: &TopicOp) -> Result<usize, LimitExceeded> {
             events.iter().try_for_each(|event| within("event", event.size(), MAX_EVENT_BYTES))?;
             ("", events.iter().map(|event| event.size()).sum::<usize>())
         }
-        TopicOp::Trim { .. } | TopicOp::Purge { .. } => ("", 0),
+        TopicOp::Retain { .. } | TopicOp::Trim { .. } | TopicOp::Purge { .. } => ("", 0),
         TopicOp::Acknowledge { group, positions } | TopicOp::Drop { group, positions } => {
             (group.as_str(), size_of_val(positions.as_slice()))
         }
@@ -121,6 +121,7 @@ fn check_topic_op(op: &TopicOp) -> Result<usize, LimitExceeded> {
             (group.as_str(), topic.len())
         }
         TopicOp::Join { group }
+        | TopicOp::JoinAt { group, .. }
         | TopicOp::Leave { group }
         | TopicOp::Attempt { group, .. }
         | TopicOp::Redeliver { group, .. }

@@ -9,6 +9,7 @@ use callboard_types::{NodeId, TopicKey, covers};
 use serde::{Deserialize, Serialize};
 
 use crate::broker_rules::{BindingKey, ROUTING_KEY};
+use crate::group_start::GroupSettings;
 
 /// What a node says about one subscription whose app or stream takes events.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -42,8 +43,8 @@ pub struct SubscriberOffer {
     pub actor_id: Option<String>,
     /// The subscription has `rawPayload`.
     pub is_raw: bool,
-    /// The component has `initialPosition: now`.
-    pub starts_now: bool,
+    /// What the node registers for the group.
+    pub group_settings: GroupSettings,
     /// The component's `maxEvents`, for its dead letter topics.
     pub max_events: Option<u64>,
     /// The component's `maxBytes`, for its dead letter topics.
