@@ -458,6 +458,9 @@ requests! {
         pub pubsub: String,
         /// The name of the topic.
         pub topic: String,
+        /// The list has the delayed events instead.
+        #[serde(default, deserialize_with = "only_true", skip_serializing_if = "std::ops::Not::not")]
+        pub delayed: bool,
         /// The most rows of the answer.
         #[serde(default)]
         pub limit: PageLimit,
@@ -528,7 +531,7 @@ requests! {
         pub event: Option<String>,
     }
 
-    /// Deletes the events of a topic. Parked events stay.
+    /// Deletes the kept and the delayed events of a topic. Parked events stay.
     #[derive(Default)]
     pub struct PurgeTopic {
         /// Default: the namespace that has the name, first that of the node.

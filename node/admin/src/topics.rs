@@ -42,6 +42,11 @@ pub struct TopicLine {
     /// Their size, in bytes.
     #[serde(default)]
     pub retained_bytes: u64,
+    /// How many events wait for their due time. They count neither as kept nor as lag.
+    #[serde(default)]
+    pub delayed: u64,
+    /// When the first of them is due. `None`: no event is delayed.
+    pub next_due_at: Option<String>,
     /// How many events a limit, their expiry or a purge has removed before all groups had them.
     pub dropped: u64,
     /// Ordered by name.
@@ -72,7 +77,7 @@ pub struct ConsumerGroupLine {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct EventPage {
-    /// Ordered by shard, and within a shard by position.
+    /// Ordered by shard, and within a shard by position. Delayed events are ordered by due time.
     pub events: Vec<EventLine>,
     /// Send it as `after` to get the next page. `None`: this is the last one.
     pub next: Option<String>,
@@ -84,6 +89,7 @@ pub struct EventPage {
 #[serde(rename_all = "camelCase")]
 pub struct EventLine {
     /// Names it within its topic: the shard, `-`, and the position in the shard. It is not the id of the CloudEvent.
+    /// A delayed event has no position yet, so it has a longer name until it is due.
     pub event: String,
     /// When it was published.
     pub published_at: String,
@@ -91,6 +97,8 @@ pub struct EventLine {
     pub key: Option<String>,
     /// The size of its content, in bytes.
     pub size: u64,
+    /// When it is due. `None`: it is not delayed, or not any more.
+    pub due_at: Option<String>,
     /// When it expires. `None`: never.
     pub expires_at: Option<String>,
     /// When it was parked. `None`: it is not parked.

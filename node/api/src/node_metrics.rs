@@ -133,6 +133,11 @@ fn topics(broker: &Broker) -> Vec<MetricFamily> {
         of_topics("callboard_pubsub_kept_bytes", "Size of the events that a topic keeps.", |line| line.bytes),
         of_topics("callboard_pubsub_retained_events", "Kept events that no group needs.", |line| line.retained),
         of_topics("callboard_pubsub_retained_bytes", "Size of the retained events.", |line| line.retained_bytes),
+        of_topics("callboard_pubsub_delayed_events", "Events that wait for their due time.", |line| line.delayed),
+        of_topics("callboard_pubsub_next_due_timestamp_seconds", "When the next event is due; 0 if none.", |line| {
+            let due_at = line.next_due_at.as_deref().and_then(|at| chrono::DateTime::parse_from_rfc3339(at).ok());
+            due_at.and_then(|due_at| u64::try_from(due_at.timestamp()).ok()).unwrap_or(0)
+        }),
         of_groups("callboard_pubsub_lag_events", "Events that a group has not handled.", &|group| group.lag as f64),
         of_groups("callboard_pubsub_oldest_waiting_seconds", "Age of the oldest event that waits; 0 if none.", &age),
         of_groups("callboard_pubsub_retrying_events", "Events that have failed, and get another attempt.", &|group| {

@@ -35,6 +35,8 @@ const TOPIC_COLUMNS: [&str; 12] = [
 const EVENT_COLUMNS: [&str; 6] = ["EVENT", "PUBLISHED", "KEY", "BYTES", "ATTEMPTS", "REASON"];
 /// How many of these columns an event has if it is not parked.
 const KEPT_COLUMNS: usize = 4;
+const DELAYED_TOPIC_COLUMNS: [&str; 5] = ["NAMESPACE", "PUBSUB", "TOPIC", "DELAYED", "NEXT DUE"];
+const DELAYED_EVENT_COLUMNS: [&str; 4] = ["EVENT", "DUE", "KEY", "BYTES"];
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -60,6 +62,9 @@ enum TopicAction {
         /// List the parked events of this consumer group
         #[arg(long, value_name = "GROUP")]
         parked: Option<String>,
+        /// List the events that wait for their due time
+        #[arg(long, conflicts_with = "parked")]
+        delayed: bool,
         /// At most this many
         #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=1_000))]
         limit: u16,
@@ -86,7 +91,7 @@ enum TopicAction {
     Redeliver(ParkedChoice),
     /// Delete parked events
     Discard(ParkedChoice),
-    /// Delete all events that a topic keeps, so that no group gets them; parked events stay
+    /// Delete all events that a topic keeps or delays, so that no group gets them; parked events stay
     Purge {
         #[command(flatten)]
         topic: TopicChoice,
@@ -156,17 +161,28 @@ pub async fn run(context: ClientContext<'_>, args: TopicsCommand, out: &mut impl
                 OutputForm::Json => writeln!(out, "{}", serde_json::to_string_pretty(&list)?)?,
                 OutputForm::Table => table::show(out, &TOPIC_COLUMNS, list.topics.iter().flat_map(topic_rows))?,
             }
+            if report.form == OutputForm::Table {
+                print_delayed(out, &list.topics)?;
+            }
             if list.is_partial && matches!(report.form, OutputForm::Table) {
                 writeln!(out, "There are too many topics to list all. Choose some with --namespace or --pubsub.")?;
             }
         }
-        Some(TopicAction::Events { topic: TopicChoice { topic, pubsub, namespace }, parked, limit, after, report }) => {
+        Some(TopicAction::Events {
+            topic: TopicChoice { topic, pubsub, namespace },
+            parked,
+            delayed,
+            limit,
+            after,
+            report,
+        }) => {
             let context = context.at(report.node);
             let limit = PageLimit(limit.into());
             let columns = if parked.is_some() { &EVENT_COLUMNS[..] } else { &EVENT_COLUMNS[..KEPT_COLUMNS] };
+            let columns = if delayed { &DELAYED_EVENT_COLUMNS[..] } else { columns };
             let page = match parked {
                 Some(group) => context.ask(ListParked { namespace, pubsub, topic, group, limit, after }).await?,
-                None => context.ask(ListEvents { namespace, pubsub, topic, limit, after }).await?,
+                None => context.ask(ListEvents { namespace, pubsub, topic, delayed, limit, after }).await?,
             };
             print_events(out, &page, columns, report.form)?;
         }
@@ -217,13 +233,28 @@ fn topic_rows(line: &TopicLine) -> Vec<Vec<String>> {
     if groups.is_empty() { vec![own.clone()] } else { groups.iter().map(with_group).collect() }
 }
 
+/// A second table, if a topic has delayed events.
+fn print_delayed(out: &mut impl Write, topics: &[TopicLine]) -> std::io::Result<()> {
+    let row = |line: &TopicLine| {
+        let TopicLine { namespace, pubsub, topic, delayed, next_due_at, .. } = line.clone();
+        Some(vec![namespace, pubsub, topic, delayed.to_string(), next_due_at?])
+    };
+    let rows: Vec<_> = topics.iter().filter_map(row).collect();
+    if rows.is_empty() {
+        return Ok(());
+    }
+    writeln!(out)?;
+    table::print(out, &DELAYED_TOPIC_COLUMNS, &rows)
+}
+
 fn print_events(out: &mut impl Write, page: &EventPage, columns: &[&str], form: OutputForm) -> anyhow::Result<()> {
     if form == OutputForm::Json {
         return Ok(writeln!(out, "{}", serde_json::to_string_pretty(page)?)?);
     }
     let row = |line: &EventLine| {
-        let EventLine { event, published_at, key, size, attempts, reason, .. } = line.clone();
-        vec![event, published_at, key.unwrap_or_default(), size.to_string(), attempts.to_string(), reason]
+        let EventLine { event, published_at, due_at, key, size, attempts, reason, .. } = line.clone();
+        let time = due_at.unwrap_or(published_at);
+        vec![event, time, key.unwrap_or_default(), size.to_string(), attempts.to_string(), reason]
     };
     table::show(out, columns, page.events.iter().map(row))?;
     if let Some(next) = &page.next {

@@ -15,6 +15,8 @@ pub fn change_to_disk(shard: &ShardKey, op: &TopicOp) -> disk::TopicChange {
     let of_group = |group: &String| disk::OfGroup { group: group.clone(), position: None };
     let at = |group: &String, position| disk::OfGroup { group: group.clone(), position };
     let op = match op {
+        TopicOp::Release { until } => Op::ReleaseUntil(until.as_micros()),
+        TopicOp::PurgeDelayed => Op::PurgeDelayed(disk::PurgeDelayedEvents {}),
         TopicOp::Publish { events, limit } => Op::Publish(disk::PublishEvents {
             events: events.iter().map(event_to_disk).collect(),
             max_events: limit.events,
@@ -77,6 +79,8 @@ pub fn change_to_disk(shard: &ShardKey, op: &TopicOp) -> disk::TopicChange {
 pub fn change_from_disk(change: disk::TopicChange) -> Result<ActorOp, Invalid> {
     let shard = TopicKey::new(change.namespace, change.pubsub, change.topic).shard(change.shard);
     let op = match need("operation on a topic", change.op)? {
+        Op::ReleaseUntil(until) => TopicOp::Release { until: Timestamp::from_micros(until) },
+        Op::PurgeDelayed(_) => TopicOp::PurgeDelayed,
         Op::Publish(disk::PublishEvents { events, max_events, max_bytes, drops_oldest }) => {
             let overflow = if drops_oldest { BacklogOverflow::DropOldest } else { BacklogOverflow::Refuse };
             let limit = BacklogLimit { events: max_events, bytes: max_bytes, overflow };
@@ -130,6 +134,7 @@ fn event_to_disk(event: &EventRecord) -> disk::PublishedEvent {
         key: event.key.clone(),
         metadata: event.metadata.iter().map(entry).collect(),
         expires_at: event.expires_at.map(Timestamp::as_micros),
+        due_at: event.due_at.map(Timestamp::as_micros),
     }
 }
 
@@ -139,6 +144,7 @@ fn event_from_disk(event: disk::PublishedEvent) -> EventRecord {
         key: event.key,
         metadata: event.metadata.into_iter().map(|entry| (entry.name, entry.value)).collect(),
         expires_at: event.expires_at.map(Timestamp::from_micros),
+        due_at: event.due_at.map(Timestamp::from_micros),
     }
 }
 
@@ -160,6 +166,7 @@ mod tests {
             key: Some(String::new()),
             metadata: vec![(g(), t())],
             expires_at: Some(Timestamp(9)),
+            due_at: None,
         };
         let limit = BacklogLimit { events: 7, bytes: 8, overflow: BacklogOverflow::DropOldest };
         let publish = b"\x2a\x17\x0a\x0f\x0a\x01d\x12\x00\x1a\x06\x0a\x01g\x12\x01t\x20\x09\
@@ -211,6 +218,20 @@ mod tests {
         ] {
             let shard = TopicKey::new("n", "p", "t").shard(3);
             let stored = change_to_disk(&shard, &op);
+            assert_eq!(change_from_disk(stored).ok(), Some(ActorOp::Topic { shard, op }));
+        }
+    }
+
+    #[test]
+    fn operations_on_delayed_events_keep_their_bytes() {
+        let event = EventRecord { due_at: Some(Timestamp(9)), ..EventRecord::default() };
+        assert_eq!(event_to_disk(&event).encode_to_vec(), b"\x98\x02\x09");
+        assert_eq!(event_from_disk(event_to_disk(&event)), event);
+        let release = TopicOp::Release { until: Timestamp(7) };
+        for (op, bytes) in [(release, b"\x98\x02\x07"), (TopicOp::PurgeDelayed, b"\xa2\x02\x00")] {
+            let shard = TopicKey::new("n", "p", "t").shard(3);
+            let stored = change_to_disk(&shard, &op);
+            assert!(stored.encode_to_vec().ends_with(bytes), "{op:?}");
             assert_eq!(change_from_disk(stored).ok(), Some(ActorOp::Topic { shard, op }));
         }
     }

@@ -148,6 +148,13 @@ impl PartitionRows for PartitionTables<'_> {
         row.map(|row| state_value(&row)).transpose()
     }
 
+    fn first_state_key(&self, actor: &ActorKey, keys: Range<String>) -> Result<Option<String>, Error> {
+        let range = keyspace::actor_keys_range(self.row_prefix, actor, &keys);
+        let Some(key) = self.rows.first_key(StateTable::State, range)? else { return Ok(None) };
+        let (_, _, key) = keyspace::parse_actor_state(&key)?;
+        Ok(Some(key))
+    }
+
     fn put_state(&mut self, actor: &ActorKey, key: &str, value: StateValue) -> Result<(), Error> {
         let StateValue { value, expires_at, revision } = value;
         let row = StoredValue { expires_at, revision, value }.encode();

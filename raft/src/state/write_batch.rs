@@ -148,6 +148,27 @@ impl WriteBatch {
         self.writes.range(bounds).map(|((_, key), write)| (key, write))
     }
 
+    /// The lowest key of `range`. Unlike [`Self::scan`], it copies no value, and later writes cost nothing.
+    ///
+    /// # Errors
+    ///
+    /// The store cannot be read.
+    pub fn first_key(&self, table: StateTable, range: Range<Bytes>) -> Result<Option<Bytes>, Error> {
+        let mut first = self.written(table, &range).find(|(_, write)| write.is_some()).map(|(key, _)| key.clone());
+        let before = range.start..first.clone().unwrap_or(range.end);
+        if !before.is_empty() {
+            self.db.visit(table, before, &mut |key, _| {
+                let key = Bytes::copy_from_slice(key);
+                let is_deleted = self.is_cleared(table, &key) || self.writes.contains_key(&(table, key.clone()));
+                if !is_deleted {
+                    first = Some(key);
+                }
+                is_deleted
+            })?;
+        }
+        Ok(first)
+    }
+
     /// Pairs of `range` in key order, at most `limit`.
     ///
     /// # Errors

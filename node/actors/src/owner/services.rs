@@ -10,10 +10,10 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use callboard_base::clock;
+use callboard_base::clock::{self, OwnClock};
 use callboard_machine::partition::{ActorOp, HoldScope, PartitionEffect};
 use callboard_raft::{OwnerLease, PartitionReader};
-use callboard_types::{ActorKey, Epoch, PartitionId};
+use callboard_types::{ActorKey, Epoch, PartitionId, Timestamp};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use parking_lot::RwLock;
@@ -53,6 +53,7 @@ pub trait EpochService: Send + Sync {
 /// What a service may do as the owner of a partition. Clones share it. Reads and commits fail after the epoch.
 #[derive(Clone)]
 pub struct OwnedEpoch {
+    pub(super) clock: OwnClock,
     pub(super) lease: OwnerLease,
     pub(super) scheduler: Arc<TurnScheduler>,
     pub(super) reads: OwnerReads,
@@ -78,6 +79,12 @@ impl OwnedEpoch {
     /// [`Error::NotServing`] if this node may not act as the owner at this moment. The lease may still be renewed.
     pub fn check(&self) -> Result<(), Error> {
         Ok(self.lease.check()?)
+    }
+
+    /// The wall clock, to decide what is due. `None`: it was set forward a moment ago, and may be wrong.
+    pub fn trusted_time(&self) -> Option<Timestamp> {
+        let (now, wall) = clock::both();
+        self.clock.tells_due(now, wall).then_some(wall)
     }
 
     /// Reads rows on a blocking thread, between two checks of the lease.

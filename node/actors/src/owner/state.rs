@@ -67,6 +67,7 @@ impl OwnerState {
         let maintenance =
             OwnerMaintenance::new(context, partition.clone(), lease.clone(), scheduler.clone(), reminders);
         let services = Arc::new(EpochServices::new(OwnedEpoch {
+            clock: context.clock.clone(),
             lease: lease.clone(),
             scheduler: scheduler.clone(),
             reads: reads.clone(),

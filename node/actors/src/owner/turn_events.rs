@@ -98,7 +98,9 @@ pub(super) async fn admit_events(
         BacklogOverflow::DropOldest => (0, 0),
     };
     let bytes: u64 = events.iter().map(|event| event.size() as u64).sum();
-    if kept + head.parked + events.len() as u64 > limit.events || kept_bytes + head.parked_bytes + bytes > limit.bytes {
+    if kept + head.pinned() + events.len() as u64 > limit.events
+        || kept_bytes + head.pinned_bytes() + bytes > limit.bytes
+    {
         let topic = shard.topic.name.to_string();
         return Err(CommandRejection::Topic(TopicRejection::BacklogFull { topic }).into());
     }

@@ -78,7 +78,8 @@ fn topic_table(topics: &[TopicLine]) -> Markup {
         let name = name.note(format!("{} {}", line.pubsub, unusual(&line.namespace)).trim_end());
         let amount = |events: u64, bytes: u64| plain(human::count(events)).note(human::size(bytes));
         let waiting = amount(line.events.saturating_sub(line.retained), line.bytes.saturating_sub(line.retained_bytes));
-        let own = [name, waiting, amount(line.retained, line.retained_bytes)];
+        let delayed = if line.delayed > 0 { format!("{} delayed", human::count(line.delayed)) } else { String::new() };
+        let own = [name, waiting.note(delayed), amount(line.retained, line.retained_bytes)];
         let key = |group: &str| row_key(&[&line.namespace, &line.pubsub, &line.topic, group]);
         if line.groups.is_empty() {
             let rest = [inline("dim", "none yet"), dash(), dash(), dash(), dash(), dash()];
@@ -113,9 +114,16 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
         ListTopics { namespace: non_empty(topic.namespace), pubsub: non_empty(topic.pubsub), topic: non_empty(name) };
     let list = visit.ask(list).await;
     let events = if group.is_empty() {
-        visit.ask(about!(topic, ListEvents { limit: PAGE_ROWS, after })).await
+        visit.ask(about!(topic, ListEvents { delayed: false, limit: PAGE_ROWS, after })).await
     } else {
         visit.ask(about!(topic, ListParked { group: group.to_owned(), limit: PAGE_ROWS, after })).await
+    };
+    let delayed: u64 = list.iter().flat_map(|list| &list.topics).map(|line| line.delayed).sum();
+    let delayed_events = if delayed > 0 && group.is_empty() {
+        let after = visit.query.given("delayed-after");
+        Some(visit.ask(about!(topic, ListEvents { delayed: true, limit: PAGE_ROWS, after })).await)
+    } else {
+        None
     };
     let events_panel = if group.is_empty() {
         let purge = visit.form(&about!(topic, PurgeTopic {}), "Purge").danger();
@@ -127,10 +135,28 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
             .tools(actions(visit, &topic, group, None))
     };
     let groups: Markup = shown(&list, |list| list.topics.iter().map(|line| group_table(visit, line)).collect());
-    ConsolePage::new("topic", "/topics", human::shortened(name, CELL_TEXT))
+    let page = ConsolePage::new("topic", "/topics", human::shortened(name, CELL_TEXT))
         .lead(format!("A topic of the component {}.", visit.query.get("pubsub")))
         .with(panel("groups", "Consumer groups").body(groups))
-        .with(events_panel.body(shown(&events, |events| event_table(visit, &topic, group, events))))
+        .with(events_panel.body(shown(&events, |events| event_table(visit, &topic, group, events))));
+    let Some(events) = delayed_events else { return page };
+    let table = shown(&events, |events| delayed_table(visit, &topic, events));
+    page.with(panel("delayed", "Delayed events").hint(format!("{} in all", human::count(delayed))).body(table))
+}
+
+fn delayed_table(visit: &PageVisit, topic: &ShownTopic<'_>, page: &EventPage) -> Markup {
+    let mut table = DataTable::new(&["Event", "Due", "Published", "Key", ">Size"]);
+    for line in &page.events {
+        let cells = [
+            link("mono", &line.event, topic.url("/event", "", &line.event)),
+            line.due_at.as_deref().map_or_else(dash, moment),
+            moment(&line.published_at),
+            line.key.as_deref().map_or_else(dash, |key| inline("mono", human::shortened(key, CELL_TEXT))),
+            plain(human::size(line.size)),
+        ];
+        table.row(&line.event, Tone::Plain, cells);
+    }
+    table.or_empty("No events", "").and(visit.pager("delayed-after", page.next.as_deref()))
 }
 
 fn group_table(visit: &PageVisit, line: &TopicLine) -> Markup {
@@ -200,6 +226,7 @@ fn content(event: &EventContent) -> Markup {
     let line = &event.line;
     let mut known = vec![("Published", moment(&line.published_at)), ("Size", plain(human::size(line.size)))];
     known.extend(line.key.as_deref().map(|key| ("Key", inline("mono", key))));
+    known.extend(line.due_at.as_deref().map(|at| ("Due", moment(at))));
     known.extend(line.expires_at.as_deref().map(|at| ("Expires", moment(at))));
     known.extend(line.parked_at.as_deref().map(|at| ("Parked", moment(at).note(&line.reason))));
     let metadata: Markup = event.metadata.iter().map(|(name, text)| plain(name).note(text)).collect();

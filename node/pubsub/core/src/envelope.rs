@@ -54,6 +54,8 @@ pub struct OutgoingEvent {
     pub key: Option<String>,
     /// From this time on, the event is not delivered.
     pub expires_at: Option<Timestamp>,
+    /// Before this time, the event is not delivered.
+    pub due_at: Option<Timestamp>,
 }
 
 /// Who publishes, where and when. All events of one request have the same origin.
@@ -224,7 +226,7 @@ impl<'a> EventOrigin<'a> {
         fields.set_all(given.map(|(name, value)| (name.into(), value.as_str())).collect());
         // A time to live in this metadata is that of the state, not of the event.
         let key = partition_key(metadata);
-        OutgoingEvent { payload: fields.to_json(), metadata: EventMetadata::new(), key, expires_at: None }
+        OutgoingEvent { payload: fields.to_json(), metadata: EventMetadata::new(), key, expires_at: None, due_at: None }
     }
 
     /// Adds the fields that the publisher has not given.
@@ -299,7 +301,7 @@ fn partition_key(metadata: &EventMetadata) -> Option<String> {
 }
 
 fn outgoing(payload: Bytes, expires_at: Option<Timestamp>, metadata: EventMetadata) -> OutgoingEvent {
-    OutgoingEvent { payload, key: partition_key(&metadata), metadata, expires_at }
+    OutgoingEvent { payload, key: partition_key(&metadata), metadata, expires_at, due_at: None }
 }
 
 /// RFC 3339 in UTC, in whole seconds.

@@ -107,6 +107,7 @@ fn check_shard(shard: &ShardKey) -> Result<usize, LimitExceeded> {
 
 fn check_topic_op(op: &TopicOp) -> Result<usize, LimitExceeded> {
     let (group, bytes) = match op {
+        TopicOp::Release { .. } | TopicOp::PurgeDelayed => ("", 0),
         TopicOp::Publish { events, limit: _ } => {
             events.iter().try_for_each(|event| within("event", event.size(), MAX_EVENT_BYTES))?;
             ("", events.iter().map(|event| event.size()).sum::<usize>())

@@ -60,6 +60,7 @@ impl RestoreHold {
             matches!(op, ActorOp::Upsert { .. } | ActorOp::Delete { .. } | ActorOp::Expect { .. } | ActorOp::Key(_))
                 || matches!(op, ActorOp::PutReminder { .. } | ActorOp::DeleteReminder { .. } | ActorOp::DeleteActor)
                 || matches!(op, ActorOp::Topic { op: TopicOp::Publish { .. } | TopicOp::Seen { .. }, .. })
+                || matches!(op, ActorOp::Topic { op: TopicOp::Release { .. }, .. })
         };
         self.covers(actor) && ops.iter().any(uses_rows)
     }

@@ -100,6 +100,10 @@ impl PartitionRows for MemoryTables {
         Ok(self.state.get(actor).and_then(|keys| keys.get(key)).cloned())
     }
 
+    fn first_state_key(&self, actor: &ActorKey, keys: Range<String>) -> Result<Option<String>, Infallible> {
+        Ok(self.state.get(actor).and_then(|rows| rows.range(keys).next()).map(|(key, _)| key.clone()))
+    }
+
     fn put_state(&mut self, actor: &ActorKey, key: &str, value: StateValue) -> Result<(), Infallible> {
         self.state.entry(actor.clone()).or_default().insert(key.to_owned(), value);
         Ok(())

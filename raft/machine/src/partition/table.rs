@@ -83,6 +83,12 @@ pub trait PartitionRows {
     ///
     /// The store cannot be read.
     fn state(&self, actor: &ActorKey, key: &str) -> Result<Option<StateValue>, Self::Error>;
+    /// The lowest state key of a range, even if its value has expired.
+    ///
+    /// # Errors
+    ///
+    /// The store cannot be read.
+    fn first_state_key(&self, actor: &ActorKey, keys: Range<String>) -> Result<Option<String>, Self::Error>;
     /// Creates or replaces the value of a state key.
     ///
     /// # Errors

@@ -3,6 +3,8 @@
 //! Each operation sees the changes of the earlier ones. A publish that fits reads and writes the head, and writes its
 //! events; it reads nothing else. A row that cannot be decoded counts as absent, because `apply` must not fail.
 
+mod delay;
+
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Range;
@@ -82,6 +84,8 @@ impl TopicDraft {
         let mut edit = ShardEdit::open(tables, &mut self.shards, shard, command.now, self.revision)?;
         match op {
             TopicOp::Publish { events, limit } => return edit.publish(&shard.topic.name, events, *limit),
+            TopicOp::Release { until } => edit.release(*until)?,
+            TopicOp::PurgeDelayed => edit.purge_delayed(),
             TopicOp::Join { group } => return edit.join(group, 0, CursorTerms::default()),
             TopicOp::JoinAt { group, position, terms } => return edit.join(group, *position, *terms),
             TopicOp::Leave { group } => edit.leave(group)?,
@@ -217,8 +221,8 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
         let head = self.writes.head;
         let size: u64 = events.iter().map(size_of_event).sum();
         // What remains for the events that the shard has.
-        let room = limit.events.checked_sub(head.parked.saturating_add(events.len() as u64));
-        let room_bytes = limit.bytes.checked_sub(head.parked_bytes.saturating_add(size));
+        let room = limit.events.checked_sub(head.pinned().saturating_add(events.len() as u64));
+        let room_bytes = limit.bytes.checked_sub(head.pinned_bytes().saturating_add(size));
         let Some((room, room_bytes)) = room.zip(room_bytes) else { return full() };
         if head.events() > room || head.bytes() > room_bytes {
             let has_backlog = head.waiting() > room || head.waiting_bytes() > room_bytes;
@@ -229,9 +233,9 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
             let before = self.first_at_offset(by_count, head.next_offset.saturating_sub(room_bytes))?;
             self.purge(before + head.first_waiting().saturating_sub(before) / SPARE_ROOM)?;
         }
-        self.append(events, None);
+        self.append_or_delay(events);
         debug_assert!(
-            self.writes.head.events().saturating_add(head.parked) <= limit.events,
+            self.writes.head.events().saturating_add(self.writes.head.pinned()) <= limit.events,
             "a publish leaves the shard within its limit"
         );
         Ok(Ok(()))

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use callboard_machine::partition::topic::{
-    EventBatch, EventStamp, GROUPS_KEY, GroupProgress, GroupRecord, HEAD_KEY, JOINED_KEY, ParkedRecord, ShardHead,
-    ShardProgress, StoredEvent, TopicRow, batch_end, event_key, keys_of_event, mark_key, parked_key, parked_keys,
-    progress_key,
+    DelayedId, DelayedRecord, EventBatch, EventStamp, GROUPS_KEY, GroupProgress, GroupRecord, HEAD_KEY, JOINED_KEY,
+    ParkedRecord, ShardHead, ShardProgress, StoredEvent, TopicRow, batch_end, event_key, keys_of_event, mark_key,
+    parked_key, parked_keys, progress_key,
 };
 use callboard_storage::{CacheLookup, Error, StateTable, StateView, keyspace};
 use callboard_types::{ActorKey, SHARDS_NAMESPACE, ShardKey, Timestamp, TopicKey, marks_place};
@@ -144,6 +144,22 @@ impl PartitionReader {
             }
         }
         Ok(CacheLookup::Hit(EventBatch::default()))
+    }
+
+    /// The delayed events of a shard from an id on, in order. The list may end early because they are large.
+    ///
+    /// # Errors
+    ///
+    /// The store cannot be read, or a row is damaged.
+    pub fn delayed(&self, shard: &ShardKey, from: DelayedId, limit: usize) -> Result<Vec<DelayedRecord>, Error> {
+        let Some(first) = self.head(shard)?.delayed.first else { return Ok(Vec::new()) };
+        let range = keyspace::actor_keys_range(self.state.row_prefix(), &shard.place(), &from.max(first).keys_from());
+        let mut rows = Vec::new();
+        self.scan(StateTable::State, range, limit, |(_, row)| {
+            rows.push(decode::<DelayedRecord>(row)?);
+            Ok(true)
+        })?;
+        Ok(rows)
     }
 
     /// The parked events of a group from a position on, in order. The list may end early because they are large.

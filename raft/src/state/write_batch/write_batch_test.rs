@@ -64,6 +64,10 @@ proptest! {
         prop_assert_eq!(&batch.scan(StateTable::State, all.clone(), usize::MAX).unwrap(), &expected);
         let few = batch.scan(StateTable::State, all.clone(), 3).unwrap();
         prop_assert_eq!(&few[..], &expected[..expected.len().min(3)]);
+        for group in 0..3 {
+            let first = expected.iter().map(|(key, _)| key.clone()).find(|key| key[0] == group);
+            prop_assert_eq!(batch.first_key(StateTable::State, group_range(group)).unwrap(), first);
+        }
         for (key, value) in &expected {
             prop_assert_eq!(batch.get(StateTable::State, key.clone()).unwrap(), Some(value.clone()));
         }

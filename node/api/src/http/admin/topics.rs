@@ -6,7 +6,7 @@ use callboard_admin::requests::{
 };
 use callboard_admin::topics::{EventContent, EventPage, TopicChange, TopicList};
 use callboard_http::error::{ApiCode, ApiError};
-use callboard_pubsub_server::broker::{EventAddress, TopicEdit, TopicFilter};
+use callboard_pubsub_server::broker::{DelayedAddress, EventAddress, TopicEdit, TopicFilter};
 use callboard_types::TopicKey;
 
 use super::errors::unavailable;
@@ -19,9 +19,19 @@ pub async fn list(node: &NodeContext, request: ListTopics) -> Result<TopicList, 
 }
 
 pub async fn events(node: &NodeContext, request: ListEvents) -> Result<EventPage, ApiError> {
+    if request.delayed {
+        return delayed(node, request).await;
+    }
     let after = request.after.map(|text| address("after", &text)).transpose()?;
     let topic = topic_of(node, request.namespace, &request.pubsub, &request.topic, None).await?;
     node.broker.events(&topic, None, after, request.limit.0).await.map_err(unavailable)
+}
+
+async fn delayed(node: &NodeContext, request: ListEvents) -> Result<EventPage, ApiError> {
+    let wrong = || ApiError::bad_request("after names a delayed event as its list does");
+    let after = request.after.map(|text| DelayedAddress::parse(&text).ok_or_else(wrong)).transpose()?;
+    let topic = topic_of(node, request.namespace, &request.pubsub, &request.topic, None).await?;
+    node.broker.delayed_events(&topic, after, request.limit.0).await.map_err(unavailable)
 }
 
 pub async fn parked(node: &NodeContext, request: ListParked) -> Result<EventPage, ApiError> {
@@ -31,6 +41,10 @@ pub async fn parked(node: &NodeContext, request: ListParked) -> Result<EventPage
 }
 
 pub async fn event(node: &NodeContext, request: GetEvent) -> Result<EventContent, ApiError> {
+    if let Some(event) = DelayedAddress::parse(&request.event).filter(|_| request.group.is_none()) {
+        let topic = topic_of(node, request.namespace, &request.pubsub, &request.topic, None).await?;
+        return node.broker.delayed_event(&topic, event).await.map_err(unavailable)?.ok_or_else(no_event);
+    }
     let event = address("event", &request.event)?;
     let group = request.group.as_deref();
     let topic = topic_of(node, request.namespace, &request.pubsub, &request.topic, group).await?;

@@ -37,13 +37,16 @@ pub fn backlog_limit(settings: &BrokerSettings) -> BacklogLimit {
 }
 
 /// An event as the log stores it. It expires by its TTL or by the component's `maxAge`, whichever ends first.
+/// The age of a delayed event counts from its due time.
 pub fn record_of(event: OutgoingEvent, settings: &BrokerSettings, now: Timestamp) -> EventRecord {
-    let kept_until = settings.max_age.map(|age| now.saturating_add(age));
+    let begins_at = event.due_at.map_or(now, |due_at| due_at.max(now));
+    let kept_until = settings.max_age.map(|age| begins_at.saturating_add(age));
     EventRecord {
         data: event.payload,
         key: event.key,
         metadata: event.metadata.into_iter().collect(),
         expires_at: event.expires_at.into_iter().chain(kept_until).min(),
+        due_at: event.due_at,
     }
 }
 
@@ -55,8 +58,8 @@ pub fn publish_op(shard: ShardKey, settings: &BrokerSettings, events: Vec<Outgoi
 
 /// A stored event as a subscriber gets it.
 pub fn outgoing(record: EventRecord) -> OutgoingEvent {
-    let EventRecord { data, key, metadata, expires_at } = record;
-    OutgoingEvent { payload: data, metadata: metadata.into_iter().collect(), key, expires_at }
+    let EventRecord { data, key, metadata, expires_at, due_at } = record;
+    OutgoingEvent { payload: data, metadata: metadata.into_iter().collect(), key, expires_at, due_at }
 }
 
 #[cfg(test)]
@@ -76,6 +79,15 @@ mod tests {
         assert_eq!([count(None, &plain), count(Some("a"), &spread), count(None, &spread)], [1, 1, 16]);
         // The published XXH3 of the empty text is 0x2D06800538D394C2.
         assert_eq!(shard_of(&topic, Some(""), &plain, 0), 2);
+    }
+
+    #[test]
+    fn an_event_does_not_age_while_it_is_delayed() {
+        let settings = BrokerSettings { max_age: Some(Duration::from_micros(10)), ..BrokerSettings::default() };
+        for (due_at, end) in [(50, 110), (500, 510)] {
+            let event = outgoing(EventRecord { due_at: Some(Timestamp(due_at)), ..EventRecord::default() });
+            assert_eq!(record_of(event, &settings, Timestamp(100)).expires_at, Some(Timestamp(end)));
+        }
     }
 
     #[test]

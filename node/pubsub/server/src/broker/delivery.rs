@@ -103,7 +103,13 @@ fn decode_request(request: wire::DeliverEvents) -> DeliveryRequest {
     let decode =
         |wire::EventAttempt { position, revision, attempt, payload, key, expires_at, metadata }: wire::EventAttempt| {
             let metadata = metadata.into_iter().map(|entry| (entry.name, entry.value)).collect();
-            let event = OutgoingEvent { payload, metadata, key, expires_at: expires_at.map(Timestamp::from_micros) };
+            let event = OutgoingEvent {
+                payload,
+                metadata,
+                key,
+                expires_at: expires_at.map(Timestamp::from_micros),
+                due_at: None,
+            };
             DeliveredEvent { position, revision, attempt, event }
         };
     let shard = TopicKey::new(request.namespace, request.pubsub, request.topic).shard(request.shard);
@@ -145,7 +151,7 @@ mod tests {
     fn a_request_is_decoded_as_it_was_encoded() {
         let metadata = [("a".to_owned(), "b".to_owned())].into();
         let (key, expires_at) = (Some(String::new()), Some(Timestamp(5)));
-        let event = OutgoingEvent { payload: "data".into(), metadata, key, expires_at };
+        let event = OutgoingEvent { payload: "data".into(), metadata, key, expires_at, due_at: None };
         let shard = TopicKey::new("prod", "p", "t").shard(3);
         let events = vec![DeliveredEvent { position: 7, revision: 9, attempt: 2, event: event.clone() }];
         let request = DeliveryRequest { shard: shard.clone(), group: "g".into(), actor_id: Some("id".into()), events };

@@ -35,6 +35,8 @@ pub(super) fn shard_line(
     let mut line = TopicLine { events, bytes, dropped, ..topic_line(&shard.topic) };
     line.retained = head.retained.events;
     line.retained_bytes = head.retained.bytes;
+    line.delayed = head.delayed.events;
+    line.next_due_at = head.delayed.first.map(|first| rfc3339(first.due_at));
     for (group, progress) in groups {
         let lag = progress.lag(head.next);
         let oldest = if lag > 0 { reader.events(shard, progress.cursor, 1)?.pop() } else { None };
@@ -93,6 +95,8 @@ fn sum_of(topic: &TopicKey, lines: Vec<TopicLine>, directory: &SubscriberDirecto
     let (mut sum, running) = (topic_line(topic), directory.groups_of(topic));
     let mut groups: BTreeMap<String, ConsumerGroupLine> = BTreeMap::new();
     for line in lines {
+        sum.delayed += line.delayed;
+        sum.next_due_at = sum.next_due_at.take().into_iter().chain(line.next_due_at).min();
         sum.events += line.events;
         sum.bytes += line.bytes;
         sum.retained += line.retained;

@@ -26,6 +26,7 @@ use tokio::sync::watch;
 
 use super::batcher::PublishBatcher;
 use super::context::{BrokerContext, BrokerCounts};
+use super::delayed::DelayedAddress;
 use super::delivery::{DeliveryLinks, EventReceiver};
 use super::ephemeral;
 use super::figures;
@@ -202,6 +203,29 @@ impl Broker {
         limit: usize,
     ) -> Result<EventPage, Error> {
         operators::events(&self.0, topic, parked_of, after, limit).await
+    }
+
+    /// A page of the delayed events of a topic, by due time.
+    ///
+    /// # Errors
+    ///
+    /// An owner does not answer.
+    pub async fn delayed_events(
+        &self,
+        topic: &TopicKey,
+        after: Option<DelayedAddress>,
+        limit: usize,
+    ) -> Result<EventPage, Error> {
+        operators::delayed_events(&self.0, topic, after, limit).await
+    }
+
+    /// One delayed event. `None`: there is no such event, or it has been released.
+    ///
+    /// # Errors
+    ///
+    /// Its owner does not answer.
+    pub async fn delayed_event(&self, topic: &TopicKey, event: DelayedAddress) -> Result<Option<EventContent>, Error> {
+        operators::delayed_event(&self.0, topic, event).await
     }
 
     /// One kept event, or a parked one of the group `parked_of`. `None`: there is no such event.

@@ -9,6 +9,7 @@
 //!   upkeep       trims a shard, and refreshes its figures
 //!   ephemeral    ends a `{uuid}` group with its node
 //!   operators    what operators ask and do, on their node and at the owners
+//!   delayed      names, lists and deletes the delayed events of a shard
 //!   figures      a shard in the types of the cluster API
 //!   shard_log    reads the events of a shard, and commits outcomes
 //!   context      what all shards of the node share
@@ -19,6 +20,7 @@
 
 mod batcher;
 mod context;
+mod delayed;
 mod delivery;
 mod ephemeral;
 mod figures;
@@ -31,6 +33,7 @@ mod shard_log;
 mod upkeep;
 
 pub use context::BrokerCounts;
+pub use delayed::DelayedAddress;
 pub use delivery::EventReceiver;
 pub use handle::{Broker, FailedPublish};
 pub use operators::{EventAddress, TopicEdit, TopicFilter};

@@ -11,7 +11,7 @@ use callboard_actors::protocol::ServiceRequest;
 use callboard_admin::topics::{EventContent, EventLine, EventPage, TopicChange, TopicLine, TopicList};
 use callboard_engine::human::rfc3339;
 use callboard_machine::limits::MAX_PARTITIONS;
-use callboard_machine::partition::topic::{ParkedRecord, StoredEvent, TopicOp};
+use callboard_machine::partition::topic::{EventRecord, ParkedRecord, StoredEvent, TopicOp};
 use callboard_raft::PartitionReader;
 use callboard_storage::Error as StoreError;
 use callboard_types::{PartitionId, ShardKey, TopicKey};
@@ -20,6 +20,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::context::BrokerContext;
+use super::delayed::{self, DelayedAddress};
 use super::figures;
 use super::shard_log::ShardLog;
 
@@ -69,7 +70,7 @@ pub enum TopicEdit {
         /// `None`: all.
         event: Option<EventAddress>,
     },
-    /// Deletes all kept events. Parked ones stay.
+    /// Deletes all kept and delayed events. Parked ones stay.
     Purge,
     /// Forgets a group that has no subscriber, with its parked events.
     RemoveGroup {
@@ -83,6 +84,10 @@ enum OwnerQuestion {
     /// The answer is a list of [`TopicLine`]: one for each shard, and one for each registered group.
     List(TopicFilter),
     /// The answer is a [`PagePart`].
+    DelayedPage { topic: [String; 3], after: Option<DelayedAddress>, limit: usize },
+    /// The answer is an [`EventContent`] or `null`.
+    DelayedEvent { topic: [String; 3], event: DelayedAddress },
+    /// The answer is a [`PagePart`].
     Page { topic: [String; 3], parked_of: Option<String>, after: Option<EventAddress>, limit: usize },
     /// The answer is an [`EventContent`] or `null`.
     Event { topic: [String; 3], parked_of: Option<String>, event: EventAddress },
@@ -91,9 +96,9 @@ enum OwnerQuestion {
 }
 
 /// What one partition has for a page.
-#[derive(Default, Serialize, Deserialize)]
-struct PagePart {
-    events: Vec<(EventAddress, EventLine)>,
+#[derive(Serialize, Deserialize)]
+struct PagePart<A = EventAddress> {
+    events: Vec<(A, EventLine)>,
     /// It may have more events after the last one.
     is_cut: bool,
 }
@@ -133,7 +138,27 @@ pub(super) async fn events(
 ) -> Result<EventPage, Error> {
     let (parked_of, limit) = (parked_of.map(str::to_owned), limit.clamp(1, MAX_PAGE));
     let question = OwnerQuestion::Page { topic: names_of(topic), parked_of, after, limit };
-    Ok(joined_page(ask_all(context, &question).await?, limit))
+    Ok(joined_page::<EventAddress>(ask_all(context, &question).await?, limit))
+}
+
+pub(super) async fn delayed_events(
+    context: &BrokerContext,
+    topic: &TopicKey,
+    after: Option<DelayedAddress>,
+    limit: usize,
+) -> Result<EventPage, Error> {
+    let limit = limit.clamp(1, MAX_PAGE);
+    let question = OwnerQuestion::DelayedPage { topic: names_of(topic), after, limit };
+    Ok(joined_page::<DelayedAddress>(ask_all(context, &question).await?, limit))
+}
+
+pub(super) async fn delayed_event(
+    context: &BrokerContext,
+    topic: &TopicKey,
+    event: DelayedAddress,
+) -> Result<Option<EventContent>, Error> {
+    let question = OwnerQuestion::DelayedEvent { topic: names_of(topic), event };
+    ask(context, topic.shard(event.shard).partition(context.actors.partitions()), &question).await
 }
 
 pub(super) async fn event(
@@ -169,7 +194,7 @@ async fn unregister(context: &BrokerContext, topic: &TopicKey, group: &str) -> R
 }
 
 /// The page ends where the first part was cut: later events of other parts would leave a gap.
-fn joined_page(parts: Vec<PagePart>, limit: usize) -> EventPage {
+fn joined<A: Ord + Copy>(parts: Vec<PagePart<A>>, limit: usize) -> PagePart<A> {
     let cuts = parts.iter().filter(|part| part.is_cut).filter_map(|part| part.events.last());
     let cut = cuts.map(|(address, _)| *address).min();
     let mut events: Vec<_> = parts.into_iter().flat_map(|part| part.events).collect();
@@ -177,7 +202,12 @@ fn joined_page(parts: Vec<PagePart>, limit: usize) -> EventPage {
     events.sort_by_key(|(address, _)| *address);
     let has_more = cut.is_some() || events.len() > limit;
     events.truncate(limit);
-    let next = events.last().filter(|_| has_more).map(|(address, _)| address.text());
+    PagePart { events, is_cut: has_more }
+}
+
+fn joined_page<A: Ord + Copy>(parts: Vec<PagePart<A>>, limit: usize) -> EventPage {
+    let PagePart { events, is_cut } = joined(parts, limit);
+    let next = events.last().filter(|_| is_cut).map(|(_, line)| line.event.clone());
     EventPage { events: events.into_iter().map(|(_, line)| line).collect(), next }
 }
 
@@ -222,6 +252,15 @@ pub(super) async fn answer(context: Arc<BrokerContext>, epoch: OwnedEpoch, body:
     };
     match question {
         OwnerQuestion::List(filter) => Ok(json(&epoch.read(move |reader| list(reader, partition, &filter)).await?)),
+        OwnerQuestion::DelayedPage { topic, after, limit } => {
+            let shards = shards_of(topic);
+            Ok(json(&epoch.read(move |reader| delayed_page(reader, &shards, after, limit.clamp(1, MAX_PAGE))).await?))
+        }
+        OwnerQuestion::DelayedEvent { topic: [namespace, pubsub, name], event } => {
+            let shard = TopicKey::new(namespace, pubsub, name).shard(event.shard);
+            let found = epoch.read(move |reader| delayed::find(reader, &shard, event)).await?;
+            Ok(json(&found.map(|(record, line)| content_of(record, line))))
+        }
         OwnerQuestion::Page { topic, parked_of, after, limit } => {
             let (shards, limit) = (shards_of(topic), limit.clamp(1, MAX_PAGE));
             Ok(json(&epoch.read(move |reader| page(reader, &shards, parked_of.as_deref(), after, limit)).await?))
@@ -231,13 +270,17 @@ pub(super) async fn answer(context: Arc<BrokerContext>, epoch: OwnedEpoch, body:
             let found =
                 epoch.read(move |reader| lines(reader, &shard, parked_of.as_deref(), event.position, 1)).await?;
             let found = found.into_iter().find(|(stored, _)| stored.position == event.position);
-            Ok(json(&found.map(|(stored, line)| content_of(stored, line))))
+            Ok(json(&found.map(|(stored, line)| content_of(stored.event, line))))
         }
         OwnerQuestion::Change { topic, edit } => {
             let mut done = 0_u64;
             for shard in shards_of(topic) {
-                done +=
-                    change_shard(&ShardLog { shard, epoch: epoch.clone(), context: context.clone() }, &edit).await?;
+                let log = ShardLog { shard, epoch: epoch.clone(), context: context.clone() };
+                // Delayed events go first. Otherwise one could be released between the two steps, and stay.
+                if matches!(edit, TopicEdit::Purge) {
+                    done += delayed::purge(&log).await?;
+                }
+                done += change_shard(&log, &edit).await?;
             }
             Ok(json(&done))
         }
@@ -271,7 +314,8 @@ fn page(
     after: Option<EventAddress>,
     limit: usize,
 ) -> Result<PagePart, StoreError> {
-    let (mut part, mut bytes) = (PagePart::default(), 0);
+    let mut part = PagePart { events: Vec::new(), is_cut: false };
+    let mut bytes = 0;
     for shard in shards.iter().filter(|shard| after.is_none_or(|after| after.shard <= shard.number)) {
         let mut last = after.filter(|after| after.shard == shard.number).map(|after| after.position);
         loop {
@@ -291,6 +335,22 @@ fn page(
         }
     }
     Ok(part)
+}
+
+fn delayed_page(
+    reader: &PartitionReader,
+    shards: &[ShardKey],
+    after: Option<DelayedAddress>,
+    limit: usize,
+) -> Result<PagePart<DelayedAddress>, StoreError> {
+    let mut parts = Vec::new();
+    for shard in shards {
+        let events = delayed::lines(reader, shard, after, limit)?;
+        let Some(&(last, _)) = events.last() else { continue };
+        let is_cut = !delayed::lines(reader, shard, Some(last), 1)?.is_empty();
+        parts.push(PagePart { events, is_cut });
+    }
+    Ok(joined(parts, limit))
 }
 
 /// The first kept or parked events from a position on.
@@ -322,11 +382,11 @@ fn lines(
     })
 }
 
-fn content_of(stored: StoredEvent, line: EventLine) -> EventContent {
-    let data = &stored.event.data;
+fn content_of(event: EventRecord, line: EventLine) -> EventContent {
+    let data = &event.data;
     let content = String::from_utf8_lossy(&data[..data.len().min(MAX_CONTENT)]).into_owned();
     let is_partial = content.as_bytes() != &data[..];
-    EventContent { line, metadata: stored.event.metadata.into_iter().collect(), content, is_partial }
+    EventContent { line, metadata: event.metadata.into_iter().collect(), content, is_partial }
 }
 
 /// Returns how many events were deleted, or wait for a delivery again.

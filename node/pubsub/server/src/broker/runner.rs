@@ -13,7 +13,7 @@ use std::time::Duration;
 use callboard_actors::owner::RunningJob;
 use callboard_base::clock;
 use callboard_engine::Instant;
-use callboard_machine::partition::topic::ShardHead;
+use callboard_machine::partition::topic::{ShardHead, TopicOp};
 use callboard_pubsub_core::shard::classifier::ClassifiedEvents;
 use callboard_pubsub_core::shard::directory::{GroupOffers, SubscriberDirectory};
 use callboard_pubsub_core::shard::outcome::DeliveryOutcome;
@@ -46,6 +46,7 @@ enum ShardStep {
     Read(String, ClassifiedEvents),
     Delivered(String, PlannedDelivery, Vec<DeliveryOutcome>, Option<RunningJob>),
     Recorded(Vec<(String, GroupOutcomes)>),
+    Released,
     /// `None`: the round has failed.
     KeptUp(Option<UpkeepEnd>),
 }
@@ -67,6 +68,8 @@ pub(super) struct ShardRunner {
     reading: BTreeSet<String>,
     steps: FuturesUnordered<BoxFuture<'static, ShardStep>>,
     recording: RecordPhase,
+    /// A release of delayed events is on its way to the log.
+    is_releasing: bool,
     /// Of the deliveries whose outcomes are gathered.
     jobs: Vec<RunningJob>,
     /// When the task began, or a group last lost its subscribers.
@@ -89,6 +92,7 @@ impl ShardRunner {
             reading: BTreeSet::new(),
             steps: FuturesUnordered::new(),
             recording: RecordPhase::Idle,
+            is_releasing: false,
             jobs: Vec::new(),
             began: now,
             kept_up_at: Some(now),
@@ -128,7 +132,7 @@ impl ShardRunner {
     fn has_ended(&self, now: Instant) -> bool {
         let is_quiet = self.changed_at.is_none() && self.upkeep_at() <= now && !self.next_upkeep.has_ephemeral_group;
         let is_idle = self.steps.is_empty() && matches!(self.recording, RecordPhase::Idle);
-        is_quiet && is_idle && self.head.events() == 0 && self.head.parked == 0
+        is_quiet && is_idle && self.head.events() == 0 && self.head.pinned() == 0
     }
 
     fn on_directory(&mut self, directory: &mut watch::Receiver<Arc<SubscriberDirectory>>) {
@@ -181,6 +185,7 @@ impl ShardRunner {
                 window.settle(planned, outcomes, clock::both());
                 self.jobs.extend(job.filter(|_| window.gathered() > 0));
             }
+            ShardStep::Released => self.is_releasing = false,
             ShardStep::Recorded(all) => {
                 for (group, outcomes) in all {
                     if let Some(window) = self.windows.get_mut(&group) {
@@ -214,7 +219,7 @@ impl ShardRunner {
         self.begin_opening();
         let deliver_at = self.begin_deliveries(now);
         self.begin_reads();
-        deliver_at.min(self.begin_record(now)).min(self.begin_upkeep(now))
+        deliver_at.min(self.begin_release(now)).min(self.begin_record(now)).min(self.begin_upkeep(now))
     }
 
     fn begin_opening(&mut self) {
@@ -270,6 +275,28 @@ impl ShardRunner {
                 ShardStep::Read(group, events)
             }));
         }
+    }
+
+    /// The head names the delayed event that is due first, so the task keeps none of them in memory.
+    fn begin_release(&mut self, now: Instant) -> Instant {
+        let Some(first) = self.head.delayed.first.filter(|_| !self.is_releasing) else { return Instant::MAX };
+        let Some(until) = self.log.epoch.trusted_time() else { return now.saturating_add(AGAIN_AFTER) };
+        if until < first.due_at {
+            return now.saturating_add(first.due_at.saturating_since(until));
+        }
+        let Ok(job) = self.log.epoch.begin_work() else { return now.saturating_add(AGAIN_AFTER) };
+        let log = self.log.clone();
+        self.is_releasing = true;
+        self.steps.push(Box::pin(async move {
+            let outcome = log.commit(vec![TopicOp::Release { until }]).await;
+            drop(job);
+            if let Err(error) = outcome {
+                tracing::debug!(shard = %log.shard, %error, "cannot release delayed events yet; trying again");
+                tokio::time::sleep(AGAIN_AFTER).await;
+            }
+            ShardStep::Released
+        }));
+        Instant::MAX
     }
 
     fn begin_record(&mut self, now: Instant) -> Instant {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use callboard_types::{NodeId, Timestamp};
 
+use super::delayed::{DelayedId, DelayedRecord, DelayedSummary};
 use super::op::EventRecord;
 use super::row::{
     EventBatch, EventStamp, FailedAttempts, GroupProgress, GroupRecord, ParkedRecord, ShardHead, StoredEvent,
@@ -95,8 +96,10 @@ macro_rules! records {
 }
 
 records! {
-    ShardHead { first, next, first_offset, next_offset, parked, parked_bytes, dropped, retained = 25 }
-    EventRecord { key, metadata, expires_at, data }
+    ShardHead { first, next, first_offset, next_offset, parked, parked_bytes, dropped, retained = 25, delayed = 35 }
+    DelayedSummary { events, bytes, first, next_sequence }
+    DelayedId { due_at, sequence }
+    DelayedRecord { id, accepted_at, event }
     ParkedRecord { attempts, parked_at, reason, stored }
     FailedAttempts { attempts, next_at }
     GroupProgress { cursor, acknowledged, attempts, parked, parked_bytes, terms = 25 }
@@ -165,6 +168,25 @@ impl TopicRow for EventStamp {
         let first = u64::read_fields(rest)?;
         let revision = if first & HAS_REVISION == 0 { 0 } else { u64::read_fields(rest)? };
         Some(Self { revision, position: first & !HAS_REVISION })
+    }
+}
+
+impl TopicRow for EventRecord {
+    fn write_fields(&self, out: &mut Vec<u8>) {
+        self.key.write_fields(out);
+        self.metadata.write_fields(out);
+        self.expires_at.write_fields(out);
+        self.data.write_fields(out);
+    }
+
+    fn read_fields(rest: &mut Bytes) -> Option<Self> {
+        Some(Self {
+            key: TopicRow::read_fields(rest)?,
+            metadata: TopicRow::read_fields(rest)?,
+            expires_at: TopicRow::read_fields(rest)?,
+            data: TopicRow::read_fields(rest)?,
+            due_at: None,
+        })
     }
 }
 
@@ -347,6 +369,7 @@ mod tests {
             key: Some("k".to_owned()),
             metadata: vec![("a".to_owned(), "b".to_owned())],
             expires_at: Some(Timestamp(9)),
+            due_at: None,
         };
         let stored =
             StoredEvent { position: 1, revision: 0, offset: 2, published_at: Timestamp(3), only_group: None, event };
@@ -379,6 +402,16 @@ mod tests {
         check(&CursorTerms { is_ephemeral: true, skips_expired_by: Some(Timestamp(2)) }, "01 01 01 2L");
         check(&vec![group], "01 1W 1W 74 1W 67 00 8L");
         check(&vec!["g".to_owned()], "01 1W 1W 67");
+    }
+
+    #[test]
+    fn delayed_events_keep_their_bytes_and_keys() {
+        let id = DelayedId { due_at: Timestamp(1), sequence: 2 };
+        assert_eq!(id.key(), "d80000000000000010000000000000002");
+        let record = DelayedRecord { id, accepted_at: Timestamp(3), event: EventRecord::default() };
+        check(&record, "01 1L 2L 3L 00 0W 00 0W");
+        let summary = DelayedSummary { events: 4, bytes: 5, first: Some(id), next_sequence: 6 };
+        check(&summary, "01 4L 5L 01 1L 2L 6L");
     }
 
     #[test]

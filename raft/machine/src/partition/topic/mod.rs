@@ -7,6 +7,7 @@
 //! # Invariants
 //!
 //! - A position is given out once. The kept events have no gap.
+//! - A delayed event gets one position, and not before it is due.
 //! - A cursor passes only events that are acknowledged, or that a limit or a purge has removed and counted.
 //! - A trim removes no event that a group with a cursor still needs. The owner gives each registered group a cursor
 //!   before it trims.
@@ -16,14 +17,18 @@
 //! Deliberately absent: timers, retry policies, and the expiry of events.
 
 mod codec;
+mod delayed;
 mod op;
 mod row;
 mod terms;
 
 #[cfg(test)]
+mod delayed_test;
+#[cfg(test)]
 mod model_test;
 
 pub use codec::TopicRow;
+pub use delayed::{DELAYED_SENTINEL_KEY, DelayedId, DelayedRecord, DelayedSummary, RELEASE_BYTES, RELEASE_EVENTS};
 pub use op::{BacklogLimit, BacklogOverflow, EventRecord, TopicOp, TopicRejection};
 pub use row::{
     EventBatch, EventStamp, FailedAttempts, GROUPS_KEY, GroupProgress, GroupRecord, HEAD_KEY, JOINED_KEY, MARK_LIFE,

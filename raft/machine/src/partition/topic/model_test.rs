@@ -15,17 +15,17 @@ use super::super::{
 use super::*;
 use crate::limits::{MAX_EVENT_BYTES, MAX_GROUP_BYTES, MAX_GROUPS};
 
-const ROOMY: BacklogLimit = BacklogLimit { events: 100, bytes: 1 << 20, overflow: BacklogOverflow::Refuse };
+pub(super) const ROOMY: BacklogLimit = BacklogLimit { events: 100, bytes: 1 << 20, overflow: BacklogOverflow::Refuse };
 
-fn shard() -> ShardKey {
+pub(super) fn shard() -> ShardKey {
     TopicKey::new("default", "pubsub", "orders").shard(3)
 }
 
-fn on(shard: &ShardKey, ops: Vec<TopicOp>) -> Vec<ActorOp> {
+pub(super) fn on(shard: &ShardKey, ops: Vec<TopicOp>) -> Vec<ActorOp> {
     ops.into_iter().map(|op| ActorOp::Topic { shard: shard.clone(), op }).collect()
 }
 
-fn event(bytes: usize) -> EventRecord {
+pub(super) fn event(bytes: usize) -> EventRecord {
     EventRecord { data: Bytes::from(vec![7; bytes]), ..EventRecord::default() }
 }
 
@@ -41,12 +41,12 @@ fn acknowledge(group: &str, positions: &[u64]) -> TopicOp {
     TopicOp::Acknowledge { group: group.to_owned(), positions: positions.to_vec() }
 }
 
-fn row<R: TopicRow>(partition: &SamplePartition, place: &ActorKey, key: &str) -> Option<R> {
+pub(super) fn row<R: TopicRow>(partition: &SamplePartition, place: &ActorKey, key: &str) -> Option<R> {
     let Ok(row) = partition.tables.state(place, key);
     row.map(|row| R::from_row(&row.value).expect("the row can be read"))
 }
 
-fn head(partition: &SamplePartition) -> ShardHead {
+pub(super) fn head(partition: &SamplePartition) -> ShardHead {
     row::<ShardHead>(partition, &shard().place(), HEAD_KEY).unwrap_or_default()
 }
 
@@ -55,7 +55,12 @@ fn rejected(rejection: TopicRejection) -> PartitionResponse {
 }
 
 /// Writes a row as a restore does.
-fn restore(partition: &mut SamplePartition, actor: ActorKey, key: &str, value: Bytes) -> Vec<PartitionEffect> {
+pub(super) fn restore(
+    partition: &mut SamplePartition,
+    actor: ActorKey,
+    key: &str,
+    value: Bytes,
+) -> Vec<PartitionEffect> {
     let ops = vec![ActorOp::Upsert { key: key.to_owned(), value, expires_at: None }];
     let command = ActorCommand { epoch: Epoch(1), actor, write: None, now: Timestamp(0), ops };
     partition.apply(&PartitionCommand::Actor(command)).effects
@@ -142,6 +147,7 @@ impl NaiveShard {
                 self.purge(first + spare);
                 self.events.extend(events.into_iter().map(|event| (event, None)));
             }
+            TopicOp::Release { .. } | TopicOp::PurgeDelayed => unreachable!("delayed events have a model of their own"),
             TopicOp::Join { group } => self.join(group, 0),
             TopicOp::JoinAt { group, position, .. } => self.join(group, position),
             TopicOp::Leave { group } => {
@@ -201,6 +207,7 @@ impl NaiveShard {
                 bytes: self.size(self.first..self.first_waiting()),
                 time: self.retention,
             },
+            delayed: DelayedSummary::default(),
             parked: self.parked().count() as u64,
             parked_bytes: self.size(self.parked()),
             dropped: self.dropped,

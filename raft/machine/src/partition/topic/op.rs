@@ -18,6 +18,9 @@ pub struct EventRecord {
     pub metadata: Vec<(String, String)>,
     /// The event is not delivered from this instant on. The owner decides that; the machine keeps the event.
     pub expires_at: Option<Timestamp>,
+    /// The event gets no position before this instant. Only a publish has it: no row stores this field, so a dead
+    /// letter or a redelivery is not delayed again.
+    pub due_at: Option<Timestamp>,
 }
 
 impl EventRecord {
@@ -28,7 +31,7 @@ impl EventRecord {
     }
 }
 
-/// How much one shard may keep, with its parked events. The command has it, so all replicas use the same.
+/// How much one shard may keep, with its parked and delayed events. The command has it, so all replicas use the same.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BacklogLimit {
     /// The most events.
@@ -44,7 +47,8 @@ pub struct BacklogLimit {
 pub enum BacklogOverflow {
     /// The command is rejected.
     Refuse,
-    /// The oldest events are removed and counted. Parked events stay: if they leave no room, the command is rejected.
+    /// The oldest events are removed and counted. Parked and delayed events stay: if they leave no room, the command is
+    /// rejected.
     DropOldest,
 }
 
@@ -53,12 +57,21 @@ pub enum BacklogOverflow {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TopicOp {
     /// Appends events, all or none. They get the next positions; the first position of a shard is 0.
+    /// Those that are not [due](EventRecord::due_at) wait for a `Release`.
     Publish {
         /// In the order of their positions.
         events: Vec<EventRecord>,
         /// See [`TopicRejection::BacklogFull`].
         limit: BacklogLimit,
     },
+    /// Appends the first delayed events that are due, up to [`RELEASE_EVENTS`](super::RELEASE_EVENTS) and
+    /// [`RELEASE_BYTES`](super::RELEASE_BYTES). A repeat takes the next ones. No limit refuses it.
+    Release {
+        /// A reading of the owner's wall clock. Events that are due later stay.
+        until: Timestamp,
+    },
+    /// Deletes all delayed events, and counts them as dropped.
+    PurgeDelayed,
     /// Gives a group a cursor at the oldest kept event, unless it has one.
     Join {
         /// The name of the consumer group.

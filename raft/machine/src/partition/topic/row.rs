@@ -3,6 +3,7 @@
 //! | key | row |
 //! |---|---|
 //! | `c` group | [`GroupProgress`] |
+//! | `d` due time, sequence number | [`DelayedRecord`](super::DelayedRecord) |
 //! | `e` position of its last event | [`EventBatch`] |
 //! | `g` | the names of the groups that have a cursor |
 //! | `p` length of the group (4 digits), group, position | [`ParkedRecord`] |
@@ -16,6 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use callboard_types::{ShardKey, Timestamp, covers};
 
+use super::delayed::DelayedSummary;
 use super::op::EventRecord;
 use super::terms::{CursorTerms, GroupTerms, RetainedEvents};
 
@@ -86,6 +88,8 @@ pub struct ShardHead {
     pub parked: u64,
     /// Their size, in bytes.
     pub parked_bytes: u64,
+    /// The events that have no position yet.
+    pub delayed: DelayedSummary,
     /// How many events a limit or a purge has removed while a group still needed them, or before the first group.
     pub dropped: u64,
 }
@@ -121,9 +125,19 @@ impl ShardHead {
         self.all_bytes().saturating_sub(self.retained.bytes)
     }
 
-    /// The size of the kept and the parked events, in bytes.
+    /// How many events count against the limit, but cannot be removed to make room: the parked and the delayed ones.
+    pub fn pinned(&self) -> u64 {
+        self.parked.saturating_add(self.delayed.events)
+    }
+
+    /// Their size, in bytes.
+    pub fn pinned_bytes(&self) -> u64 {
+        self.parked_bytes.saturating_add(self.delayed.bytes)
+    }
+
+    /// The size of the kept, parked and delayed events, in bytes.
     pub fn all_bytes(&self) -> u64 {
-        self.bytes().saturating_add(self.parked_bytes)
+        self.bytes().saturating_add(self.pinned_bytes())
     }
 }
 
@@ -146,7 +160,7 @@ pub struct StoredEvent {
     pub revision: u64,
     /// The size of all earlier events of the shard, in bytes.
     pub offset: u64,
-    /// Wall clock of the proposer.
+    /// Wall clock of the proposer of that entry. For a delayed event, the entry is its release.
     pub published_at: Timestamp,
     /// Set if an operator has sent a parked event again. All other groups acknowledge it without a delivery.
     pub only_group: Option<String>,
