@@ -112,7 +112,7 @@ faults-full: sim build
 soak: build ## what takes long: services come and go, bits rot, a million actors, a large registry, an hour of mixed load (two hours)
 	@CALLBOARD_BIN=$(RELEASE) $(PROGRESS) cargo test --locked -p callboard-tests --test machine -- --ignored --nocapture --test-threads=1
 	@CALLBOARD_BIN=$(RELEASE) $(PROGRESS) cargo test --locked -p callboard-tests --test cluster -- --ignored --nocapture thirty::
-	@CALLBOARD_BIN=$(RELEASE) $(PROGRESS) cargo test --locked -p callboard-tests --test cluster -- --ignored --nocapture backlog::
+	@CALLBOARD_BIN=$(RELEASE) $(PROGRESS) cargo test --locked -p callboard-tests --test cluster -- --ignored --nocapture --test-threads=1 backlog::
 	@servers=$$(.ci/conda seaweedfs=4.18) && CALLBOARD_WEED=$$servers/weed CALLBOARD_BIN=$(RELEASE) \
 		$(PROGRESS) cargo test --locked -p callboard-tests --test cluster -- --ignored --nocapture backup::
 	@CALLBOARD_BIN=$(RELEASE) $(PROGRESS) cargo test --locked -p callboard-tests --test faults -- --ignored --nocapture hour::

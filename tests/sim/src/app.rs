@@ -270,6 +270,10 @@ impl ActorHandler {
     async fn count(&self) -> Option<Value> {
         let (world, instance) = (&self.app.world, self.app.tally.lock().clone());
         let request = self.body["data"]["request"].as_u64()? as usize;
+        let due = Duration::from_millis(self.body["data"]["dueMillis"].as_u64().unwrap_or(0));
+        if now() + world.plan.clock_error() < due {
+            world.fail(format!("an event of request {request} comes at {:?}, but is due at {due:?}", now()));
+        }
         let cached = instance.lock().get(&request).copied();
         let new = 1 + match cached {
             Some(old) => old,

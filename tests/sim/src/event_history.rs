@@ -5,6 +5,7 @@
 //!
 //! **Ones.** Each adds 1 to the count of its request, in the state of one actor. No such request is sent again. So each
 //! count must end as the size of its request. Only a request that has got no 204 may leave 0.
+//! Some of these requests are delayed: later events overtake them, and no turn for them may begin before they are due.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,9 +1,11 @@
 //! Publishers at all nodes, and the wait for their events at the end of a run. [`crate::event_history`] has the rules.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use callboard_engine::human::rfc3339;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -13,13 +15,17 @@ use crate::app::{ACTOR_TYPE, TALLY, stored_value};
 use crate::clients::{self, Clients};
 use crate::cluster::SimCluster;
 use crate::event_history::{GROUPS, NumberedOrder, RequestOfOnes};
-use crate::machine::{Host, now};
+use crate::machine::{Host, now, wall_at};
 use crate::plan::{EventLoad, Scenario};
 use crate::request;
 use crate::world::World;
 
 const OF_ORDERS: u64 = 4;
 const OF_ONES: u64 = 2;
+/// The requests with ones take these delays in turn, in milliseconds. The longest outlasts a change of the owner.
+const DELAYS: [Option<u64>; 6] = [None, Some(5), None, Some(900), None, Some(8_000)];
+/// The metadata that delays an event.
+const DUE_AT: &str = "ScheduledEnqueueTimeUtc";
 /// Longer than the longest pause between two attempts, which is a minute.
 const STALLED_AFTER: Duration = Duration::from_secs(70);
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -127,7 +133,8 @@ impl SimPublisher {
                 history.ones.len() - 1
             };
             let key = (publisher > 0).then(|| format!("key-{}", number % 5));
-            let event = (key, json!({ "actor": TALLY, "request": number }));
+            let delay = DELAYS[number % DELAYS.len()];
+            let event = (key, json!({ "actor": TALLY, "request": number, "delayMillis": delay }));
             if self.send("ones", vec![event; size as usize]).await {
                 self.world.events.lock().ones[number].is_acknowledged = true;
                 left -= size;
@@ -161,14 +168,27 @@ impl SimPublisher {
     }
 }
 
+/// The metadata and the data of an event. Data with `delayMillis` gets `dueMillis`, which the subscriber checks.
+fn with_metadata(key: Option<String>, mut data: Value) -> (BTreeMap<&'static str, String>, Value) {
+    let mut metadata = BTreeMap::new();
+    metadata.extend(key.map(|key| ("partitionKey", key)));
+    if let Some(delay) = data["delayMillis"].as_u64() {
+        let due = now() + Duration::from_millis(delay);
+        metadata.insert(DUE_AT, rfc3339(wall_at(due)));
+        data["dueMillis"] = json!(due.as_millis() as u64);
+    }
+    (metadata, data)
+}
+
 /// Method, path and body. Several events are a bulk.
 fn publish_request(topic: &str, events: Vec<(Option<String>, Value)>) -> (String, Value) {
-    if let [(key, data)] = events.as_slice() {
-        let query = key.as_ref().map(|key| format!("?metadata.partitionKey={key}")).unwrap_or_default();
+    let events: Vec<_> = events.into_iter().map(|(key, data)| with_metadata(key, data)).collect();
+    if let [(metadata, data)] = events.as_slice() {
+        let pairs: Vec<_> = metadata.iter().map(|(name, value)| format!("metadata.{name}={value}")).collect();
+        let query = if pairs.is_empty() { String::new() } else { format!("?{}", pairs.join("&")) };
         return (format!("POST /v1.0/publish/pubsub/{topic}{query}"), data.clone());
     }
-    let entries = events.into_iter().enumerate().map(|(at, (key, data))| {
-        let metadata = key.map_or_else(|| json!({}), |key| json!({ "partitionKey": key }));
+    let entries = events.into_iter().enumerate().map(|(at, (metadata, data))| {
         json!({ "entryId": at.to_string(), "event": data, "contentType": "application/json", "metadata": metadata })
     });
     (format!("POST /v1.0/publish/bulk/pubsub/{topic}"), entries.collect())

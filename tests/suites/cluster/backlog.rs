@@ -1,4 +1,6 @@
-//! Five million events wait for a subscriber that is away. `make soak` runs this.
+//! Millions of events wait for a subscriber that is away, wait for their time, or are kept. `make soak` runs this.
+
+mod flat_memory;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;

@@ -6,6 +6,7 @@ mod backup;
 mod bindings;
 mod damage;
 mod deadlocks;
+mod delayed;
 mod events;
 mod failover;
 mod forming;

@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use callboard_base::simulated::{SimulatedDatagrams, SimulatedListener, SimulatedMachine, SimulatedStream};
+use callboard_types::Timestamp;
 use futures_util::future::BoxFuture;
 
 /// The number of a machine, from 0.
@@ -52,6 +53,11 @@ pub fn install(seed: u64) {
 /// The true time since the start of the run.
 pub fn now() -> Duration {
     Duration::from_millis(NOW.load(Ordering::Relaxed))
+}
+
+/// What a correct wall clock shows at this time of the run.
+pub fn wall_at(time: Duration) -> Timestamp {
+    Timestamp::default().saturating_add(EPOCH + time)
 }
 
 /// Lets one millisecond pass.
