@@ -56,6 +56,8 @@ pub struct OutgoingEvent {
     pub key: Option<String>,
     /// From this time on, the event is not delivered.
     pub expires_at: Option<Timestamp>,
+    /// Before this time, the event is not delivered.
+    pub due_at: Option<Timestamp>,
 }
 
 /// Who publishes, where and when. All events of one request have the same origin.

@@ -3,6 +3,7 @@
 //! | key | row |
 //! |---|---|
 //! | `c` group | [`GroupProgress`] |
+//! | `d` due time, sequence number | [`DelayedRecord`](super::DelayedRecord) |
 //! | `e` position of its last event | [`EventBatch`] |
 //! | `g` | the names of the groups that have a cursor |
 //! | `n` | the aliases of a namespace, in `ShardKey::of_groups` of an empty name. The machine does not read it |
@@ -17,6 +18,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use callboard_types::{ShardKey, Timestamp, covers};
 
+use super::delayed::DelayedSummary;
 use super::op::EventRecord;
 use super::terms::{CursorTerms, GroupTerms, RetainedEvents};
 
@@ -87,6 +89,8 @@ pub struct ShardHead {
     pub parked: u64,
     /// Their size, in bytes.
     pub parked_bytes: u64,
+    /// The events that have no position yet.
+    pub delayed: DelayedSummary,
     /// How many events a limit or a purge has removed while a group still needed them, or before the first group.
     /// An event that one group drops, discards or leaves behind counts once for that group.
     pub dropped: u64,
@@ -123,9 +127,19 @@ impl ShardHead {
         self.all_bytes().saturating_sub(self.retained.bytes)
     }
 
-    /// The size of the kept and the parked events, in bytes.
+    /// How many events count against the limit, but cannot be removed to make room: the parked and the delayed ones.
+    pub fn pinned(&self) -> u64 {
+        self.parked.saturating_add(self.delayed.events)
+    }
+
+    /// Their size, in bytes.
+    pub fn pinned_bytes(&self) -> u64 {
+        self.parked_bytes.saturating_add(self.delayed.bytes)
+    }
+
+    /// The size of the kept, parked and delayed events, in bytes.
     pub fn all_bytes(&self) -> u64 {
-        self.bytes().saturating_add(self.parked_bytes)
+        self.bytes().saturating_add(self.pinned_bytes())
     }
 }
 
@@ -148,7 +162,7 @@ pub struct StoredEvent {
     pub revision: u64,
     /// The size of all earlier events of the shard, in bytes.
     pub offset: u64,
-    /// Wall clock of the proposer.
+    /// Wall clock of the proposer of that entry. For a delayed event, the entry is its release.
     pub published_at: Timestamp,
     /// Set if an operator has sent a parked event again. All other groups acknowledge it without a delivery.
     pub only_group: Option<String>,
