@@ -144,7 +144,7 @@ fn place_of(namespace: &str) -> ActorKey {
 }
 
 fn add_use(used: &mut UsedNames, line: TopicLine) {
-    let has_events = line.events > 0 || line.groups.iter().any(|group| group.parked > 0);
+    let has_events = line.events + line.delayed > 0 || line.groups.iter().any(|group| group.parked > 0);
     used.entry(line.pubsub).or_default().extend(has_events.then_some(line.topic));
 }
 
