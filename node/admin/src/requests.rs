@@ -513,6 +513,39 @@ requests! {
         pub event: Option<String>,
     }
 
+    /// Gives dead letters back to the groups that have given them up. Each goes back only once.
+    #[derive(Default)]
+    pub struct SendBackLetters {
+        /// Default: the namespace that has the name, first that of the node.
+        pub namespace: Option<String>,
+        /// The name of the Component.
+        pub pubsub: String,
+        /// The name of the dead letter topic.
+        pub topic: String,
+        /// Only those that this consumer group has given up.
+        pub group: Option<String>,
+        /// Only this event, such as `3-17`. If it cannot go back, the answer is 409.
+        pub event: Option<String>,
+    }
+
+    /// Moves a consumer group back or forward to a time.
+    #[derive(Default)]
+    pub struct SeekConsumerGroup {
+        /// Default: the namespace that has the name, first that of the node.
+        pub namespace: Option<String>,
+        /// The name of the Component.
+        pub pubsub: String,
+        /// The name of the topic.
+        pub topic: String,
+        /// The consumer group.
+        pub group: String,
+        /// `oldest`, `now`, a past time in RFC 3339, or a duration before now such as `90m`.
+        pub to: String,
+        /// Actors apply each event from that time on once more.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        pub apply_again: bool,
+    }
+
     /// Deletes parked events.
     #[derive(Default)]
     pub struct DiscardParked {

@@ -126,6 +126,8 @@ routes! {
         ListParked: GET "topics/parked", Read, NoBody => Json<EventPage>;
         GetEvent: GET "topics/event", Read, NoBody => Json<EventContent>;
         RedeliverParked: POST "topics/redeliver", Change, NoBody => Json<TopicChange>, refuses_empty = true;
+        SendBackLetters: POST "topics/send-back", Change, NoBody => Json<TopicChange>, refuses_empty = true;
+        SeekConsumerGroup: POST "topics/seek", Change, NoBody => Json<SeekCounts>, refuses_empty = true;
         DiscardParked: DELETE "topics/parked", Change, NoBody => Json<TopicChange>, refuses_empty = true;
         PurgeTopic: DELETE "topics/events", Change, NoBody => Json<TopicChange>, refuses_empty = true;
         RemoveConsumerGroup: DELETE "topics/group", Change, NoBody => NoBody, refuses_empty = true;

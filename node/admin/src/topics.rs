@@ -89,10 +89,26 @@ pub struct EventLine {
     pub expires_at: Option<String>,
     /// When it was parked. `None`: it is not parked.
     pub parked_at: Option<String>,
-    /// For a parked event: how many attempts have failed.
+    /// For a parked event or a dead letter: how many attempts have failed.
     pub attempts: u32,
-    /// For a parked event: why the last attempt has failed.
+    /// For a parked event or a dead letter: why the last attempt has failed.
     pub reason: String,
+    /// Set if it is a dead letter.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dead_letter: Option<DeadLetterLine>,
+}
+
+/// Where a dead letter comes from.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct DeadLetterLine {
+    /// The topic in which it has failed.
+    pub topic: String,
+    /// The consumer group that has given it up.
+    pub group: String,
+    /// When it was sent back. `None`: not yet.
+    pub sent_back_at: Option<String>,
 }
 
 /// An event with its content.
@@ -109,6 +125,19 @@ pub struct EventContent {
     pub content: String,
     /// `content` is cut at 64 KiB, or is not UTF-8.
     pub is_partial: bool,
+}
+
+/// What a seek has done. While the group runs, the numbers may be off by the events at work.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct SeekCounts {
+    /// How many events the group had passed, and gets again.
+    pub replayed: u64,
+    /// How many waiting events it does not get. They count as dropped.
+    pub skipped: u64,
+    /// How many events it does not get again, because they go to actors and the request has no `applyAgain`.
+    pub withheld: u64,
 }
 
 /// What a request has done to events.

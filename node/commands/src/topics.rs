@@ -1,4 +1,4 @@
-//! `topics`: lists topics, groups and events; delivers parked events again, and deletes events.
+//! `topics`: lists topics, groups and events; delivers parked events and dead letters again, moves groups, and deletes events.
 //!
 //! The node takes a missing event for "all". So the user must say `--all`, and an empty value is refused: it is most
 //! often a variable that a script has not set.
@@ -9,8 +9,11 @@ use callboard_admin::client::AdminClient;
 use callboard_admin::parameters::PageLimit;
 use callboard_admin::requests::{
     DiscardParked, GetEvent, ListEvents, ListParked, ListTopics, PurgeTopic, RedeliverParked, RemoveConsumerGroup,
+    SeekConsumerGroup, SendBackLetters,
 };
-use callboard_admin::topics::{ConsumerGroupLine, EventContent, EventLine, EventPage, TopicChange, TopicLine};
+use callboard_admin::topics::{
+    ConsumerGroupLine, EventContent, EventLine, EventPage, SeekCounts, TopicChange, TopicLine,
+};
 use callboard_engine::human;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
@@ -31,7 +34,10 @@ const TOPIC_COLUMNS: [&str; 11] = [
     "PARKED",
     "OLDEST WAITING",
 ];
-const EVENT_COLUMNS: [&str; 6] = ["EVENT", "PUBLISHED", "KEY", "BYTES", "ATTEMPTS", "REASON"];
+const EVENT_COLUMNS: [&str; 9] =
+    ["EVENT", "PUBLISHED", "KEY", "BYTES", "ATTEMPTS", "REASON", "FROM TOPIC", "GROUP", "SENT BACK"];
+/// How many of these columns a parked event has. A dead letter has all.
+const PARKED_COLUMNS: usize = 6;
 /// How many of these columns an event has if it is not parked.
 const KEPT_COLUMNS: usize = 4;
 
@@ -83,6 +89,29 @@ enum TopicAction {
     },
     /// Deliver parked events again, to their group only
     Redeliver(ParkedChoice),
+    /// Send the events of a dead letter topic back, each once and only to the group that has given it up
+    SendBack {
+        #[command(flatten)]
+        topic: TopicChoice,
+        /// Only those that this consumer group has given up
+        #[arg(long, value_parser = NonEmptyStringValueParser::new())]
+        group: Option<String>,
+        #[command(flatten)]
+        events: OneOrAllEvents,
+        #[command(flatten)]
+        node: NodeSelector,
+    },
+    /// Move a consumer group to a time: back to get events again, or forward to skip them
+    Seek {
+        #[command(flatten)]
+        of: GroupChoice,
+        /// oldest, now, a time such as 2025-01-31T08:00:00Z, or a duration before now such as 90m
+        #[arg(long, value_name = "TIME", value_parser = NonEmptyStringValueParser::new())]
+        to: String,
+        /// Let actors apply each event from that time on once more
+        #[arg(long)]
+        apply_again: bool,
+    },
     /// Delete parked events
     Discard(ParkedChoice),
     /// Delete all events that a topic keeps, so that no group gets them; parked events stay
@@ -134,7 +163,7 @@ struct OneOrAllEvents {
     /// Only this event, such as 3-17
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     event: Option<String>,
-    /// All parked events of the group
+    /// All of them
     #[arg(long)]
     all: bool,
 }
@@ -162,7 +191,8 @@ pub async fn run(context: ClientContext<'_>, args: TopicsCommand, out: &mut impl
         Some(TopicAction::Events { topic: TopicChoice { topic, pubsub, namespace }, parked, limit, after, report }) => {
             let context = context.at(report.node);
             let limit = PageLimit(limit.into());
-            let columns = if parked.is_some() { &EVENT_COLUMNS[..] } else { &EVENT_COLUMNS[..KEPT_COLUMNS] };
+            let columns =
+                if parked.is_some() { &EVENT_COLUMNS[..PARKED_COLUMNS] } else { &EVENT_COLUMNS[..KEPT_COLUMNS] };
             let page = match parked {
                 Some(group) => context.ask(ListParked { namespace, pubsub, topic, group, limit, after }).await?,
                 None => context.ask(ListEvents { namespace, pubsub, topic, limit, after }).await?,
@@ -177,6 +207,15 @@ pub async fn run(context: ClientContext<'_>, args: TopicsCommand, out: &mut impl
             let GroupChoice { topic: TopicChoice { topic, pubsub, namespace }, group, node } = of;
             let request = RedeliverParked { namespace, pubsub, topic, group, event: events.one() };
             writeln!(out, "Queued {} for delivery.", changed(context.at(node).ask(request).await?))?;
+        }
+        Some(TopicAction::SendBack { topic: TopicChoice { topic, pubsub, namespace }, group, events, node }) => {
+            let request = SendBackLetters { namespace, pubsub, topic, group, event: events.one() };
+            writeln!(out, "Sent {} back.", changed(context.at(node).ask(request).await?))?;
+        }
+        Some(TopicAction::Seek { of, to, apply_again }) => {
+            let GroupChoice { topic: TopicChoice { topic, pubsub, namespace }, group, node } = of;
+            let request = SeekConsumerGroup { namespace, pubsub, topic, group, to, apply_again };
+            print_seek(out, &context.at(node).ask(request).await?)?;
         }
         Some(TopicAction::Discard(ParkedChoice { of, events })) => {
             let GroupChoice { topic: TopicChoice { topic, pubsub, namespace }, group, node } = of;
@@ -215,14 +254,29 @@ fn topic_rows(line: &TopicLine) -> Vec<Vec<String>> {
     if groups.is_empty() { vec![own.clone()] } else { groups.iter().map(with_group).collect() }
 }
 
+fn print_seek(out: &mut impl Write, counts: &SeekCounts) -> std::io::Result<()> {
+    let events = |count: u64| human::counted(count, "event", "events");
+    writeln!(out, "The group gets {} again, and skips {}.", events(counts.replayed), events(counts.skipped))?;
+    if counts.withheld > 0 {
+        writeln!(out, "Its events go to actors. To apply {} once more, add --apply-again.", events(counts.withheld))?;
+    }
+    Ok(())
+}
+
 fn print_events(out: &mut impl Write, page: &EventPage, columns: &[&str], form: OutputForm) -> anyhow::Result<()> {
     if form == OutputForm::Json {
         return Ok(writeln!(out, "{}", serde_json::to_string_pretty(page)?)?);
     }
     let row = |line: &EventLine| {
         let EventLine { event, published_at, key, size, attempts, reason, .. } = line.clone();
-        vec![event, published_at, key.unwrap_or_default(), size.to_string(), attempts.to_string(), reason]
+        let mut row =
+            vec![event, published_at, key.unwrap_or_default(), size.to_string(), attempts.to_string(), reason];
+        if let Some(letter) = line.dead_letter.clone() {
+            row.extend([letter.topic, letter.group, letter.sent_back_at.unwrap_or_default()]);
+        }
+        row
     };
+    let columns = if page.events.iter().any(|line| line.dead_letter.is_some()) { &EVENT_COLUMNS[..] } else { columns };
     table::show(out, columns, page.events.iter().map(row))?;
     if let Some(next) = &page.next {
         writeln!(out, "There may be more: --after {}", table::printable(next))?;
@@ -236,6 +290,12 @@ fn print_event(out: &mut impl Write, event: &EventContent, form: OutputForm) -> 
     }
     for line in event.content.lines() {
         writeln!(out, "{}", table::printable(line))?;
+    }
+    if let EventLine { dead_letter: Some(letter), attempts, reason, .. } = &event.line {
+        let origin = format!("a dead letter of the topic {} and the group {}", letter.topic, letter.group);
+        let note = format!("{origin}; attempt {attempts} has failed: {reason}");
+        // Scripts read the event from stdout. The line may be lost if stderr is closed.
+        let _ = writeln!(std::io::stderr(), "{}", table::printable(&note));
     }
     if event.is_partial {
         // The line may be lost if stderr is closed.

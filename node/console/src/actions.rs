@@ -10,8 +10,8 @@ use callboard_admin::data::{MethodAnswer, ScheduleChanges};
 use callboard_admin::parameters::{InvalidParameter, from_fields};
 use callboard_admin::requests::{
     CallActor, DeleteActor, DeleteActorValue, DeleteKieValue, DeleteReminders, DeleteSetting, DiscardParked, DrainNode,
-    FireReminders, ListSettingStores, PurgeTopic, RedeliverParked, RemoveConsumerGroup, SetActorValue, SetKieValue,
-    SetSetting, TraceProxy,
+    FireReminders, ListSettingStores, PurgeTopic, RedeliverParked, RemoveConsumerGroup, SendBackLetters, SetActorValue,
+    SetKieValue, SetSetting, TraceProxy,
 };
 use callboard_admin::topics::TopicChange;
 use callboard_engine::human;
@@ -93,6 +93,9 @@ async fn perform(visit: &PageVisit, action: &str, mut form: FormValues) -> ApiRe
         }
         RedeliverParked::NAME => {
             events("Events that are queued for delivery", visit.ask(request::<RedeliverParked>(form)?).await?)
+        }
+        SendBackLetters::NAME => {
+            events("Events that were sent back", visit.ask(request::<SendBackLetters>(form)?).await?)
         }
         DiscardParked::NAME => events("Deleted events", visit.ask(request::<DiscardParked>(form)?).await?),
         PurgeTopic::NAME => events("Deleted events", visit.ask(request::<PurgeTopic>(form)?).await?),

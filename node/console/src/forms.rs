@@ -59,6 +59,7 @@ actions! {
     FireReminders: "fire";
     DeleteReminders: "delete-reminder";
     RedeliverParked: "redeliver";
+    SendBackLetters: "send-back";
     DiscardParked: "discard-parked";
     PurgeTopic: "purge-topic";
     RemoveConsumerGroup: "remove-group";

@@ -1,7 +1,7 @@
 //! The operations on shards of topics. The machine encodes the rows of shards itself.
 
 use callboard_machine::partition::ActorOp;
-use callboard_machine::partition::topic::{BacklogLimit, BacklogOverflow, EventRecord, TopicOp};
+use callboard_machine::partition::topic::{BacklogLimit, BacklogOverflow, DeadLetterRecord, EventRecord, TopicOp};
 use callboard_proto::disk::{self, topic_change::Op};
 use callboard_types::{ShardKey, Timestamp, TopicKey};
 
@@ -35,6 +35,23 @@ pub fn change_to_disk(shard: &ShardKey, op: &TopicOp) -> disk::TopicChange {
             reason: reason.clone(),
         }),
         TopicOp::Redeliver { group, position } => Op::Redeliver(at(group, Some(*position))),
+        TopicOp::Label(letter) => {
+            let DeadLetterRecord { topic, group, position, attempts, reason } = (**letter).clone();
+            Op::Label(disk::DeadLetterLabel { topic, group, position, attempts, reason })
+        }
+        TopicOp::SendBack { position } => Op::SendBack(*position),
+        TopicOp::Seek { group, position, applies_again } => {
+            Op::Seek(disk::SeekGroup { group: group.clone(), position: *position, applies_again: *applies_again })
+        }
+        TopicOp::Guard { group, generation, position } => {
+            Op::Guard(disk::GuardGroup { group: group.clone(), generation: *generation, position: *position })
+        }
+        TopicOp::Bind { group, target } => {
+            Op::Bind(disk::BindGroup { group: group.clone(), target: *target, topic: None })
+        }
+        TopicOp::ShareStart { topic, group, target } => {
+            Op::Bind(disk::BindGroup { group: group.clone(), target: Some(*target), topic: Some(topic.clone()) })
+        }
         TopicOp::Discard { group, position } => Op::Discard(at(group, *position)),
         TopicOp::Trim { before } => Op::TrimBefore(*before),
         TopicOp::Purge { before } => Op::PurgeBefore(*before),
@@ -77,6 +94,18 @@ pub fn change_from_disk(change: disk::TopicChange) -> Result<ActorOp, Invalid> {
             TopicOp::Park { group, position, attempts, reason }
         }
         Op::Redeliver(of) => TopicOp::Redeliver { group: of.group, position: need("position", of.position)? },
+        Op::Label(disk::DeadLetterLabel { topic, group, position, attempts, reason }) => {
+            TopicOp::Label(Box::new(DeadLetterRecord { topic, group, position, attempts, reason }))
+        }
+        Op::SendBack(position) => TopicOp::SendBack { position },
+        Op::Seek(disk::SeekGroup { group, position, applies_again }) => {
+            TopicOp::Seek { group, position, applies_again }
+        }
+        Op::Guard(disk::GuardGroup { group, generation, position }) => TopicOp::Guard { group, generation, position },
+        Op::Bind(disk::BindGroup { group, target, topic: None }) => TopicOp::Bind { group, target },
+        Op::Bind(disk::BindGroup { group, target, topic: Some(topic) }) => {
+            TopicOp::ShareStart { topic, group, target: need("target", target)? }
+        }
         Op::Discard(of) => TopicOp::Discard { group: of.group, position: of.position },
         Op::TrimBefore(before) => TopicOp::Trim { before },
         Op::PurgeBefore(before) => TopicOp::Purge { before },

@@ -26,7 +26,8 @@ CHECKS = [checks.status_code_conformance, checks.content_type_conformance, check
 # The node keeps what these read only for a short time.
 FIRST = ["ReadBackupChanges", "ListCalls", "GetTrace"]
 # These remove data, hold it, or end the node. They come behind all others, in this order.
-LAST = """RedeliverParked DiscardParked PurgeTopic RemoveConsumerGroup DeleteReminders DeleteActorValue DeleteActor
+LAST = """SendBackLetters SeekConsumerGroup
+    RedeliverParked DiscardParked PurgeTopic RemoveConsumerGroup DeleteReminders DeleteActorValue DeleteActor
     DeleteSetting DeleteKieValue ShareName MoveName FreeName RaiseRevisions BeginRestore RestoreRegistryRows
     RecordRestoreProgress CompleteRestore AbandonRestore RecoverCluster RemoveNode DrainNode LeaveCluster""".split()
 # These need not succeed: they need binary rows, other nodes, mTLS, accounts or an idle group.

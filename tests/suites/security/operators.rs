@@ -76,6 +76,8 @@ const RIGHTS: &[(&str, &str, [bool; 4])] = &[
     ("GET", "/cluster/v1/topics/parked", READERS),
     ("GET", "/cluster/v1/topics/event", READERS),
     ("POST", "/cluster/v1/topics/redeliver", OPERATORS),
+    ("POST", "/cluster/v1/topics/send-back", OPERATORS),
+    ("POST", "/cluster/v1/topics/seek", OPERATORS),
     ("DELETE", "/cluster/v1/topics/events", OPERATORS),
     ("DELETE", "/cluster/v1/topics/parked", OPERATORS),
     ("DELETE", "/cluster/v1/topics/group", OPERATORS),

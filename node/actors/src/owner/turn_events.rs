@@ -17,7 +17,7 @@ use crate::protocol::owner_error::Error;
 /// Whether an earlier turn of the actor has handled the event. The commit of that turn may still be on its way, so the
 /// gate is asked before the store.
 ///
-/// Another `consumerID` or `actorId` begins without marks. If the actor may have had the event before that change, this
+/// Another subscription begins without marks. If the actor may have had the event under a similar one, this
 /// is listed as a problem. The turn runs all the same, because the older mark does not prove it.
 pub(super) async fn has_seen(
     gate: &ActivationGate,
@@ -54,9 +54,9 @@ fn held_marks(gate: &ActivationGate, of: &ShardKey) -> Vec<(String, EventStamp)>
 }
 
 /// Whether two marks have the same group or the same expression. The name of a mark is its group, a NUL, and the hash
-/// of the subscription's `actorId`.
+/// of the subscription's `actorId`. A further NUL in `other` says that the broker has begun new marks on purpose.
 fn is_similar(one: &str, other: &str) -> bool {
-    let parts = one.rsplit_once('\0').zip(other.rsplit_once('\0'));
+    let parts = one.rsplit_once('\0').zip(other.rsplit_once('\0').filter(|(group, _)| !group.contains('\0')));
     parts.is_some_and(|(one, other)| one.0 == other.0 || one.1 == other.1)
 }
 

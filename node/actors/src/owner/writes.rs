@@ -94,7 +94,13 @@ impl OwnerWrites {
     pub fn check_copies(&self, ops: &[ActorOp]) -> Result<(), Error> {
         let copies = |op: &ActorOp| {
             op.added_bytes() > 0
-                || matches!(op, ActorOp::Topic { op: TopicOp::Park { .. } | TopicOp::Redeliver { .. }, .. })
+                || matches!(
+                    op,
+                    ActorOp::Topic {
+                        op: TopicOp::Park { .. } | TopicOp::Redeliver { .. } | TopicOp::SendBack { .. },
+                        ..
+                    }
+                )
         };
         if self.disk.is_full() && ops.iter().any(copies) { Err(Error::DiskFull) } else { Ok(()) }
     }

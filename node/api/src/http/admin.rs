@@ -131,6 +131,8 @@ fn dispatch(call: RoutedAdminCall<'_>) -> StartedHandler<'_> {
         AdminRoute::ListParked => call.run(topics::parked),
         AdminRoute::GetEvent => call.run(topics::event),
         AdminRoute::RedeliverParked => call.run(topics::redeliver),
+        AdminRoute::SendBackLetters => call.run(topics::send_back),
+        AdminRoute::SeekConsumerGroup => call.run(topics::seek),
         AdminRoute::DiscardParked => call.run(topics::discard),
         AdminRoute::PurgeTopic => call.run(topics::purge),
         AdminRoute::RemoveConsumerGroup => call.run(topics::remove_group),

@@ -3,8 +3,9 @@
 use callboard_admin::client::AdminClient;
 use callboard_admin::requests::{
     DiscardParked, GetEvent, ListEvents, ListParked, ListTopics, PurgeTopic, RedeliverParked, RemoveConsumerGroup,
+    SendBackLetters,
 };
-use callboard_admin::topics::{ConsumerGroupLine, EventContent, EventPage, TopicLine};
+use callboard_admin::topics::{ConsumerGroupLine, EventContent, EventLine, EventPage, TopicLine};
 use callboard_engine::human;
 
 use super::parts::{CELL_TEXT, PAGE_ROWS, row_key, shown, unusual};
@@ -109,7 +110,9 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
     let events_panel = if group.is_empty() {
         let purge = visit.form(&about!(topic, PurgeTopic {}), "Purge").danger();
         let purge = purge.confirm(format!("Delete all events of {name}? No group will get them."));
-        panel("events", "Kept events").tools(purge.done())
+        let send_back = visit.form(&about!(topic, SendBackLetters { group: None, event: None }), "Send all back");
+        let send_back = send_back.only_if(events.as_ref().is_ok_and(has_letters));
+        panel("events", "Kept events").tools(send_back.done().and(purge.done()))
     } else {
         panel("parked", "Parked events")
             .hint(format!("of the group {group}"))
@@ -151,10 +154,29 @@ fn actions(visit: &PageVisit, topic: &ShownTopic<'_>, group: &str, event: Option
     visit.form(&redeliver, again).done().and(delete.done())
 }
 
+fn has_letters(page: &EventPage) -> bool {
+    page.events.iter().any(|line| line.dead_letter.is_some())
+}
+
+/// Why the event has failed, and for a dead letter also where.
+fn failure(line: &EventLine) -> Markup {
+    let origin = line.dead_letter.as_ref().map(|letter| format!("topic {}, group {}", letter.topic, letter.group));
+    plain(&line.reason).note(origin.unwrap_or_default())
+}
+
+/// The button of a dead letter that can go back.
+fn letter_action(visit: &PageVisit, topic: &ShownTopic<'_>, line: &EventLine) -> Markup {
+    if line.dead_letter.as_ref().is_some_and(|letter| letter.sent_back_at.is_some()) {
+        return inline("dim", "sent back");
+    }
+    let request = about!(topic, SendBackLetters { group: None, event: Some(line.event.clone()) });
+    visit.form(&request, "Send back").only_if(line.dead_letter.is_some()).done()
+}
+
 fn event_table(visit: &PageVisit, topic: &ShownTopic<'_>, group: &str, page: &EventPage) -> Markup {
     let columns = ["Event", "Published", "Key", ">Size", ">Attempts", "*Why", ">"];
     // A table leaves out the cells that have no column.
-    let mut table = DataTable::new(if group.is_empty() { &columns[..4] } else { &columns[..] });
+    let mut table = DataTable::new(if group.is_empty() && !has_letters(page) { &columns[..4] } else { &columns[..] });
     for line in &page.events {
         let cells = [
             link("mono", &line.event, topic.url("/event", group, &line.event)),
@@ -162,8 +184,12 @@ fn event_table(visit: &PageVisit, topic: &ShownTopic<'_>, group: &str, page: &Ev
             line.key.as_deref().map_or_else(dash, |key| inline("mono", human::shortened(key, CELL_TEXT))),
             plain(human::size(line.size)),
             plain(human::count(line.attempts)),
-            plain(&line.reason),
-            actions(visit, topic, group, Some(&line.event)),
+            failure(line),
+            if group.is_empty() {
+                letter_action(visit, topic, line)
+            } else {
+                actions(visit, topic, group, Some(&line.event))
+            },
         ];
         table.row(&line.event, Tone::Plain, cells);
     }
@@ -191,6 +217,7 @@ fn content(event: &EventContent) -> Markup {
     known.extend(line.key.as_deref().map(|key| ("Key", inline("mono", key))));
     known.extend(line.expires_at.as_deref().map(|at| ("Expires", moment(at))));
     known.extend(line.parked_at.as_deref().map(|at| ("Parked", moment(at).note(&line.reason))));
+    known.extend(line.dead_letter.as_ref().map(|_| ("Dead letter", failure(line))));
     let metadata: Markup = event.metadata.iter().map(|(name, text)| plain(name).note(text)).collect();
     let cut = if event.is_partial { "The event is cut, or is no text." } else { "" };
     facts(known).and(code(&words::pretty(&event.content)).note(cut)).and(metadata.behind("Metadata"))

@@ -15,6 +15,7 @@ use callboard_engine::policy::resiliency::retry::FailureKind;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
+use crate::dead_letter;
 use crate::envelope::{BINARY, CLOUD_EVENT, EventMetadata};
 use crate::subscription::TopicSubscription;
 
@@ -197,7 +198,7 @@ pub fn passed_metadata(metadata: &EventMetadata) -> impl Iterator<Item = (String
         NAMES.contains(&name) || PREFIXES.iter().any(|prefix| name.starts_with(prefix)) || name.ends_with("-bin")
     };
     let entries = metadata.iter().map(|(name, value)| (name.to_ascii_lowercase(), value.as_str()));
-    entries.filter(move |(name, _)| !is_reserved(name)).take(MAX_HEADERS)
+    entries.filter(move |(name, _)| !is_reserved(name) || dead_letter::is_label(name)).take(MAX_HEADERS)
 }
 
 /// The text of a JSON object that has at least one member, ready for one more.

@@ -16,6 +16,7 @@
 pub mod broker_kind;
 pub mod bulk;
 pub mod component;
+pub mod dead_letter;
 pub mod delivery;
 pub mod envelope;
 pub mod expression;

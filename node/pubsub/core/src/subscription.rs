@@ -338,6 +338,11 @@ impl ActorTarget {
         Ok(id)
     }
 
+    /// Identifies the subscription, whatever its group is called. It is part of the disk format.
+    pub fn fingerprint(&self) -> u64 {
+        xxh3_64(format!("{}\0{}\0{}", self.actor_type, self.method, self.id.as_str()).as_bytes())
+    }
+
     /// The name under which actors keep the marks of this group. It is part of the disk format.
     ///
     /// Each expression has its own marks. A new one may lead a waiting event to an actor that has had later events

@@ -113,6 +113,9 @@ fn check_topic_op(op: &TopicOp) -> Result<usize, LimitExceeded> {
         }
         TopicOp::Trim { .. } | TopicOp::Purge { .. } => ("", 0),
         TopicOp::Acknowledge { group, positions } => (group.as_str(), size_of_val(positions.as_slice())),
+        TopicOp::SendBack { .. } => ("", 0),
+        TopicOp::Label(letter) => (letter.group.as_str(), letter.topic.len() + letter.reason.len()),
+        TopicOp::ShareStart { topic, group, .. } => (group.as_str(), topic.len()),
         TopicOp::Park { group, reason, .. } => (group.as_str(), reason.len()),
         TopicOp::Register { topic, group, .. } | TopicOp::Unregister { topic, group } => {
             within("topic name", topic.len(), MAX_TOPIC_BYTES)?;
@@ -122,6 +125,9 @@ fn check_topic_op(op: &TopicOp) -> Result<usize, LimitExceeded> {
         | TopicOp::Leave { group }
         | TopicOp::Attempt { group, .. }
         | TopicOp::Redeliver { group, .. }
+        | TopicOp::Seek { group, .. }
+        | TopicOp::Guard { group, .. }
+        | TopicOp::Bind { group, .. }
         | TopicOp::Discard { group, .. }
         | TopicOp::Seen { group, .. } => (group.as_str(), 0),
     };

@@ -3,6 +3,13 @@
 //! Each operation sees the changes of the earlier ones. A publish that fits reads and writes the head, and writes its
 //! events; it reads nothing else. A row that cannot be decoded counts as absent, because `apply` must not fail.
 
+mod bindings;
+mod copies;
+mod seek;
+
+#[cfg(test)]
+mod seek_test;
+
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Range;
@@ -31,6 +38,8 @@ pub(crate) struct TopicDraft {
     shards: BTreeMap<ShardKey, ShardWrites>,
     /// The marks of the command's actor, by key.
     marks: BTreeMap<String, StateValue>,
+    /// The last `Guard` has failed.
+    is_outdated: bool,
 }
 
 /// The changes of one shard.
@@ -45,7 +54,7 @@ struct ShardWrites {
     rows: BTreeMap<String, Option<Bytes>>,
     /// The groups that an operation has changed. They stay decoded, because a command may have many operations.
     groups: BTreeMap<String, GroupProgress>,
-    /// A group was added or removed.
+    /// A group was added, moved or removed.
     has_other_groups: bool,
 }
 
@@ -74,6 +83,9 @@ impl TopicDraft {
             let stamp = EventStamp { revision: *revision, position: *position };
             return self.see(tables, command, mark_key(shard, group), stamp);
         }
+        if self.is_outdated && !matches!(op, TopicOp::Guard { .. }) {
+            return Ok(Ok(()));
+        }
         let mut edit = ShardEdit::open(tables, &mut self.shards, shard, command.now, self.revision)?;
         match op {
             TopicOp::Publish { events, limit } => return edit.publish(&shard.topic.name, events, *limit),
@@ -85,6 +97,14 @@ impl TopicDraft {
             }
             TopicOp::Park { group, position, attempts, reason } => edit.park(group, *position, *attempts, reason)?,
             TopicOp::Redeliver { group, position } => edit.redeliver(group, *position)?,
+            TopicOp::Label(letter) => edit.label(letter)?,
+            TopicOp::SendBack { position } => self.send_back(tables, shard, *position, command.now)?,
+            TopicOp::Seek { group, position, applies_again } => edit.seek(group, *position, *applies_again)?,
+            TopicOp::Guard { group, generation, position } => {
+                self.is_outdated = !edit.is_current(group, *generation, *position)?
+            }
+            TopicOp::Bind { group, target } => edit.bind(group, *target)?,
+            TopicOp::ShareStart { topic, group, target } => edit.share_start(topic, group, *target)?,
             TopicOp::Discard { group, position: Some(position) } => drop(edit.unpark(group, *position)?),
             TopicOp::Discard { group, position: None } => edit.discard_all(group)?,
             TopicOp::Trim { before } => edit.trim(*before)?,
@@ -245,6 +265,7 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
                 offset,
                 published_at: self.now,
                 only_group,
+                origin: None,
                 event,
             });
             if position == batch_end(position) {
@@ -357,6 +378,7 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
 
     fn leave(&mut self, group: &str) -> Result<(), T::Error> {
         self.discard_all(group)?;
+        self.unbind(group)?;
         if self.writes.groups.remove(group).is_some() {
             let mut joined = self.joined()?;
             joined.retain(|one| one != group);
@@ -368,6 +390,7 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
     }
 
     fn acknowledge(&mut self, group: &str, positions: &[u64]) -> Result<(), T::Error> {
+        self.prepare_outcomes(group, positions)?;
         let next = self.writes.head.next;
         if let Some(progress) = self.progress(group)? {
             positions.iter().filter(|position| **position < next).for_each(|position| progress.acknowledge(*position));
@@ -389,6 +412,11 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
 
     fn park(&mut self, group: &str, position: u64, attempts: u32, reason: &str) -> Result<(), T::Error> {
         let Some(stored) = self.event(position)? else { return Ok(()) };
+        if self.is_waiting(group, position)? {
+            // A replay may park an event a second time.
+            self.unpark(group, position)?;
+            self.prepare_outcomes(group, &[position])?;
+        }
         let progress = self.progress(group)?.filter(|progress| !progress.is_acknowledged(position));
         let Some(progress) = progress else { return Ok(()) };
         let size = size_of_event(&stored.event);
@@ -404,19 +432,19 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
     }
 
     fn redeliver(&mut self, group: &str, position: u64) -> Result<(), T::Error> {
-        if let Some(event) = self.unpark(group, position)? {
-            self.append(&[EventRecord { expires_at: None, ..event }], Some(group));
+        if let Some(StoredEvent { event, origin, .. }) = self.unpark(group, position)? {
+            self.append_copy(group, position, event, origin.and_then(|origin| origin.letter))?;
         }
         Ok(())
     }
 
     /// Deletes a parked event, and returns it.
-    fn unpark(&mut self, group: &str, position: u64) -> Result<Option<EventRecord>, T::Error> {
+    fn unpark(&mut self, group: &str, position: u64) -> Result<Option<StoredEvent>, T::Error> {
         let key = parked_key(group, position);
         let Some(parked) = self.get::<ParkedRecord>(&key)? else { return Ok(None) };
         self.count_unparked(group, 1, size_of_event(&parked.stored.event))?;
         self.writes.rows.insert(key, None);
-        Ok(Some(parked.stored.event))
+        Ok(Some(parked.stored))
     }
 
     fn discard_all(&mut self, group: &str) -> Result<(), T::Error> {

@@ -3,10 +3,12 @@
 use callboard_actors::Error;
 use callboard_admin::requests::{
     DiscardParked, GetEvent, ListEvents, ListParked, ListTopics, PurgeTopic, RedeliverParked, RemoveConsumerGroup,
+    SeekConsumerGroup, SendBackLetters,
 };
-use callboard_admin::topics::{EventContent, EventPage, TopicChange, TopicList};
+use callboard_admin::topics::{EventContent, EventPage, SeekCounts, TopicChange, TopicList};
+use callboard_base::clock;
 use callboard_http::error::{ApiCode, ApiError};
-use callboard_pubsub_server::broker::{EventAddress, TopicEdit, TopicFilter};
+use callboard_pubsub_server::broker::{EventAddress, GroupSeek, SeekTime, TopicEdit, TopicFilter};
 use callboard_types::TopicKey;
 
 use super::errors::unavailable;
@@ -42,6 +44,32 @@ pub async fn redeliver(node: &NodeContext, request: RedeliverParked) -> Result<T
     let topic = topic_of(node, request.namespace, &request.pubsub, &request.topic, Some(&request.group)).await?;
     let changed = change(node, &topic, TopicEdit::Redeliver { group: request.group, event }).await?;
     if event.is_some() && changed.done == 0 { Err(no_event()) } else { Ok(changed) }
+}
+
+pub async fn send_back(node: &NodeContext, request: SendBackLetters) -> Result<TopicChange, ApiError> {
+    let event = request.event.map(|text| address("event", &text)).transpose()?;
+    let topic = topic_of(node, request.namespace, &request.pubsub, &request.topic, None).await?;
+    let changed = change(node, &topic, TopicEdit::SendBack { group: request.group.clone(), event }).await?;
+    let Some(event) = event.filter(|_| changed.done == 0) else { return Ok(changed) };
+    let found = node.broker.event(&topic, None, event).await.map_err(unavailable)?.ok_or_else(no_event)?;
+    let why = match found.line.dead_letter {
+        None => "the event is no dead letter".to_owned(),
+        Some(letter) if letter.sent_back_at.is_some() => "the dead letter was sent back already".to_owned(),
+        Some(letter) if request.group.as_ref().is_some_and(|group| *group != letter.group) => {
+            format!("the dead letter is of the group {}", letter.group)
+        }
+        Some(letter) => format!("the group {} is removed, or the event is a copy of a dead letter", letter.group),
+    };
+    Err(ApiError::new(ApiCode::Conflict, why))
+}
+
+pub async fn seek(node: &NodeContext, request: SeekConsumerGroup) -> Result<SeekCounts, ApiError> {
+    let wrong = "to is oldest, now, a past time such as 2025-01-31T08:00:00Z, or a duration before now such as 90m";
+    let to = SeekTime::parse(&request.to, clock::wall()).ok_or_else(|| ApiError::bad_request(wrong))?;
+    let topic = topic_of(node, request.namespace, &request.pubsub, &request.topic, Some(&request.group)).await?;
+    let seek = GroupSeek { group: request.group, to, applies_again: request.apply_again };
+    let counts = node.broker.seek(&topic, seek).await;
+    counts.map_err(|error| ApiError::new(ApiCode::Unavailable, format!("a part of the seek may be done: {error}")))
 }
 
 pub async fn discard(node: &NodeContext, request: DiscardParked) -> Result<TopicChange, ApiError> {

@@ -92,8 +92,12 @@ impl EventClassifier {
     }
 
     fn is_meant(&self, stored: &StoredEvent) -> bool {
+        let history = &self.stored.history;
         match &stored.only_group {
-            Some(group) => *group == self.terms.group,
+            Some(_) if history.replays_original(stored.position, stored.origin.as_deref()) => false,
+            Some(group) => *group == self.terms.group || history.had_name(group, stored.position),
+            // An operator has said where the group begins.
+            None if history.replay.is_some() => true,
             None => self.since.is_none_or(|since| since <= stored.published_at),
         }
     }

@@ -32,6 +32,8 @@ pub struct SubscriberOffer {
     pub is_ordered: bool,
     /// The expression for the id of the actor, if the events go to actors.
     pub actor_id: Option<String>,
+    /// The hash of that expression, the type and the method. Groups with the same one are names of one subscription.
+    pub actor_target: Option<u64>,
     /// The subscription has `rawPayload`.
     pub is_raw: bool,
     /// The component has `initialPosition: now`.
@@ -58,6 +60,7 @@ impl SubscriberOffer {
     /// Whether the same events have to wait for each other under both offers.
     pub fn orders_like(&self, other: &Self) -> bool {
         (self.is_ordered, &self.actor_id) == (other.is_ordered, &other.actor_id)
+            && self.actor_target == other.actor_target
             && (self.actor_id.is_none() || self.is_raw == other.is_raw)
     }
 }

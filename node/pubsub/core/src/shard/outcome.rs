@@ -24,6 +24,8 @@ pub struct DeliveryRequest {
     pub shard: ShardKey,
     /// The name of the consumer group.
     pub group: String,
+    /// What stands for the group in the name of the actor's mark. `None`: the events do not go to actors.
+    pub marks: Option<String>,
     /// The expression by which the owner keeps the events of each actor in order. A subscription with another one
     /// must give the events back.
     pub actor_id: Option<String>,

@@ -52,6 +52,8 @@ pub type BothClocks = (Instant, Timestamp);
 #[derive(Debug)]
 pub struct GroupWindow {
     classifier: Arc<EventClassifier>,
+    /// See [`Self::retire`].
+    is_retired: bool,
     /// The first position that has not been read.
     read_to: u64,
     open: BTreeMap<u64, OpenEvent>,
@@ -94,6 +96,8 @@ pub struct PlannedDelivery {
 /// What the log has to record for one group. [`GroupWindow::recorded`] gets it back when all of it is committed.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct GroupOutcomes {
+    /// That of the group when its window was opened. The log ignores the outcomes after a later seek.
+    pub generation: u64,
     /// The positions that the group is done with.
     pub acknowledged: Vec<u64>,
     /// The events that have failed.
@@ -159,6 +163,7 @@ impl GroupWindow {
         Self {
             read_to: classifier.stored.cursor,
             classifier: Arc::new(classifier),
+            is_retired: false,
             open: BTreeMap::new(),
             lanes: BTreeSet::new(),
             ready: BTreeSet::new(),
@@ -179,8 +184,14 @@ impl GroupWindow {
 
     /// Replaces the instances. What is at work in one that is gone stays at work.
     pub fn set_offers(&mut self, mut offers: GroupOffers) {
-        offers.retain(|_, offer| offer.orders_like(&self.classifier.terms));
+        offers.retain(|_, offer| !self.is_retired && offer.orders_like(&self.classifier.terms));
         self.instances.set_offers(offers);
+    }
+
+    /// A seek has moved the group, so no further event goes out. The window is over when its deliveries have ended.
+    pub fn retire(&mut self) {
+        self.is_retired = true;
+        self.set_offers(GroupOffers::new());
     }
 
     /// Whether the window can be dropped: it has no instance, nothing is at work, and the log has all outcomes.
@@ -310,7 +321,7 @@ impl GroupWindow {
 
     /// The outcomes since the last call. The shell commits them in the order of these calls.
     pub fn take_outcomes(&mut self) -> GroupOutcomes {
-        std::mem::take(&mut self.gathered)
+        GroupOutcomes { generation: self.classifier.stored.history.generation, ..std::mem::take(&mut self.gathered) }
     }
 
     /// The log has these outcomes, so the failed events may go on.

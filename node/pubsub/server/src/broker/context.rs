@@ -33,6 +33,8 @@ pub(super) struct BrokerContext {
     pub publishes: Arc<PublishBatcher<Actors>>,
     pub deliveries: DeliveryLinks,
     pub directory: watch::Sender<Arc<SubscriberDirectory>>,
+    /// Changes when a seek has moved a group in a shard of this node.
+    pub seeks: watch::Sender<()>,
     pub counts: Mutex<BrokerCounts>,
     /// Of each shard that has a task. The task of an earlier epoch may end after that of the next one has begun.
     pub figures: Mutex<BTreeMap<(ShardKey, Epoch), TopicLine>>,

@@ -78,7 +78,7 @@ async fn answer(receiver: ReceiverSlot, request: wire::DeliverEvents) -> Result<
     Ok(wire::EventOutcomes { outcomes: outcomes.into_iter().map(encode_outcome).collect() })
 }
 
-fn encode_request(DeliveryRequest { shard, group, actor_id, events }: DeliveryRequest) -> wire::DeliverEvents {
+fn encode_request(DeliveryRequest { shard, group, marks, actor_id, events }: DeliveryRequest) -> wire::DeliverEvents {
     let encode = |DeliveredEvent { position, revision, attempt, event }: DeliveredEvent| wire::EventAttempt {
         position,
         revision,
@@ -94,6 +94,7 @@ fn encode_request(DeliveryRequest { shard, group, actor_id, events }: DeliveryRe
         topic: shard.topic.name.to_string(),
         shard: shard.number,
         group,
+        marks,
         actor_id,
         events: events.into_iter().map(encode).collect(),
     }
@@ -108,7 +109,7 @@ fn decode_request(request: wire::DeliverEvents) -> DeliveryRequest {
         };
     let shard = TopicKey::new(request.namespace, request.pubsub, request.topic).shard(request.shard);
     let events = request.events.into_iter().map(decode).collect();
-    DeliveryRequest { shard, group: request.group, actor_id: request.actor_id, events }
+    DeliveryRequest { shard, group: request.group, marks: request.marks, actor_id: request.actor_id, events }
 }
 
 fn encode_outcome(outcome: DeliveryOutcome) -> wire::EventOutcome {
@@ -148,11 +149,18 @@ mod tests {
         let event = OutgoingEvent { payload: "data".into(), metadata, key, expires_at };
         let shard = TopicKey::new("prod", "p", "t").shard(3);
         let events = vec![DeliveredEvent { position: 7, revision: 9, attempt: 2, event: event.clone() }];
-        let request = DeliveryRequest { shard: shard.clone(), group: "g".into(), actor_id: Some("id".into()), events };
+        let request = DeliveryRequest {
+            shard: shard.clone(),
+            group: "g".into(),
+            marks: Some("m".into()),
+            actor_id: Some("id".into()),
+            events,
+        };
         let found = decode_request(encode_request(request));
         assert_eq!((found.shard, found.group.as_str(), found.actor_id.as_deref()), (shard, "g", Some("id")));
         assert_eq!((found.events[0].position, found.events[0].attempt, &found.events[0].event), (7, 2, &event));
         assert_eq!(found.events[0].revision, 9);
+        assert_eq!(found.marks.as_deref(), Some("m"));
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use callboard_actors::owner::{EpochService, OwnedEpoch, OwnerService};
 use callboard_actors::{Actors, Error};
-use callboard_admin::topics::{EventContent, EventPage, TopicChange, TopicList};
+use callboard_admin::topics::{EventContent, EventPage, SeekCounts, TopicChange, TopicList};
 use callboard_base::clock;
 use callboard_base::problems::Problem;
 use callboard_base::tasks::Tasks;
@@ -29,6 +29,7 @@ use super::figures;
 use super::keyed;
 use super::operators::{self, EventAddress, TopicEdit, TopicFilter};
 use super::partition::PartitionBroker;
+use super::seek::GroupSeek;
 
 /// How many topics have their own name in the metrics of a node.
 const NAMED_TOPICS: usize = 500;
@@ -62,6 +63,7 @@ impl Broker {
             tasks,
             deliveries: DeliveryLinks::new(links),
             directory: watch::Sender::new(Arc::default()),
+            seeks: watch::Sender::new(()),
             counts: Mutex::default(),
             figures: Mutex::default(),
         });
@@ -147,6 +149,16 @@ impl Broker {
         self.0.change_registry(topic, op).await
     }
 
+    /// Lets a registered group begin where the first group with the same `actor_target` in its offer has begun.
+    ///
+    /// # Errors
+    ///
+    /// The owner of the first partition has not committed the change. A repeat is harmless.
+    pub async fn share_start(&self, topic: &TopicKey, group: &str, target: u64) -> Result<(), Error> {
+        let op = TopicOp::ShareStart { topic: topic.name.to_string(), group: group.to_owned(), target };
+        self.0.change_registry(topic, op).await
+    }
+
     /// The groups of all topics of this topic's component.
     ///
     /// # Errors
@@ -204,6 +216,15 @@ impl Broker {
     /// [`Error::Invalid`] if a group cannot be removed. Otherwise an owner has failed, and some shards may be changed.
     pub async fn change(&self, topic: &TopicKey, edit: TopicEdit) -> Result<TopicChange, Error> {
         operators::change(&self.0, topic, edit).await
+    }
+
+    /// Moves a consumer group, one shard after another.
+    ///
+    /// # Errors
+    ///
+    /// An owner has failed, and the group may have moved in some shards.
+    pub async fn seek(&self, topic: &TopicKey, seek: GroupSeek) -> Result<SeekCounts, Error> {
+        operators::seek(&self.0, topic, seek).await
     }
 
     /// The figures of the shards that this node owns, about a second old. A shard that has been empty for a minute is

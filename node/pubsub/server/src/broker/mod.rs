@@ -8,6 +8,8 @@
 //!   runner       the task of one shard: moves events through the window of each group
 //!   upkeep       trims a shard, and refreshes its figures
 //!   operators    what operators ask and do, on their node and at the owners
+//!   seek         moves a group to a time
+//!   letters      shows dead letters, and sends them back
 //!   figures      a shard in the types of the cluster API
 //!   shard_log    reads the events of a shard, and commits outcomes
 //!   context      what all shards of the node share
@@ -22,9 +24,11 @@ mod delivery;
 mod figures;
 mod handle;
 mod keyed;
+mod letters;
 mod operators;
 mod partition;
 mod runner;
+mod seek;
 mod shard_log;
 mod upkeep;
 
@@ -32,3 +36,4 @@ pub use context::BrokerCounts;
 pub use delivery::EventReceiver;
 pub use handle::{Broker, FailedPublish};
 pub use operators::{EventAddress, TopicEdit, TopicFilter};
+pub use seek::{GroupSeek, SeekTime};

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use callboard_actors::Error;
 use callboard_actors::owner::{Error as OwnerError, OwnedEpoch};
 use callboard_actors::protocol::ServiceRequest;
-use callboard_admin::topics::{EventContent, EventLine, EventPage, TopicChange, TopicLine, TopicList};
+use callboard_admin::topics::{EventContent, EventLine, EventPage, SeekCounts, TopicChange, TopicLine, TopicList};
 use callboard_engine::human::rfc3339;
 use callboard_machine::limits::MAX_PARTITIONS;
 use callboard_machine::partition::topic::{ParkedRecord, StoredEvent, TopicOp};
@@ -21,6 +21,8 @@ use serde::{Deserialize, Serialize};
 
 use super::context::BrokerContext;
 use super::figures;
+use super::letters;
+use super::seek::GroupSeek;
 use super::shard_log::ShardLog;
 
 /// The name of the broker among the services of the owners.
@@ -62,6 +64,13 @@ pub enum TopicEdit {
         /// `None`: all that are parked at the moment.
         event: Option<EventAddress>,
     },
+    /// Gives the dead letters of this topic back to the groups that have given them up.
+    SendBack {
+        /// Only those of this consumer group.
+        group: Option<String>,
+        /// `None`: all that the topic has at the moment.
+        event: Option<EventAddress>,
+    },
     /// Deletes parked events.
     Discard {
         /// The name of the consumer group.
@@ -86,6 +95,8 @@ enum OwnerQuestion {
     Page { topic: [String; 3], parked_of: Option<String>, after: Option<EventAddress>, limit: usize },
     /// The answer is an [`EventContent`] or `null`.
     Event { topic: [String; 3], parked_of: Option<String>, event: EventAddress },
+    /// The answer is a list of [`SeekCounts`]: one for each shard.
+    Seek { topic: [String; 3], seek: GroupSeek },
     /// The answer is the number of events.
     Change { topic: [String; 3], edit: TopicEdit },
 }
@@ -154,6 +165,17 @@ pub(super) async fn change(context: &BrokerContext, topic: &TopicKey, edit: Topi
     Ok(TopicChange { done: done.into_iter().sum() })
 }
 
+pub(super) async fn seek(context: &BrokerContext, topic: &TopicKey, seek: GroupSeek) -> Result<SeekCounts, Error> {
+    let counts: Vec<Vec<SeekCounts>> = ask_all(context, &OwnerQuestion::Seek { topic: names_of(topic), seek }).await?;
+    let mut sum = SeekCounts::default();
+    for of_shard in counts.into_iter().flatten() {
+        sum.replayed += of_shard.replayed;
+        sum.skipped += of_shard.skipped;
+        sum.withheld += of_shard.withheld;
+    }
+    Ok(sum)
+}
+
 /// Refuses a group that would get its cursors again at once.
 async fn unregister(context: &BrokerContext, topic: &TopicKey, group: &str) -> Result<(), Error> {
     let directory = context.directory.borrow().clone();
@@ -195,7 +217,7 @@ async fn ask<A: DeserializeOwned>(
     question: &OwnerQuestion,
 ) -> Result<A, Error> {
     // A repeated purge would delete later events, too.
-    let is_idempotent = !matches!(question, OwnerQuestion::Change { .. });
+    let is_idempotent = !matches!(question, OwnerQuestion::Change { .. } | OwnerQuestion::Seek { .. });
     let request = ServiceRequest { service: SERVICE.into(), partition, body: json(question), is_idempotent };
     let body = context.actors.ask_service(request).await?;
     serde_json::from_slice(&body).map_err(|_| OwnerError::Unknown("the owner's answer cannot be read".into()).into())
@@ -232,6 +254,13 @@ pub(super) async fn answer(context: Arc<BrokerContext>, epoch: OwnedEpoch, body:
                 epoch.read(move |reader| lines(reader, &shard, parked_of.as_deref(), event.position, 1)).await?;
             let found = found.into_iter().find(|(stored, _)| stored.position == event.position);
             Ok(json(&found.map(|(stored, line)| content_of(stored, line))))
+        }
+        OwnerQuestion::Seek { topic, seek } => {
+            let mut counts = Vec::new();
+            for shard in shards_of(topic) {
+                counts.push(seek.run(&ShardLog { shard, epoch: epoch.clone(), context: context.clone() }).await?);
+            }
+            Ok(json(&counts))
         }
         OwnerQuestion::Change { topic, edit } => {
             let mut done = 0_u64;
@@ -308,7 +337,7 @@ fn lines(
             key: stored.event.key.clone(),
             size: stored.event.data.len() as u64,
             expires_at: stored.event.expires_at.map(rfc3339),
-            ..EventLine::default()
+            ..letters::line_of(stored.origin.as_deref())
         };
         (stored, line)
     };
@@ -344,6 +373,14 @@ async fn change_shard(log: &ShardLog, edit: &TopicEdit) -> Result<u64, OwnerErro
             (TopicOp::Discard { group: group.clone(), position: Some(event.position) }, is_parked.then_some(1))
         }
         TopicEdit::Redeliver { group, event } => return redeliver(log, group, *event, head.next).await,
+        TopicEdit::SendBack { group, event } => {
+            let positions = match event {
+                None => head.first..head.next,
+                Some(event) if event.shard == log.shard.number => event.position..event.position.saturating_add(1),
+                Some(_) => return Ok(0),
+            };
+            return letters::send_back(log, positions, group.as_deref()).await;
+        }
     };
     let Some(done) = done else { return Ok(0) };
     log.commit(vec![op]).await?;

@@ -14,14 +14,15 @@ use callboard_actors::owner::RunningJob;
 use callboard_base::clock;
 use callboard_engine::Instant;
 use callboard_machine::partition::topic::ShardHead;
-use callboard_pubsub_core::shard::classifier::ClassifiedEvents;
-use callboard_pubsub_core::shard::directory::{GroupOffers, SubscriberDirectory};
+use callboard_pubsub_core::shard::classifier::{ClassifiedEvents, EventClassifier};
+use callboard_pubsub_core::shard::directory::{GroupOffers, SubscriberDirectory, SubscriberOffer};
 use callboard_pubsub_core::shard::outcome::DeliveryOutcome;
 use callboard_pubsub_core::shard::window::{GroupOutcomes, GroupWindow, PlannedDelivery};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::watch;
 
+use super::seek;
 use super::shard_log::{AGAIN_AFTER, ShardLog};
 use super::upkeep::{ShardUpkeep, UpkeepEnd};
 
@@ -48,6 +49,8 @@ pub(super) enum RunnerEnd {
 enum ShardStep {
     Opened(String, Option<Box<GroupWindow>>),
     Read(String, ClassifiedEvents),
+    /// Of the windows whose groups a seek has moved.
+    Moved(Vec<Arc<EventClassifier>>),
     Delivered(String, PlannedDelivery, Vec<DeliveryOutcome>, Option<RunningJob>),
     Recorded(Vec<(String, GroupOutcomes)>),
     /// `None`: the round has failed.
@@ -69,6 +72,8 @@ pub(super) struct ShardRunner {
     windows: BTreeMap<String, GroupWindow>,
     /// The groups whose window is being opened, or whose events are being read.
     reading: BTreeSet<String>,
+    /// The groups that need no window while another name of their subscription for actors has one.
+    standby: BTreeSet<String>,
     steps: FuturesUnordered<BoxFuture<'static, ShardStep>>,
     recording: RecordPhase,
     /// Of the deliveries whose outcomes are gathered.
@@ -90,6 +95,7 @@ impl ShardRunner {
             offers: BTreeMap::new(),
             windows: BTreeMap::new(),
             reading: BTreeSet::new(),
+            standby: BTreeSet::new(),
             steps: FuturesUnordered::new(),
             recording: RecordPhase::Idle,
             jobs: Vec::new(),
@@ -102,6 +108,7 @@ impl ShardRunner {
     /// `heads` has the head of the shard after each entry that changes it.
     pub async fn run(mut self, heads: &mut watch::Receiver<ShardHead>) -> RunnerEnd {
         let mut directory = self.log.context.directory.subscribe();
+        let mut seeks = self.log.context.seeks.subscribe();
         self.on_directory(&mut directory);
         loop {
             let now = clock::monotonic();
@@ -115,6 +122,10 @@ impl ShardRunner {
                 biased;
                 Ok(()) = directory.changed() => {
                     self.on_directory(&mut directory);
+                    None
+                }
+                Ok(()) = seeks.changed() => {
+                    self.look_for_seeks();
                     None
                 }
                 Some(step) = self.steps.next() => self.on_step(step, heads),
@@ -139,6 +150,7 @@ impl ShardRunner {
         if self.offers.keys().any(|group| !offers.contains_key(group)) {
             self.began = clock::monotonic();
         }
+        self.standby.retain(|group| offers.get(group) == self.offers.get(group));
         self.offers = offers;
         for (group, window) in &mut self.windows {
             window.set_offers(self.offers.get(group).cloned().unwrap_or_default());
@@ -165,10 +177,20 @@ impl ShardRunner {
         match step {
             ShardStep::Opened(group, window) => {
                 self.reading.remove(&group);
-                if let Some(mut window) = window {
+                if window.as_ref().is_some_and(|window| self.serves_target(&window.classifier().terms)) {
+                    self.standby.insert(group);
+                } else if let Some(mut window) = window {
                     window.set_offers(self.offers.get(&group).cloned().unwrap_or_default());
                     window.skip_to(self.head.first);
                     self.windows.insert(group, *window);
+                }
+            }
+            ShardStep::Moved(moved) => {
+                for classifier in moved {
+                    let window = self.windows.get_mut(&classifier.terms.group);
+                    if let Some(window) = window.filter(|window| Arc::ptr_eq(window.classifier(), &classifier)) {
+                        window.retire();
+                    }
                 }
             }
             ShardStep::Read(group, events) => {
@@ -209,12 +231,29 @@ impl ShardRunner {
         deliver_at.min(self.begin_record(now)).min(self.begin_upkeep(now))
     }
 
+    /// Whether a window gives the events to the same actors and method. A second one would park a failed event twice.
+    fn serves_target(&self, terms: &SubscriberOffer) -> bool {
+        let mut targets = self.windows.values().map(|window| window.classifier().terms.actor_target);
+        terms.actor_target.is_some() && targets.any(|target| target == terms.actor_target)
+    }
+
+    fn look_for_seeks(&mut self) {
+        let opened: Vec<_> = self.windows.values().map(|window| window.classifier().clone()).collect();
+        if !opened.is_empty() {
+            let log = self.log.clone();
+            self.steps.push(Box::pin(async move { ShardStep::Moved(seek::moved(&log, opened).await) }));
+        }
+    }
+
     fn begin_opening(&mut self) {
         for (group, offers) in &self.offers {
             if self.windows.contains_key(group) || self.reading.contains(group) {
                 continue;
             }
             let Some(terms) = offers.values().next().cloned() else { continue };
+            if self.standby.contains(group) && self.serves_target(&terms) {
+                continue;
+            }
             self.reading.insert(group.clone());
             let (log, group) = (self.log.clone(), group.clone());
             self.steps.push(Box::pin(async move {
@@ -237,8 +276,11 @@ impl ShardRunner {
                 let Ok(job) = self.log.epoch.begin_work() else { return now.saturating_add(LOOK_FOR_WORK) };
                 let (log, group, planned) = (self.log.clone(), group.clone(), window.begin(node));
                 let job = planned.actor_id.is_none().then_some(job);
+                // A delivery to an actor has one event.
+                let history = &window.classifier().stored.history;
+                let marks = planned.events.first().and_then(|(position, _)| history.marks_at(*position));
                 self.steps.push(Box::pin(async move {
-                    let outcomes = log.deliver(group.clone(), &planned).await;
+                    let outcomes = log.deliver(group.clone(), marks, &planned).await;
                     ShardStep::Delivered(group, planned, outcomes, job)
                 }));
             }
@@ -300,6 +342,8 @@ impl ShardRunner {
             return self.upkeep_at();
         }
         (self.kept_up_at, self.changed_at) = (None, None);
+        // A seek may have come while a window was opened, or may have committed after its request had failed.
+        self.look_for_seeks();
         let opened: BTreeSet<String> = self.windows.keys().cloned().collect();
         let running = opened.iter().chain(self.offers.keys()).cloned().collect();
         let upkeep = ShardUpkeep { opened, running, watched_for: now.saturating_since(self.began) };

@@ -7,7 +7,10 @@ use callboard_actors::owner::{Error, OwnedEpoch};
 use callboard_base::clock;
 use callboard_engine::work::REQUEST_STEPS;
 use callboard_machine::partition::ActorOp;
-use callboard_machine::partition::topic::{BacklogLimit, EventBatch, EventRecord, ShardProgress, StoredEvent, TopicOp};
+use callboard_machine::partition::topic::{
+    BacklogLimit, DeadLetterRecord, EventBatch, EventRecord, ShardProgress, StoredEvent, TopicOp,
+};
+use callboard_pubsub_core::dead_letter;
 use callboard_pubsub_core::expression::{EVENT_STEPS, EventExpression};
 use callboard_pubsub_core::shard::classifier::{ClassifiedEvents, EventClassifier};
 use callboard_pubsub_core::shard::directory::SubscriberOffer;
@@ -75,6 +78,10 @@ impl ShardLog {
             self.commit(vec![TopicOp::Join { group: group.clone() }]).await?;
             progress = self.progress().await?;
         }
+        if progress.groups.get(&group).is_some_and(|stored| stored.history.target() != terms.actor_target) {
+            self.commit(vec![TopicOp::Bind { group: group.clone(), target: terms.actor_target }]).await?;
+            progress = self.progress().await?;
+        }
         let Some(stored) = progress.groups.remove(&group) else { return Ok(None) };
         let classifier = EventClassifier { topic: topic.clone(), terms, actor_id, since, stored };
         Ok(Some(GroupWindow::new(self.context.node, classifier)))
@@ -117,7 +124,12 @@ impl ShardLog {
     }
 
     /// Sends a delivery, and returns its outcomes. An event that has been deleted meanwhile is done.
-    pub async fn deliver(&self, group: String, planned: &PlannedDelivery) -> Vec<DeliveryOutcome> {
+    pub async fn deliver(
+        &self,
+        group: String,
+        marks: Option<String>,
+        planned: &PlannedDelivery,
+    ) -> Vec<DeliveryOutcome> {
         let (mut events, mut is_kept, mut batch) = (Vec::new(), Vec::new(), EventBatch::default());
         for &(position, attempt) in &planned.events {
             let Ok(record) = self.event(position, &mut batch).await else { return Vec::new() };
@@ -127,18 +139,17 @@ impl ShardLog {
                 return vec![DeliveryOutcome::Failed { reason: TOO_OLD.to_owned(), dead_letter: None }];
             }
             is_kept.push(record.is_some());
-            events.extend(record.map(|StoredEvent { revision, event, .. }| DeliveredEvent {
-                position,
-                revision,
-                attempt,
-                event: outgoing(event),
+            events.extend(record.map(|StoredEvent { revision, event, origin, .. }| {
+                let mut event = outgoing(event);
+                dead_letter::label(&mut event.metadata, origin.and_then(|origin| origin.letter).as_ref());
+                DeliveredEvent { position, revision, attempt, event }
             }));
         }
         drop(batch);
         let mut answers = Vec::new();
         if !events.is_empty() {
             let (shard, actor_id) = (self.shard.clone(), planned.actor_id.clone());
-            let request = DeliveryRequest { shard, group, actor_id, events };
+            let request = DeliveryRequest { shard, group, marks, actor_id, events };
             answers = self.context.deliveries.send(planned.node, request, || self.epoch.check().is_ok()).await;
         }
         let mut answers = answers.into_iter();
@@ -150,10 +161,12 @@ impl ShardLog {
     pub async fn record(&self, outcomes: &[(String, GroupOutcomes)]) {
         let (mut ops, mut dead_letters) = (Vec::new(), Vec::new());
         for (group, outcomes) in outcomes {
+            let generation = outcomes.generation;
+            ops.push(TopicOp::Guard { group: group.clone(), generation, position: None });
             ops.extend(outcomes.ops(group));
             for failure in &outcomes.failures {
                 if let EventFate::DeadLetter(topic, limit) = &failure.fate {
-                    dead_letters.push(self.dead_letter(group, failure, topic, *limit));
+                    dead_letters.push(self.dead_letter(group, generation, failure, topic, *limit));
                 }
             }
         }
@@ -168,8 +181,12 @@ impl ShardLog {
     }
 
     async fn insist(&self, ops: Vec<TopicOp>) {
+        let mut guard: Option<&TopicOp> = None;
         for some in ops.chunks(OPS_AT_ONCE) {
-            while let Err(error) = self.commit(some.to_vec()).await {
+            // A guard ends with its command, so the next command repeats it.
+            let command: Vec<TopicOp> = guard.into_iter().chain(some).cloned().collect();
+            guard = some.iter().rfind(|op| matches!(op, TopicOp::Guard { .. })).or(guard);
+            while let Err(error) = self.commit(command.clone()).await {
                 tracing::debug!(shard = %self.shard, %error, "cannot commit the outcomes of events yet; trying again");
                 tokio::time::sleep(AGAIN_AFTER).await;
             }
@@ -181,27 +198,52 @@ impl ShardLog {
         }
     }
 
-    /// Moves an event to the dead letter topic, in one command. If that topic refuses it, this returns its `Park`.
-    async fn dead_letter(&self, group: &str, failure: &EventFailure, to: &str, limit: BacklogLimit) -> Option<TopicOp> {
+    /// Moves an event to the dead letter topic, in one command. If that topic refuses it, this returns what parks it.
+    async fn dead_letter(
+        &self,
+        group: &str,
+        generation: u64,
+        failure: &EventFailure,
+        to: &str,
+        limit: BacklogLimit,
+    ) -> Vec<TopicOp> {
+        let guard = TopicOp::Guard { group: group.to_owned(), generation, position: Some(failure.position) };
         // The shard with the same number is in the same partition.
         let dead = TopicKey { name: to.into(), ..self.shard.topic.clone() }.shard(self.shard.number);
         loop {
-            let Err(error) = self.move_event(group, failure.position, &dead, limit).await else { return None };
+            let Err(error) = self.move_event(group, &guard, failure, &dead, limit).await else { return Vec::new() };
             if error.class() == ErrorClass::Rejected {
                 tracing::warn!(shard = %self.shard, group, %error, "a dead letter is refused; the event is parked");
-                return Some(failure.park(group));
+                return vec![guard, failure.park(group)];
             }
             tokio::time::sleep(AGAIN_AFTER).await;
         }
     }
 
-    async fn move_event(&self, group: &str, position: u64, to: &ShardKey, limit: BacklogLimit) -> Result<(), Error> {
+    async fn move_event(
+        &self,
+        group: &str,
+        guard: &TopicOp,
+        failure: &EventFailure,
+        to: &ShardKey,
+        limit: BacklogLimit,
+    ) -> Result<(), Error> {
+        let position = failure.position;
         let Some(record) = self.event(position, &mut EventBatch::default()).await? else { return Ok(()) };
         let acknowledge = TopicOp::Acknowledge { group: group.to_owned(), positions: vec![position] };
         let publish = TopicOp::Publish { events: vec![EventRecord { expires_at: None, ..record.event }], limit };
+        let letter = DeadLetterRecord {
+            topic: self.shard.topic.name.to_string(),
+            group: group.to_owned(),
+            position,
+            attempts: failure.attempts,
+            reason: failure.reason.clone(),
+        };
         let ops = vec![
+            ActorOp::Topic { shard: self.shard.clone(), op: guard.clone() },
             ActorOp::Topic { shard: self.shard.clone(), op: acknowledge },
             ActorOp::Topic { shard: to.clone(), op: publish },
+            ActorOp::Topic { shard: to.clone(), op: TopicOp::Label(Box::new(letter)) },
         ];
         self.epoch.commit(self.shard.place(), ops).await?;
         self.context.counts.lock().dead_letters += 1;
@@ -218,7 +260,7 @@ impl ShardLog {
         Ok(EventBatch(found).take(position))
     }
 
-    /// An event never changes, so this needs no lease. `batch` keeps the rest of its row for the next call.
+    /// What a subscriber gets of an event never changes, so this needs no lease. `batch` keeps the rest of its row.
     fn cached(&self, position: u64, batch: &mut EventBatch) -> Option<StoredEvent> {
         batch.take(position).or_else(|| {
             let Ok(CacheLookup::Hit(found)) = self.epoch.reader().cached_batch(&self.shard, position) else {

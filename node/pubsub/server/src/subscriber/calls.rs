@@ -50,6 +50,8 @@ pub struct PendingEvent {
     /// A random number for `pubsub.in-memory`.
     pub position: u64,
     pub revision: u64,
+    /// What stands for the group in the name of the actor's mark.
+    pub marks: Option<String>,
     /// From 1.
     pub attempt: u32,
     pub event: OutgoingEvent,
@@ -155,7 +157,7 @@ impl EventCall<'_> {
         limit: Option<Duration>,
     ) -> AppVerdict {
         let (shard, position) = (event.pending.shard.clone(), event.pending.position);
-        let group = target.name_of_marks(self.group);
+        let group = target.name_of_marks(event.pending.marks.as_deref().unwrap_or(self.group));
         let mark = (!self.component.is_local).then_some(EventMark {
             shard,
             group,

@@ -100,6 +100,7 @@ impl TopicHandler {
             linger: subscription.bulk.map_or(Duration::ZERO, |bulk| bulk.max_wait),
             is_ordered: window == 1,
             actor_id: subscription.actor.as_ref().map(|target| target.id.as_str().to_owned()),
+            actor_target: subscription.actor.as_ref().map(|target| target.fingerprint()),
             is_raw: subscription.is_raw,
             starts_now: settings.starts_now,
             max_events: settings.max_events,

@@ -5,6 +5,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_machine::partition::topic::DeadLetterRecord;
+use callboard_pubsub_core::dead_letter::label;
 use callboard_pubsub_core::envelope::OutgoingEvent;
 use callboard_pubsub_core::shard::outcome::DeliveryOutcome;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -83,9 +85,10 @@ impl QueuedEvents {
                         pause = pause.max(after);
                         open.push(PendingEvent { attempt: pending.attempt.saturating_add(1), ..pending });
                     }
-                    DeliveryOutcome::Failed { dead_letter, .. } | DeliveryOutcome::Dropped { dead_letter, .. } => {
+                    DeliveryOutcome::Failed { dead_letter, reason }
+                    | DeliveryOutcome::Dropped { dead_letter, reason } => {
                         if dead_letter.is_some() {
-                            letters.push(OutgoingEvent { expires_at: None, ..pending.event });
+                            letters.push(letter_of(pending, &handler.offer.group, reason));
                         }
                     }
                 }
@@ -96,4 +99,11 @@ impl QueuedEvents {
             handler.closed.run_until_cancelled(tokio::time::sleep(pause)).await?;
         }
     }
+}
+
+fn letter_of(pending: PendingEvent, group: &str, reason: String) -> OutgoingEvent {
+    let PendingEvent { shard, position, attempt: attempts, mut event, .. } = pending;
+    let topic = shard.topic.name.to_string();
+    label(&mut event.metadata, Some(&DeadLetterRecord { topic, group: group.to_owned(), position, attempts, reason }));
+    OutgoingEvent { expires_at: None, ..event }
 }

@@ -240,7 +240,8 @@ impl Subscriber {
         for (served, queue) in self.queues_of(component, topic) {
             for event in &events {
                 let (shard, event) = (shard.clone(), event.clone());
-                let pending = PendingEvent { shard, position: rand::random(), revision: 0, attempt: 1, event };
+                let pending =
+                    PendingEvent { shard, position: rand::random(), revision: 0, marks: None, attempt: 1, event };
                 // Publishers do not wait for an app that is away.
                 if !queue.push(pending, served.is_healthy).await && served.is_healthy {
                     return Err(Error::QueueFull(served.handler.subscription.topic.clone()));
@@ -515,6 +516,7 @@ impl Subscriber {
                     shard,
                     position: one.position,
                     revision: one.revision,
+                    marks: request.marks.clone(),
                     attempt: one.attempt,
                     event: one.event,
                 });

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use callboard_types::Timestamp;
 
+use super::history::{ActorBinding, DeadLetterRecord, EventOrigin, GroupHistory, GroupReplay};
 use super::op::EventRecord;
 use super::row::{
     EventBatch, EventStamp, FailedAttempts, GroupProgress, GroupRecord, ParkedRecord, ShardHead, StoredEvent,
@@ -16,6 +17,10 @@ use super::row::{
 const VERSION: u8 = 1;
 /// This bit of a position says that a revision follows. Early backups have events and marks without one.
 const HAS_REVISION: u64 = 1 << 63;
+/// This bit of a cursor says that a [`GroupHistory`] follows.
+const HAS_HISTORY: u64 = 1 << 63;
+/// This byte before the `only_group` of an event says that an [`EventOrigin`] comes first.
+const ORIGIN_TAG: u8 = 30;
 
 /// A row of a shard, or a field of one.
 pub trait TopicRow: Sized {
@@ -80,7 +85,11 @@ records! {
     EventRecord { key, metadata, expires_at, data }
     ParkedRecord { attempts, parked_at, reason, stored }
     FailedAttempts { attempts, next_at }
-    GroupProgress { cursor, acknowledged, attempts, parked, parked_bytes }
+    GroupHistory { generation, replay, actors }
+    GroupReplay { from, end, began_at, marks }
+    ActorBinding { target, marks, groups }
+    EventOrigin { copy_of, letter, sent_back_at }
+    DeadLetterRecord { topic, group, position, attempts, reason }
     GroupRecord { topic, group, since, seen_at }
 }
 
@@ -105,6 +114,10 @@ impl TopicRow for StoredEvent {
         EventStamp { revision: self.revision, position: self.position }.write_fields(out);
         self.offset.write_fields(out);
         self.published_at.write_fields(out);
+        if let Some(origin) = &self.origin {
+            out.push(ORIGIN_TAG);
+            origin.write_fields(out);
+        }
         self.only_group.write_fields(out);
         self.event.write_fields(out);
     }
@@ -116,8 +129,40 @@ impl TopicRow for StoredEvent {
             revision,
             offset: TopicRow::read_fields(rest)?,
             published_at: TopicRow::read_fields(rest)?,
+            origin: if rest.first() == Some(&ORIGIN_TAG) {
+                Some(Box::new(<(u8, EventOrigin)>::read_fields(rest)?.1))
+            } else {
+                None
+            },
             only_group: TopicRow::read_fields(rest)?,
             event: TopicRow::read_fields(rest)?,
+        })
+    }
+}
+
+impl TopicRow for GroupProgress {
+    fn write_fields(&self, out: &mut Vec<u8>) {
+        if self.history == GroupHistory::default() {
+            self.cursor.write_fields(out);
+        } else {
+            (self.cursor | HAS_HISTORY).write_fields(out);
+            self.history.write_fields(out);
+        }
+        self.acknowledged.write_fields(out);
+        self.attempts.write_fields(out);
+        self.parked.write_fields(out);
+        self.parked_bytes.write_fields(out);
+    }
+
+    fn read_fields(rest: &mut Bytes) -> Option<Self> {
+        let first = u64::read_fields(rest)?;
+        Some(Self {
+            cursor: first & !HAS_HISTORY,
+            history: if first & HAS_HISTORY == 0 { GroupHistory::default() } else { TopicRow::read_fields(rest)? },
+            acknowledged: TopicRow::read_fields(rest)?,
+            attempts: TopicRow::read_fields(rest)?,
+            parked: TopicRow::read_fields(rest)?,
+            parked_bytes: TopicRow::read_fields(rest)?,
         })
     }
 }
@@ -273,7 +318,7 @@ mod tests {
             expires_at: Some(Timestamp(9)),
         };
         let stored =
-            StoredEvent { position: 1, revision: 0, offset: 2, published_at: Timestamp(3), only_group: None, event };
+            StoredEvent { position: 1, offset: 2, published_at: Timestamp(3), event, ..StoredEvent::default() };
         let of_event = "1L 2L 3L 00 01 1W 6b 1W 1W 61 1W 62 01 9L 1W 64";
         check(&stored, &format!("01 {of_event}"));
         check(&StoredEvent { revision: 9, ..stored.clone() }, &format!("01 8000000000000001 9L {}", &of_event[3..]));
@@ -281,12 +326,32 @@ mod tests {
         let parked = ParkedRecord { stored, attempts: 4, parked_at: Timestamp(5), reason: "r".to_owned() };
         check(&parked, &format!("01 4W 5L 1W 72 {of_event}"));
         let attempts = BTreeMap::from([(1, FailedAttempts { attempts: 4, next_at: Timestamp(5) })]);
-        let progress =
-            GroupProgress { cursor: 1, acknowledged: BTreeMap::from([(2, 3)]), attempts, parked: 6, parked_bytes: 7 };
+        let progress = GroupProgress {
+            cursor: 1,
+            acknowledged: BTreeMap::from([(2, 3)]),
+            attempts,
+            history: GroupHistory::default(),
+            parked: 6,
+            parked_bytes: 7,
+        };
         check(&progress, "01 1L 1W 2L 3L 1W 1L 4W 5L 6L 7L");
         let group = GroupRecord { topic: "t".to_owned(), group: "g".to_owned(), since: None, seen_at: Timestamp(8) };
         check(&vec![group], "01 1W 1W 74 1W 67 00 8L");
         check(&vec!["g".to_owned()], "01 1W 1W 67");
+    }
+
+    #[test]
+    fn histories_and_origins_keep_their_bytes() {
+        let replay = Some(GroupReplay { from: 2, end: 3, began_at: Timestamp(4), marks: Some(5) });
+        let actors = Some(ActorBinding { target: 6, marks: "a".into(), groups: vec![("b".into(), 7)] });
+        let progress =
+            GroupProgress { history: GroupHistory { generation: 1, replay, actors }, ..GroupProgress::default() };
+        check(&progress, "01 8000000000000000 1L 01 2L 3L 4L 01 5L 01 6L 1W 61 1W 1W 62 7L 0W 0W 0L 0L");
+        let letter =
+            DeadLetterRecord { topic: "t".into(), group: "g".into(), position: 2, attempts: 3, reason: "r".into() };
+        let origin = EventOrigin { copy_of: Some((1, None)), letter: Some(letter), sent_back_at: Some(Timestamp(4)) };
+        let stored = StoredEvent { origin: Some(Box::new(origin)), ..StoredEvent::default() };
+        check(&stored, "01 0L 0L 0L 1e 01 1L 00 01 1W 74 1W 67 2L 3W 1W 72 01 4L 00 00 0W 00 0W");
     }
 
     #[test]

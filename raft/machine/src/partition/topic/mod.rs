@@ -7,14 +7,15 @@
 //! # Invariants
 //!
 //! - A position is given out once. The kept events have no gap.
-//! - A cursor passes only events that are acknowledged, or that a limit or a purge has removed and counted.
+//! - A cursor passes only events that are acknowledged, or that a limit, a purge or a seek has counted as dropped.
 //! - A trim removes no event that a group with a cursor still needs. The owner gives each registered group a cursor
 //!   before it trims.
-//! - An actor commits at most one turn for an event of a group.
+//! - An actor commits at most one turn for an event of a group, and one more for each seek that asks for it.
 //!
 //! Deliberately absent: timers, retry policies, and the expiry of events.
 
 mod codec;
+mod history;
 mod op;
 mod row;
 
@@ -22,6 +23,7 @@ mod row;
 mod model_test;
 
 pub use codec::TopicRow;
+pub use history::{ActorBinding, DeadLetterRecord, EventOrigin, GroupHistory, GroupReplay};
 pub use op::{BacklogLimit, BacklogOverflow, EventRecord, TopicOp, TopicRejection};
 pub use row::{
     EventBatch, EventStamp, FailedAttempts, GROUPS_KEY, GroupProgress, GroupRecord, HEAD_KEY, JOINED_KEY, MARK_LIFE,

@@ -160,6 +160,12 @@ impl NaiveShard {
                     self.events.push((event, Some(group)));
                 }
             }
+            TopicOp::Label(_)
+            | TopicOp::SendBack { .. }
+            | TopicOp::Seek { .. }
+            | TopicOp::Guard { .. }
+            | TopicOp::Bind { .. }
+            | TopicOp::ShareStart { .. } => unreachable!("{op:?}"),
             TopicOp::Discard { group, position } => {
                 if let Some(group) = self.groups.get_mut(&group) {
                     group.parked.retain(|parked| position.is_some_and(|only| only != *parked));

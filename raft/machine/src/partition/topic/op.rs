@@ -3,6 +3,8 @@
 use bytes::Bytes;
 use callboard_types::Timestamp;
 
+use super::history::DeadLetterRecord;
+
 /// An event as its publisher gave it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct EventRecord {
@@ -44,8 +46,8 @@ pub enum BacklogOverflow {
     DropOldest,
 }
 
-/// One change of a shard. A repeat changes nothing, except that of `Publish`. An operation that names an unknown
-/// group or position changes nothing.
+/// One change of a shard. A repeat changes nothing, except that of `Publish` or `Seek`. An operation that names an
+/// unknown group or position changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TopicOp {
     /// Appends events, all or none. They get the next positions; the first position of a shard is 0.
@@ -100,6 +102,47 @@ pub enum TopicOp {
         group: String,
         /// The position that the parked event had.
         position: u64,
+    },
+    /// Makes a dead letter of the event that the `Publish` before it has appended.
+    Label(Box<DeadLetterRecord>),
+    /// Appends a copy of a dead letter to the shard where it has failed, for the group that has given it up.
+    SendBack {
+        /// The dead letter.
+        position: u64,
+    },
+    /// Moves a group. The waiting events that it passes are counted as dropped.
+    Seek {
+        /// The name of the consumer group.
+        group: String,
+        /// The first event that it gets afterwards.
+        position: u64,
+        /// Actors apply the events again. Without this, a group whose events go to actors only moves forward.
+        applies_again: bool,
+    },
+    /// If a seek has moved the group since, the command's operations on shards are left out up to the next `Guard`.
+    Guard {
+        /// The name of the consumer group.
+        group: String,
+        /// The [`GroupHistory::generation`](super::GroupHistory::generation) that the proposer knows.
+        generation: u64,
+        /// They are also left out if the group is done with this event.
+        position: Option<u64>,
+    },
+    /// Says where the events of a group go. It continues where other groups with the same target are, or were.
+    Bind {
+        /// The name of the consumer group.
+        group: String,
+        /// See [`ActorBinding::target`](super::ActorBinding::target). `None`: not to actors.
+        target: Option<u64>,
+    },
+    /// Lets a registered group begin where the first one with its target has. The shard is `ShardKey::of_groups`.
+    ShareStart {
+        /// As it was registered.
+        topic: String,
+        /// The name of the consumer group.
+        group: String,
+        /// See [`ActorBinding::target`](super::ActorBinding::target).
+        target: u64,
     },
     /// Deletes parked events.
     Discard {

@@ -2,6 +2,8 @@
 //!
 //! | key | row |
 //! |---|---|
+//! | `a` | the last [`GroupProgress`] of each subscription for actors that has no group any more |
+//! | `a` target, topic | [`GroupRecord::since`] of its first group, in `ShardKey::of_groups` |
 //! | `c` group | [`GroupProgress`] |
 //! | `e` position of its last event | [`EventBatch`] |
 //! | `g` | the names of the groups that have a cursor |
@@ -16,6 +18,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use callboard_types::{ShardKey, Timestamp, covers};
 
+use super::history::{DeadLetterRecord, EventOrigin, GroupHistory};
 use super::op::EventRecord;
 
 /// A mark is kept this long after its last change. An event comes again only until its acknowledgement is committed.
@@ -127,8 +130,18 @@ pub struct StoredEvent {
     pub published_at: Timestamp,
     /// Set if an operator has sent a parked event again. All other groups acknowledge it without a delivery.
     pub only_group: Option<String>,
+    /// Set for such a copy, and for a dead letter.
+    pub origin: Option<Box<EventOrigin>>,
     /// As it was published.
     pub event: EventRecord,
+}
+
+impl StoredEvent {
+    /// Its origin, if it is a dead letter that can still be sent back. A copy of a dead letter cannot.
+    pub fn unsent_letter(&self) -> Option<&DeadLetterRecord> {
+        let origin = self.origin.as_deref().filter(|_| self.only_group.is_none())?;
+        origin.letter.as_ref().filter(|_| origin.sent_back_at.is_none())
+    }
 }
 
 /// The events of one row: in order, and without a gap. A stored batch has at least one.
@@ -183,6 +196,8 @@ pub struct GroupProgress {
     pub acknowledged: BTreeMap<u64, u64>,
     /// By position. None of these events is acknowledged.
     pub attempts: BTreeMap<u64, FailedAttempts>,
+    /// Its seeks, and its subscription for actors.
+    pub history: GroupHistory,
     /// Its parked events.
     pub parked: u64,
     /// Their size, in bytes.

@@ -1,0 +1,118 @@
+//! A subscription for actors keeps its place and its marks when its group gets another name.
+//!
+//! Groups with the same [`ActorBinding::target`] are names of one subscription. Each has a cursor and its own parked
+//! events, but an acknowledgement or a seek of one counts for all. When the last one leaves, the shard keeps its place.
+//!
+//! Two subscriptions of a shard never have the same marks: the faster one would hide events of the other.
+
+use callboard_types::Timestamp;
+
+use super::ShardEdit;
+use crate::partition::table::PartitionRows;
+use crate::partition::topic::{ActorBinding, GROUPS_KEY, GroupProgress, GroupRecord};
+
+/// The key of the subscriptions that have no group, oldest first.
+const UNBOUND_KEY: &str = "a";
+/// The most entries of that row.
+const MAX_UNBOUND: usize = 64;
+/// The most former groups that a subscription remembers.
+const MAX_FORMER_GROUPS: usize = 16;
+
+impl<T: PartitionRows> ShardEdit<'_, T> {
+    /// The group, and all others that are bound to its target.
+    pub(super) fn names_of(&mut self, group: &str) -> Result<Vec<String>, T::Error> {
+        let actors = self.progress(group)?.and_then(|progress| progress.history.actors.as_ref());
+        Ok(actors.map_or_else(|| vec![group.to_owned()], bound_groups))
+    }
+
+    /// The rule "a renamed group continues where its former name is".
+    pub(super) fn bind(&mut self, group: &str, target: Option<u64>) -> Result<(), T::Error> {
+        if self.progress(group)?.is_none_or(|progress| progress.history.target() == target) {
+            return Ok(());
+        }
+        self.unbind(group)?;
+        let Some(target) = target else { return Ok(()) };
+        let own = self.read_progress(group)?;
+        let joined: Vec<GroupProgress> =
+            self.joined()?.iter().map(|name| self.read_progress(name)).collect::<Result<_, _>>()?;
+        let mut unbound = self.get::<Vec<GroupProgress>>(UNBOUND_KEY)?.unwrap_or_default();
+        let has_target = |other: &GroupProgress| other.history.target() == Some(target);
+        let mut progress = if let Some(at) = joined.iter().position(has_target) {
+            joined[at].clone()
+        } else if let Some(at) = unbound.iter().position(has_target) {
+            let mut left = unbound.remove(at);
+            self.put(UNBOUND_KEY.to_owned(), &unbound);
+            // The group may have handled later events under another target.
+            left.skip_to(own.cursor);
+            left
+        } else {
+            own.clone()
+        };
+        let mut actors = progress.history.actors.take().unwrap_or_else(|| {
+            // The marks of early backups have the name of the group, so that is the first choice.
+            let mut others = joined.iter().chain(&unbound).filter_map(|other| other.history.actors.as_ref());
+            let is_taken = others.any(|other| other.marks == group);
+            let marks = if is_taken { ActorBinding::new_marks(group, self.revision) } else { group.to_owned() };
+            ActorBinding { target, marks, groups: Vec::new() }
+        });
+        actors.groups.retain(|(name, _)| name != group);
+        actors.groups.push((group.to_owned(), ActorBinding::STILL_BOUND));
+        let progress = GroupProgress { parked: own.parked, parked_bytes: own.parked_bytes, ..progress };
+        self.writes.groups.insert(group.to_owned(), progress);
+        self.put_binding(&actors)
+    }
+
+    pub(super) fn unbind(&mut self, group: &str) -> Result<(), T::Error> {
+        let actors = self.progress(group)?.and_then(|progress| progress.history.actors.take());
+        let Some(mut actors) = actors else { return Ok(()) };
+        actors.groups.retain(|(name, _)| name != group);
+        let bound = bound_groups(&actors).len();
+        actors.groups.push((group.to_owned(), self.writes.head.next));
+        actors.groups.sort_by_key(|(_, end)| std::cmp::Reverse(*end));
+        actors.groups.truncate(bound + MAX_FORMER_GROUPS);
+        if bound > 0 {
+            return self.put_binding(&actors);
+        }
+        let mut left = self.read_progress(group)?;
+        left.attempts.clear();
+        left.history.actors = Some(actors);
+        let mut unbound = self.get::<Vec<GroupProgress>>(UNBOUND_KEY)?.unwrap_or_default();
+        if unbound.len() >= MAX_UNBOUND {
+            unbound.remove(0);
+        }
+        unbound.push(left);
+        self.put(UNBOUND_KEY.to_owned(), &unbound);
+        Ok(())
+    }
+
+    /// Events may wait in a shard where the former name was never bound. The new name must not begin after them.
+    pub(super) fn share_start(&mut self, topic: &str, group: &str, target: u64) -> Result<(), T::Error> {
+        let mut records = self.get::<Vec<GroupRecord>>(GROUPS_KEY)?.unwrap_or_default();
+        let record = records.iter_mut().find(|one| one.topic == topic && one.group == group);
+        let Some(record) = record else { return Ok(()) };
+        let key = format!("a{target:016x}{topic}");
+        match self.get::<Option<Timestamp>>(&key)? {
+            None => self.put(key, &record.since),
+            Some(since) => {
+                record.since = since;
+                self.put(GROUPS_KEY.to_owned(), &records);
+            }
+        }
+        Ok(())
+    }
+
+    fn put_binding(&mut self, actors: &ActorBinding) -> Result<(), T::Error> {
+        self.writes.has_other_groups = true;
+        for name in bound_groups(actors) {
+            if let Some(progress) = self.progress(&name)? {
+                progress.history.actors = Some(actors.clone());
+            }
+        }
+        Ok(())
+    }
+}
+
+fn bound_groups(actors: &ActorBinding) -> Vec<String> {
+    let bound = actors.groups.iter().filter(|(_, end)| *end == ActorBinding::STILL_BOUND);
+    bound.map(|(name, _)| name.clone()).collect()
+}

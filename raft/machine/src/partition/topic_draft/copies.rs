@@ -1,0 +1,80 @@
+//! Events that come from other events: dead letters, and the copies that an operator sends to one group.
+
+use callboard_types::{ShardKey, Timestamp, TopicKey};
+
+use super::{ShardEdit, TopicDraft};
+use crate::limits;
+use crate::partition::table::PartitionRows;
+use crate::partition::topic::{DeadLetterRecord, EventBatch, EventOrigin, EventRecord};
+
+impl TopicDraft {
+    /// The rule "a dead letter goes back once, and only to the group that has given it up".
+    pub(super) fn send_back<T: PartitionRows>(
+        &mut self,
+        tables: &T,
+        shard: &ShardKey,
+        position: u64,
+        now: Timestamp,
+    ) -> Result<(), T::Error> {
+        let stored = ShardEdit::open(tables, &mut self.shards, shard, now, self.revision)?.event(position)?;
+        let Some(stored) = stored else { return Ok(()) };
+        let Some(letter) = stored.unsent_letter().cloned() else { return Ok(()) };
+        // The shard with the same number is in the same partition.
+        let source = TopicKey { name: letter.topic.as_str().into(), ..shard.topic.clone() }.shard(shard.number);
+        let mut source = ShardEdit::open(tables, &mut self.shards, &source, now, self.revision)?;
+        let Some(group) = source.receiver_of(&letter)? else { return Ok(()) };
+        source.append_copy(&group, letter.position, stored.event, None)?;
+        let origin = EventOrigin { copy_of: None, letter: Some(letter), sent_back_at: Some(now) };
+        ShardEdit::open(tables, &mut self.shards, shard, now, self.revision)?.set_origin(position, origin)
+    }
+}
+
+impl<T: PartitionRows> ShardEdit<'_, T> {
+    pub(super) fn label(&mut self, letter: &DeadLetterRecord) -> Result<(), T::Error> {
+        let reason = limits::cut(&letter.reason, limits::MAX_DROP_REASON_BYTES).to_owned();
+        let letter = Some(DeadLetterRecord { reason, ..letter.clone() });
+        self.set_origin(self.writes.head.next.saturating_sub(1), EventOrigin { letter, ..EventOrigin::default() })
+    }
+
+    /// Appends the event of this position again, for one group and without an expiry. If a replay is going to bring the
+    /// original, the group needs no copy.
+    pub(super) fn append_copy(
+        &mut self,
+        group: &str,
+        position: u64,
+        event: EventRecord,
+        letter: Option<DeadLetterRecord>,
+    ) -> Result<(), T::Error> {
+        let copy_of = self.event(position)?.map(|original| (position, original.event.expires_at));
+        let is_deliverable = copy_of.is_some_and(|(_, expires_at)| expires_at.is_none_or(|end| self.now < end));
+        if is_deliverable && self.is_waiting(group, position)? {
+            return Ok(());
+        }
+        let copy = self.writes.head.next;
+        self.append(&[EventRecord { expires_at: None, ..event }], Some(group));
+        self.set_origin(copy, EventOrigin { copy_of, letter, sent_back_at: None })
+    }
+
+    /// The group of the dead letter, or its new name. `None`: it is removed.
+    fn receiver_of(&self, letter: &DeadLetterRecord) -> Result<Option<String>, T::Error> {
+        let joined = self.joined()?;
+        if joined.contains(&letter.group) {
+            return Ok(Some(letter.group.clone()));
+        }
+        for name in joined {
+            if self.read_progress(&name)?.history.had_name(&letter.group, letter.position) {
+                return Ok(Some(name));
+            }
+        }
+        Ok(None)
+    }
+
+    fn set_origin(&mut self, position: u64, origin: EventOrigin) -> Result<(), T::Error> {
+        let Some(EventBatch(mut events)) = self.batch_of(position)? else { return Ok(()) };
+        if let Some(stored) = events.iter_mut().find(|stored| stored.position == position) {
+            stored.origin = Some(Box::new(origin));
+        }
+        self.put_events(events);
+        Ok(())
+    }
+}

@@ -1,0 +1,82 @@
+//! Moves a group to another position, and keeps outcomes from before that move out of the shard.
+
+use super::ShardEdit;
+use crate::partition::table::PartitionRows;
+use crate::partition::topic::{GroupReplay, ParkedRecord, parked_key};
+
+impl<T: PartitionRows> ShardEdit<'_, T> {
+    /// The rule "a seek gives actors no event again, unless the operator says so". Marks alone would not keep it: a
+    /// subscription may have none, or may have had another expression.
+    pub(super) fn seek(&mut self, group: &str, position: u64, applies_again: bool) -> Result<(), T::Error> {
+        let head = self.writes.head;
+        let revision = self.revision;
+        let from = position.max(head.first).min(head.next);
+        let replay = GroupReplay { from, end: head.next, began_at: self.now, marks: applies_again.then_some(revision) };
+        let mut skipped = 0;
+        for name in self.names_of(group)? {
+            let Some(progress) = self.progress(&name)? else { continue };
+            let waiting = progress.lag(head.next);
+            progress.skip_to(from);
+            skipped = waiting.saturating_sub(progress.lag(head.next));
+            if applies_again || progress.history.actors.is_none() {
+                progress.cursor = from;
+                progress.acknowledged.clear();
+                progress.attempts.clear();
+                progress.history.replay = Some(replay);
+            } else if skipped == 0 {
+                continue;
+            }
+            progress.history.generation = revision;
+            self.writes.has_other_groups = true;
+        }
+        self.writes.head.dropped = head.dropped.saturating_add(skipped);
+        Ok(())
+    }
+
+    /// The rule "an outcome from before a seek does not undo it".
+    pub(super) fn is_current(&mut self, group: &str, generation: u64, position: Option<u64>) -> Result<bool, T::Error> {
+        let Some(progress) = self.progress(group)? else { return Ok(false) };
+        let is_done = position.is_some_and(|position| progress.is_acknowledged(position));
+        Ok(progress.history.generation == generation && !is_done)
+    }
+
+    /// Whether the group still has to handle the event.
+    pub(super) fn is_waiting(&mut self, group: &str, position: u64) -> Result<bool, T::Error> {
+        let next = self.writes.head.next;
+        Ok(self.progress(group)?.is_some_and(|progress| position < next && !progress.is_acknowledged(position)))
+    }
+
+    /// The group is about to be done with these events. Then so are its other names, and an event that a replay has
+    /// delivered is not parked any more.
+    pub(super) fn prepare_outcomes(&mut self, group: &str, positions: &[u64]) -> Result<(), T::Error> {
+        for name in self.names_of(group)? {
+            let may_be_parked = self.progress(&name)?.is_some_and(|progress| {
+                progress.parked > 0 && progress.history.replay.is_some_and(|replay| progress.cursor < replay.end)
+            });
+            if name == group && !may_be_parked {
+                continue;
+            }
+            for &position in positions {
+                if !self.is_waiting(&name, position)? {
+                    continue;
+                }
+                if may_be_parked {
+                    self.unpark_replayed(&name, position)?;
+                }
+                if let Some(progress) = self.progress(&name)?.filter(|_| name != group) {
+                    progress.acknowledge(position);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// An event that has expired stays parked, because the replay has not delivered it.
+    fn unpark_replayed(&mut self, group: &str, position: u64) -> Result<(), T::Error> {
+        let parked = self.get::<ParkedRecord>(&parked_key(group, position))?;
+        if parked.is_some_and(|parked| parked.stored.event.expires_at.is_none_or(|end| self.now < end)) {
+            self.unpark(group, position)?;
+        }
+        Ok(())
+    }
+}
