@@ -542,7 +542,7 @@ requests! {
         /// `oldest`, `now`, a past time in RFC 3339, or a duration before now such as `90m`.
         pub to: String,
         /// Actors apply each event from that time on once more.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        #[serde(default, skip_serializing_if = "std::ops::Not::not", rename = "applyAgain")]
         pub apply_again: bool,
     }
 

@@ -3,6 +3,7 @@
 //! ```text
 //!   component      a Component `pubsub.*`: its settings, and which app may use which topic
 //!   broker_kind    the broker that the type of a Component names
+//!   group_start    where a new consumer group begins
 //!   envelope       makes the event that is stored out of what an app publishes
 //!   bulk           reads the entries of a bulk publish
 //!   received       reads a stored event for a subscriber
@@ -10,6 +11,7 @@
 //!   pattern        the regular expressions of CEL
 //!   subscription   subscriptions of all kinds, which of them count, and where an event goes
 //!   delivery       what an app gets with an event, and what its answer means
+//!   dead_letter    the metadata that says where and why a dead letter has failed
 //!   shard          which event of a shard goes out next, and what its outcome changes
 //! ```
 
@@ -20,6 +22,7 @@ pub mod dead_letter;
 pub mod delivery;
 pub mod envelope;
 pub mod expression;
+pub mod group_start;
 mod pattern;
 pub mod received;
 pub mod shard;

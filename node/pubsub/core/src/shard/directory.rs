@@ -8,6 +8,8 @@ use std::time::Duration;
 use callboard_types::{NodeId, TopicKey, covers};
 use serde::{Deserialize, Serialize};
 
+use crate::group_start::GroupSettings;
+
 /// What a node says about one subscription whose app or stream takes events.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -32,12 +34,10 @@ pub struct SubscriberOffer {
     pub is_ordered: bool,
     /// The expression for the id of the actor, if the events go to actors.
     pub actor_id: Option<String>,
-    /// The hash of that expression, the type and the method. Groups with the same one are names of one subscription.
-    pub actor_target: Option<u64>,
     /// The subscription has `rawPayload`.
     pub is_raw: bool,
-    /// The component has `initialPosition: now`.
-    pub starts_now: bool,
+    /// What the node registers for the group.
+    pub group_settings: GroupSettings,
     /// The component's `maxEvents`, for its dead letter topics.
     pub max_events: Option<u64>,
     /// The component's `maxBytes`, for its dead letter topics.
@@ -52,6 +52,11 @@ impl SubscriberOffer {
         covers(&self.topic, topic)
     }
 
+    /// See [`GroupSettings::actor_target`].
+    pub fn actor_target(&self) -> Option<u64> {
+        self.group_settings.actor_target
+    }
+
     /// Whose share of the compute pool the expressions of the subscription take.
     pub fn compute_user(&self) -> String {
         format!("events/{}/{}", self.namespace, self.app_id)
@@ -60,7 +65,7 @@ impl SubscriberOffer {
     /// Whether the same events have to wait for each other under both offers.
     pub fn orders_like(&self, other: &Self) -> bool {
         (self.is_ordered, &self.actor_id) == (other.is_ordered, &other.actor_id)
-            && self.actor_target == other.actor_target
+            && self.actor_target() == other.actor_target()
             && (self.actor_id.is_none() || self.is_raw == other.is_raw)
     }
 }

@@ -1,18 +1,20 @@
 //! What all shards of a node share, and the way to the registry of consumer groups.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use callboard_actors::{Actors, Error};
 use callboard_admin::topics::TopicLine;
+use callboard_base::clock;
 use callboard_base::tasks::Tasks;
-use callboard_machine::partition::topic::{GROUPS_KEY, GroupRecord, TopicOp, TopicRow};
+use callboard_machine::partition::ActorOp;
+use callboard_machine::partition::topic::{GROUPS_KEY, GroupRecord, NodeRun, TopicOp, TopicRow};
 use callboard_pubsub_core::shard::directory::SubscriberDirectory;
 use callboard_types::{Epoch, NodeId, ShardKey, TopicKey};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::batcher::{PublishBatcher, ShardWriter};
+use super::batcher::PublishBatcher;
 use super::delivery::DeliveryLinks;
 
 /// What has happened in the shards of this node since it has started.
@@ -33,6 +35,8 @@ pub(super) struct BrokerContext {
     pub publishes: Arc<PublishBatcher<Actors>>,
     pub deliveries: DeliveryLinks,
     pub directory: watch::Sender<Arc<SubscriberDirectory>>,
+    /// The nodes that are up.
+    pub nodes: watch::Sender<BTreeSet<NodeRun>>,
     /// Changes when a seek has moved a group in a shard of this node.
     pub seeks: watch::Sender<()>,
     pub counts: Mutex<BrokerCounts>,
@@ -51,7 +55,14 @@ impl BrokerContext {
 
     /// Commits a `Register` or an `Unregister` for this topic's component.
     pub async fn change_registry(&self, topic: &TopicKey, op: TopicOp) -> Result<(), Error> {
-        Box::pin(self.actors.commit(&registry_of(topic), op)).await
+        self.change_registry_together(topic, vec![op]).await
+    }
+
+    /// Commits several such operations as one command.
+    pub async fn change_registry_together(&self, topic: &TopicKey, ops: Vec<TopicOp>) -> Result<(), Error> {
+        let shard = registry_of(topic);
+        let ops: Vec<ActorOp> = ops.into_iter().map(|op| ActorOp::Topic { shard: shard.clone(), op }).collect();
+        Box::pin(self.actors.write(&shard.place(), ops, clock::wall())).await
     }
 }
 

@@ -77,12 +77,17 @@ impl GroupSeek {
                 log.epoch.read(move |reader| reader.position_at(&shard, head, Timestamp::from_micros(micros))).await?
             }
         };
+        if !progress.groups.contains_key(&group) {
+            let registry = log.context.registry(&log.shard.topic).await;
+            let registry = registry.map_err(|error| Error::Unknown(error.to_string()))?;
+            let join = log.join_op(&registry, group.clone(), head).await?;
+            log.commit(vec![join]).await?;
+            progress = log.progress().await?;
+        }
         let mut before = progress.groups.remove(&group).unwrap_or_default();
-        log.commit(vec![TopicOp::Join { group: group.clone() }, TopicOp::Seek { group, position, applies_again }])
-            .await?;
+        log.commit(vec![TopicOp::Seek { group, position, applies_again }]).await?;
         log.context.seeks.send_replace(());
 
-        before.skip_to(head.first);
         let waiting = before.lag(head.next);
         before.skip_to(position);
         let still_waiting = before.lag(head.next);

@@ -2,23 +2,24 @@
 //!
 //! A row is a version byte, and then its fields in order. Numbers are big-endian. Texts, bytes and lists follow their
 //! length (u32), and an optional field follows a 0 or a 1. These bytes are part of the disk and backup formats.
+//! A field that early rows lack follows a tag byte, and is left out if it has its default value.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
-use callboard_types::Timestamp;
+use callboard_types::{NodeId, Timestamp};
 
 use super::history::{ActorBinding, DeadLetterRecord, EventOrigin, GroupHistory, GroupReplay};
 use super::op::EventRecord;
 use super::row::{
     EventBatch, EventStamp, FailedAttempts, GroupProgress, GroupRecord, ParkedRecord, ShardHead, StoredEvent,
 };
+use super::terms::{CursorTerms, GroupTerms, NodeRun, RetainedEvents};
 
 const VERSION: u8 = 1;
 /// This bit of a position says that a revision follows. Early backups have events and marks without one.
 const HAS_REVISION: u64 = 1 << 63;
-/// This bit of a cursor says that a [`GroupHistory`] follows.
-const HAS_HISTORY: u64 = 1 << 63;
 /// This byte before the `only_group` of an event says that an [`EventOrigin`] comes first.
 const ORIGIN_TAG: u8 = 30;
 
@@ -66,22 +67,38 @@ macro_rules! numbers {
 
 numbers!(u8, u32, u64, i64);
 
+macro_rules! field {
+    (write $value:expr, $out:ident) => {
+        $value.write_fields($out)
+    };
+    (write $value:expr, $out:ident, $tag:literal) => {
+        write_tagged(&$value, $tag, $out)
+    };
+    (read $rest:ident) => {
+        TopicRow::read_fields($rest)
+    };
+    (read $rest:ident, $tag:literal) => {
+        read_tagged($rest, $tag)
+    };
+}
+
+/// `name = tag` is a tagged field. Only the end of the row, another tag or an optional field may follow it.
 macro_rules! records {
-    ($($record:ident { $($field:ident),* })*) => {$(
+    ($($record:ident { $($field:ident $(= $tag:literal)?),* })*) => {$(
         impl TopicRow for $record {
             fn write_fields(&self, out: &mut Vec<u8>) {
-                $(self.$field.write_fields(out);)*
+                $(field!(write self.$field, out $(, $tag)?);)*
             }
 
             fn read_fields(rest: &mut Bytes) -> Option<Self> {
-                Some(Self { $($field: TopicRow::read_fields(rest)?),* })
+                Some(Self { $($field: field!(read rest $(, $tag)?)?),* })
             }
         }
     )*};
 }
 
 records! {
-    ShardHead { first, next, first_offset, next_offset, parked, parked_bytes, dropped }
+    ShardHead { first, next, first_offset, next_offset, parked, parked_bytes, dropped, retained = 25 }
     EventRecord { key, metadata, expires_at, data }
     ParkedRecord { attempts, parked_at, reason, stored }
     FailedAttempts { attempts, next_at }
@@ -90,7 +107,57 @@ records! {
     ActorBinding { target, marks, groups }
     EventOrigin { copy_of, letter, sent_back_at }
     DeadLetterRecord { topic, group, position, attempts, reason }
-    GroupRecord { topic, group, since, seen_at }
+    GroupProgress { cursor, acknowledged, attempts, parked, parked_bytes, terms = 25, history = 30 }
+    GroupRecord { topic, group, order = 25, terms = 26, since, seen_at }
+    RetainedEvents { events, bytes, time }
+    GroupTerms { retention, ends_with, gets_all_if_first }
+    CursorTerms { is_ephemeral, skips_expired_by }
+}
+
+fn write_tagged<T: TopicRow + Default + PartialEq>(value: &T, tag: u8, out: &mut Vec<u8>) {
+    if *value != T::default() {
+        out.push(tag);
+        value.write_fields(out);
+    }
+}
+
+fn read_tagged<T: TopicRow + Default>(rest: &mut Bytes, tag: u8) -> Option<T> {
+    if rest.first() != Some(&tag) {
+        return Some(T::default());
+    }
+    bytes::Buf::advance(rest, 1);
+    T::read_fields(rest)
+}
+
+impl TopicRow for bool {
+    fn write_fields(&self, out: &mut Vec<u8>) {
+        out.push(u8::from(*self));
+    }
+
+    fn read_fields(rest: &mut Bytes) -> Option<Self> {
+        u8::read_fields(rest).filter(|byte| *byte <= 1).map(|byte| byte == 1)
+    }
+}
+
+/// In milliseconds.
+impl TopicRow for Duration {
+    fn write_fields(&self, out: &mut Vec<u8>) {
+        u64::try_from(self.as_millis()).unwrap_or(u64::MAX).write_fields(out);
+    }
+
+    fn read_fields(rest: &mut Bytes) -> Option<Self> {
+        u64::read_fields(rest).map(Duration::from_millis)
+    }
+}
+
+impl TopicRow for NodeRun {
+    fn write_fields(&self, out: &mut Vec<u8>) {
+        (self.node.0, self.node_start).write_fields(out);
+    }
+
+    fn read_fields(rest: &mut Bytes) -> Option<Self> {
+        <(u64, u64)>::read_fields(rest).map(|(node, node_start)| Self { node: NodeId(node), node_start })
+    }
 }
 
 impl TopicRow for EventStamp {
@@ -114,10 +181,7 @@ impl TopicRow for StoredEvent {
         EventStamp { revision: self.revision, position: self.position }.write_fields(out);
         self.offset.write_fields(out);
         self.published_at.write_fields(out);
-        if let Some(origin) = &self.origin {
-            out.push(ORIGIN_TAG);
-            origin.write_fields(out);
-        }
+        write_tagged(&self.origin, ORIGIN_TAG, out);
         self.only_group.write_fields(out);
         self.event.write_fields(out);
     }
@@ -129,40 +193,9 @@ impl TopicRow for StoredEvent {
             revision,
             offset: TopicRow::read_fields(rest)?,
             published_at: TopicRow::read_fields(rest)?,
-            origin: if rest.first() == Some(&ORIGIN_TAG) {
-                Some(Box::new(<(u8, EventOrigin)>::read_fields(rest)?.1))
-            } else {
-                None
-            },
+            origin: read_tagged(rest, ORIGIN_TAG)?,
             only_group: TopicRow::read_fields(rest)?,
             event: TopicRow::read_fields(rest)?,
-        })
-    }
-}
-
-impl TopicRow for GroupProgress {
-    fn write_fields(&self, out: &mut Vec<u8>) {
-        if self.history == GroupHistory::default() {
-            self.cursor.write_fields(out);
-        } else {
-            (self.cursor | HAS_HISTORY).write_fields(out);
-            self.history.write_fields(out);
-        }
-        self.acknowledged.write_fields(out);
-        self.attempts.write_fields(out);
-        self.parked.write_fields(out);
-        self.parked_bytes.write_fields(out);
-    }
-
-    fn read_fields(rest: &mut Bytes) -> Option<Self> {
-        let first = u64::read_fields(rest)?;
-        Some(Self {
-            cursor: first & !HAS_HISTORY,
-            history: if first & HAS_HISTORY == 0 { GroupHistory::default() } else { TopicRow::read_fields(rest)? },
-            acknowledged: TopicRow::read_fields(rest)?,
-            attempts: TopicRow::read_fields(rest)?,
-            parked: TopicRow::read_fields(rest)?,
-            parked_bytes: TopicRow::read_fields(rest)?,
         })
     }
 }
@@ -243,6 +276,16 @@ impl<T: TopicRow> TopicRow for Option<T> {
     }
 }
 
+impl<T: TopicRow> TopicRow for Box<T> {
+    fn write_fields(&self, out: &mut Vec<u8>) {
+        T::write_fields(self, out);
+    }
+
+    fn read_fields(rest: &mut Bytes) -> Option<Self> {
+        T::read_fields(rest).map(Box::new)
+    }
+}
+
 impl<A: TopicRow, B: TopicRow> TopicRow for (A, B) {
     fn write_fields(&self, out: &mut Vec<u8>) {
         self.0.write_fields(out);
@@ -308,8 +351,16 @@ mod tests {
 
     #[test]
     fn rows_keep_their_bytes_and_damaged_ones_are_refused() {
-        let head =
-            ShardHead { first: 1, next: 2, first_offset: 3, next_offset: 4, parked: 5, parked_bytes: 6, dropped: 7 };
+        let head = ShardHead {
+            first: 1,
+            next: 2,
+            first_offset: 3,
+            next_offset: 4,
+            parked: 5,
+            parked_bytes: 6,
+            dropped: 7,
+            ..ShardHead::default()
+        };
         check(&head, "01 1L 2L 3L 4L 5L 6L 7L");
         let event = EventRecord {
             data: Bytes::from_static(b"d"),
@@ -330,12 +381,22 @@ mod tests {
             cursor: 1,
             acknowledged: BTreeMap::from([(2, 3)]),
             attempts,
-            history: GroupHistory::default(),
             parked: 6,
             parked_bytes: 7,
+            ..GroupProgress::default()
         };
         check(&progress, "01 1L 1W 2L 3L 1W 1L 4W 5L 6L 7L");
-        let group = GroupRecord { topic: "t".to_owned(), group: "g".to_owned(), since: None, seen_at: Timestamp(8) };
+        let group = GroupRecord {
+            topic: "t".to_owned(),
+            group: "g".to_owned(),
+            seen_at: Timestamp(8),
+            ..GroupRecord::default()
+        };
+        let ends_with = Some(NodeRun { node: NodeId(4), node_start: 5 });
+        let terms = GroupTerms { retention: Some(Duration::from_millis(3)), ends_with, gets_all_if_first: true };
+        check(&GroupRecord { order: 2, terms, ..group.clone() }, "01 1W 74 1W 67 19 2L 1a 01 3L 01 4L 5L 01 00 8L");
+        check(&RetainedEvents { events: 1, bytes: 2, time: terms.retention }, "01 1L 2L 01 3L");
+        check(&CursorTerms { is_ephemeral: true, skips_expired_by: Some(Timestamp(2)) }, "01 01 01 2L");
         check(&vec![group], "01 1W 1W 74 1W 67 00 8L");
         check(&vec!["g".to_owned()], "01 1W 1W 67");
     }
@@ -344,14 +405,12 @@ mod tests {
     fn histories_and_origins_keep_their_bytes() {
         let replay = Some(GroupReplay { from: 2, end: 3, began_at: Timestamp(4), marks: Some(5) });
         let actors = Some(ActorBinding { target: 6, marks: "a".into(), groups: vec![("b".into(), 7)] });
-        let progress =
-            GroupProgress { history: GroupHistory { generation: 1, replay, actors }, ..GroupProgress::default() };
-        check(&progress, "01 8000000000000000 1L 01 2L 3L 4L 01 5L 01 6L 1W 61 1W 1W 62 7L 0W 0W 0L 0L");
+        check(&GroupHistory { generation: 1, replay, actors }, "01 1L 01 2L 3L 4L 01 5L 01 6L 1W 61 1W 1W 62 7L");
         let letter =
             DeadLetterRecord { topic: "t".into(), group: "g".into(), position: 2, attempts: 3, reason: "r".into() };
         let origin = EventOrigin { copy_of: Some((1, None)), letter: Some(letter), sent_back_at: Some(Timestamp(4)) };
         let stored = StoredEvent { origin: Some(Box::new(origin)), ..StoredEvent::default() };
-        check(&stored, "01 0L 0L 0L 1e 01 1L 00 01 1W 74 1W 67 2L 3W 1W 72 01 4L 00 00 0W 00 0W");
+        check(&stored, "01 0L 0L 0L 1e 01 01 1L 00 01 1W 74 1W 67 2L 3W 1W 72 01 4L 00 00 0W 00 0W");
     }
 
     #[test]

@@ -10,6 +10,7 @@
 //! - A cursor passes only events that are acknowledged, or that a limit, a purge or a seek has counted as dropped.
 //! - A trim removes no event that a group with a cursor still needs. The owner gives each registered group a cursor
 //!   before it trims.
+//! - No group needs a retained event. So a limit removes those first, and does not count them.
 //! - An actor commits at most one turn for an event of a group, and one more for each seek that asks for it.
 //!
 //! Deliberately absent: timers, retry policies, and the expiry of events.
@@ -18,6 +19,7 @@ mod codec;
 mod history;
 mod op;
 mod row;
+mod terms;
 
 #[cfg(test)]
 mod model_test;
@@ -30,3 +32,4 @@ pub use row::{
     ParkedRecord, ShardHead, ShardProgress, StoredEvent, batch_end, event_key, keys_of_event, mark_key, parked_key,
     parked_keys, progress_key,
 };
+pub use terms::{CursorTerms, GroupTerms, NodeRun, RetainedEvents};

@@ -5,8 +5,6 @@
 //!
 //! Two subscriptions of a shard never have the same marks: the faster one would hide events of the other.
 
-use callboard_types::Timestamp;
-
 use super::ShardEdit;
 use crate::partition::table::PartitionRows;
 use crate::partition::topic::{ActorBinding, GROUPS_KEY, GroupProgress, GroupRecord};
@@ -57,7 +55,8 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
         });
         actors.groups.retain(|(name, _)| name != group);
         actors.groups.push((group.to_owned(), ActorBinding::STILL_BOUND));
-        let progress = GroupProgress { parked: own.parked, parked_bytes: own.parked_bytes, ..progress };
+        let progress =
+            GroupProgress { terms: own.terms, parked: own.parked, parked_bytes: own.parked_bytes, ..progress };
         self.writes.groups.insert(group.to_owned(), progress);
         self.put_binding(&actors)
     }
@@ -91,10 +90,12 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
         let record = records.iter_mut().find(|one| one.topic == topic && one.group == group);
         let Some(record) = record else { return Ok(()) };
         let key = format!("a{target:016x}{topic}");
-        match self.get::<Option<Timestamp>>(&key)? {
-            None => self.put(key, &record.since),
-            Some(since) => {
-                record.since = since;
+        match self.get::<GroupRecord>(&key)? {
+            None => self.put(key, &*record),
+            Some(first) => {
+                record.since = first.since;
+                record.order = first.order;
+                record.terms.gets_all_if_first = first.terms.gets_all_if_first;
                 self.put(GROUPS_KEY.to_owned(), &records);
             }
         }

@@ -19,6 +19,10 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
             progress.skip_to(from);
             skipped = waiting.saturating_sub(progress.lag(head.next));
             if applies_again || progress.history.actors.is_none() {
+                if from < progress.cursor {
+                    // An event that has expired after its delivery makes no dead letter.
+                    progress.terms.skips_expired_by = Some(replay.began_at);
+                }
                 progress.cursor = from;
                 progress.acknowledged.clear();
                 progress.attempts.clear();
@@ -27,6 +31,8 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
                 continue;
             }
             progress.history.generation = revision;
+            let cursor = progress.cursor;
+            self.need_from(cursor)?;
             self.writes.has_other_groups = true;
         }
         self.writes.head.dropped = head.dropped.saturating_add(skipped);
