@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::clock;
 use crate::power::Shim;
 
-const EAT: &str = "/actors/Cat/felix/method/eat";
+pub const EAT: &str = "/actors/Cat/felix/method/eat";
 
 fn with_settings(app: &App, settings: &[(&str, &str)]) -> Setup {
     let settings: Vec<_> = settings.iter().map(|(name, value)| json!({"name": name, "value": value})).collect();
@@ -22,7 +22,7 @@ fn with_settings(app: &App, settings: &[(&str, &str)]) -> Setup {
 }
 
 /// The Subscription that sends the topic `meals` to cats.
-fn to_cats(group: &str) -> String {
+pub fn to_cats(group: &str) -> String {
     let metadata = json!({"actorType": "Cat", "actorMethod": "eat", "actorId": "event.data", "consumerID": group});
     document("Subscription", "meals", json!({"pubsubname": "pubsub", "topic": "meals", "metadata": metadata}))
 }
@@ -32,7 +32,7 @@ async fn publish(node: &Node, topic: &str) {
 }
 
 /// Waits until a figure of a group has this value, and returns all its figures.
-async fn group_with(node: &Node, (topic, group): (&str, &str), figure: &str, value: u64) -> Value {
+pub async fn group_with(node: &Node, (topic, group): (&str, &str), figure: &str, value: u64) -> Value {
     eventually(TIMEOUT, &format!("{figure} of {group} in {topic} is {value}"), async || {
         let list = node.get(&format!("/cluster/v1/topics?pubsub=pubsub&topic={topic}")).send().await.json();
         list["topics"][0]["groups"]
@@ -115,7 +115,7 @@ async fn an_event_whose_time_ends_during_its_commit_is_not_parked() {
 }
 
 #[tokio::test]
-async fn an_event_that_reaches_its_actor_again_under_another_consumer_id_is_listed() {
+async fn an_event_that_reaches_its_actor_under_two_subscriptions_is_listed() {
     let app = App::hosting(&["Cat"]).await;
     // The topic keeps its events for this group.
     let node = subscribed(with_settings(&app, &[]), "meals", json!({})).ready().await;
@@ -125,7 +125,7 @@ async fn an_event_that_reaches_its_actor_again_under_another_consumer_id_is_list
     publish(&node, "meals").await;
     app.wait_answered(1, EAT, TIMEOUT).await;
     assert_eq!(node.listed_problem("events-repeated").await, None);
-    node.write_resource("meals.yaml", &to_cats("second"));
+    node.write_resource("meals.yaml", &to_cats("second").replace("eat", "digest"));
     eventually(TIMEOUT, "a problem", async || node.listed_problem("events-repeated").await).await;
 }
 

@@ -41,6 +41,7 @@ mod pause;
 mod power;
 mod register;
 mod registry;
+mod replays;
 mod retries;
 mod scene;
 mod small_disk;
