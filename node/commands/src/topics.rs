@@ -1,4 +1,4 @@
-//! `topics`: lists topics, groups and events; delivers parked events and dead letters again, moves groups, and deletes events.
+//! `topics`: lists topics, groups and events; delivers failed events again, moves groups, and deletes events.
 //!
 //! The node takes a missing event for "all". So the user must say `--all`, and an empty value is refused: it is most
 //! often a variable that a script has not set.

@@ -163,11 +163,11 @@ impl GroupWindow {
         Self {
             read_to: classifier.stored.cursor,
             classifier: Arc::new(classifier),
-            is_retired: false,
             open: BTreeMap::new(),
             lanes: BTreeSet::new(),
             ready: BTreeSet::new(),
             resting: BTreeSet::new(),
+            is_retired: false,
             instances: GroupInstances::new(own),
             bytes_at_work: 0,
             lingers_until: None,

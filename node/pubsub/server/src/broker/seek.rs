@@ -79,7 +79,7 @@ impl GroupSeek {
         };
         if !progress.groups.contains_key(&group) {
             let registry = log.context.registry(&log.shard.topic).await;
-            let registry = registry.map_err(|error| Error::Unknown(error.to_string()))?;
+            let registry = registry.map_err(|error| Error::Unknown(error.to_string().into()))?;
             let join = log.join_op(&registry, group.clone(), head).await?;
             log.commit(vec![join]).await?;
             progress = log.progress().await?;
