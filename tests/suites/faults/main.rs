@@ -42,6 +42,7 @@ mod power;
 mod register;
 mod registry;
 mod replays;
+mod retention;
 mod retries;
 mod scene;
 mod small_disk;
