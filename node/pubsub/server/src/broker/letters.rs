@@ -5,7 +5,7 @@ use std::ops::Range;
 use callboard_actors::owner::Error;
 use callboard_admin::topics::{DeadLetterLine, EventLine};
 use callboard_engine::human::rfc3339;
-use callboard_machine::partition::topic::{DeadLetterRecord, EventOrigin, TopicOp};
+use callboard_machine::partition::topic::{DeadLetterRecord, StoredOrigin, TopicOp};
 
 use super::shard_log::ShardLog;
 
@@ -13,8 +13,8 @@ use super::shard_log::ShardLog;
 const AT_ONCE: u64 = 256;
 
 /// The fields of a line that a dead letter has. They are empty for another event.
-pub(super) fn line_of(origin: Option<&EventOrigin>) -> EventLine {
-    let Some(EventOrigin { letter: Some(letter), sent_back_at, .. }) = origin else { return EventLine::default() };
+pub(super) fn line_of(origin: Option<&StoredOrigin>) -> EventLine {
+    let Some(StoredOrigin { letter: Some(letter), sent_back_at, .. }) = origin else { return EventLine::default() };
     let DeadLetterRecord { topic, group, attempts, reason, .. } = letter.clone();
     let dead_letter = Some(DeadLetterLine { topic, group, sent_back_at: sent_back_at.map(rfc3339) });
     EventLine { attempts, reason, dead_letter, ..EventLine::default() }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use callboard_types::{NodeId, Timestamp};
 
-use super::history::{ActorBinding, DeadLetterRecord, EventOrigin, GroupHistory, GroupReplay};
+use super::history::{ActorBinding, DeadLetterRecord, GroupHistory, GroupReplay, StoredOrigin};
 use super::op::EventRecord;
 use super::row::{
     EventBatch, EventStamp, FailedAttempts, GroupProgress, GroupRecord, ParkedRecord, ShardHead, StoredEvent,
@@ -20,7 +20,7 @@ use super::terms::{CursorTerms, GroupTerms, NodeRun, RetainedEvents};
 const VERSION: u8 = 1;
 /// This bit of a position says that a revision follows. Early backups have events and marks without one.
 const HAS_REVISION: u64 = 1 << 63;
-/// This byte before the `only_group` of an event says that an [`EventOrigin`] comes first.
+/// This byte before the `only_group` of an event says that a [`StoredOrigin`] comes first.
 const ORIGIN_TAG: u8 = 30;
 
 /// A row of a shard, or a field of one.
@@ -105,7 +105,7 @@ records! {
     GroupHistory { generation, replay, actors }
     GroupReplay { from, end, began_at, marks }
     ActorBinding { target, marks, groups }
-    EventOrigin { copy_of, letter, sent_back_at }
+    StoredOrigin { copy_of, letter, sent_back_at }
     DeadLetterRecord { topic, group, position, attempts, reason }
     GroupProgress { cursor, acknowledged, attempts, parked, parked_bytes, terms = 25, history = 30 }
     GroupRecord { topic, group, order = 25, terms = 26, since, seen_at }
@@ -408,7 +408,7 @@ mod tests {
         check(&GroupHistory { generation: 1, replay, actors }, "01 1L 01 2L 3L 4L 01 5L 01 6L 1W 61 1W 1W 62 7L");
         let letter =
             DeadLetterRecord { topic: "t".into(), group: "g".into(), position: 2, attempts: 3, reason: "r".into() };
-        let origin = EventOrigin { copy_of: Some((1, None)), letter: Some(letter), sent_back_at: Some(Timestamp(4)) };
+        let origin = StoredOrigin { copy_of: Some((1, None)), letter: Some(letter), sent_back_at: Some(Timestamp(4)) };
         let stored = StoredEvent { origin: Some(Box::new(origin)), ..StoredEvent::default() };
         check(&stored, "01 0L 0L 0L 1e 01 01 1L 00 01 1W 74 1W 67 2L 3W 1W 72 01 4L 00 00 0W 00 0W");
     }

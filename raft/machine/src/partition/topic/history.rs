@@ -40,7 +40,7 @@ pub struct ActorBinding {
 
 /// Where an event comes from, if not from a publisher. No publish can set this.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct EventOrigin {
+pub struct StoredOrigin {
     /// The position and the expiry of the event of the same shard that an operator has sent again.
     pub copy_of: Option<(u64, Option<Timestamp>)>,
     /// Set if the event is a dead letter.
@@ -95,7 +95,7 @@ impl GroupHistory {
     }
 
     /// Whether the event at this position is a copy, and the replay has both it and its original.
-    pub fn replays_original(&self, position: u64, origin: Option<&EventOrigin>) -> bool {
+    pub fn replays_original(&self, position: u64, origin: Option<&StoredOrigin>) -> bool {
         let Some((original, expires_at)) = origin.and_then(|origin| origin.copy_of) else { return false };
         self.replay.is_some_and(|replay| {
             replay.from <= original && position < replay.end && expires_at.is_none_or(|end| replay.began_at < end)

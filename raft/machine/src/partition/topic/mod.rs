@@ -25,7 +25,7 @@ mod terms;
 mod model_test;
 
 pub use codec::TopicRow;
-pub use history::{ActorBinding, DeadLetterRecord, EventOrigin, GroupHistory, GroupReplay};
+pub use history::{ActorBinding, DeadLetterRecord, GroupHistory, GroupReplay, StoredOrigin};
 pub use op::{BacklogLimit, BacklogOverflow, EventRecord, TopicOp, TopicRejection};
 pub use row::{
     EventBatch, EventStamp, FailedAttempts, GROUPS_KEY, GroupProgress, GroupRecord, HEAD_KEY, JOINED_KEY, MARK_LIFE,

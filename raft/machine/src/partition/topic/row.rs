@@ -18,7 +18,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use callboard_types::{ShardKey, Timestamp, covers};
 
-use super::history::{DeadLetterRecord, EventOrigin, GroupHistory};
+use super::history::{DeadLetterRecord, GroupHistory, StoredOrigin};
 use super::op::EventRecord;
 use super::terms::{CursorTerms, GroupTerms, RetainedEvents};
 
@@ -154,7 +154,7 @@ pub struct StoredEvent {
     /// Set if an operator has sent a parked event again. All other groups acknowledge it without a delivery.
     pub only_group: Option<String>,
     /// Set for such a copy, and for a dead letter.
-    pub origin: Option<Box<EventOrigin>>,
+    pub origin: Option<Box<StoredOrigin>>,
     /// As it was published.
     pub event: EventRecord,
 }

@@ -5,7 +5,7 @@ use callboard_types::{ShardKey, Timestamp, TopicKey};
 use super::{ShardEdit, TopicDraft};
 use crate::limits;
 use crate::partition::table::PartitionRows;
-use crate::partition::topic::{DeadLetterRecord, EventBatch, EventOrigin, EventRecord};
+use crate::partition::topic::{DeadLetterRecord, EventBatch, EventRecord, StoredOrigin};
 
 impl TopicDraft {
     /// The rule "a dead letter goes back once, and only to the group that has given it up".
@@ -24,7 +24,7 @@ impl TopicDraft {
         let mut source = ShardEdit::open(tables, &mut self.shards, &source, now, self.revision)?;
         let Some(group) = source.receiver_of(&letter)? else { return Ok(()) };
         source.append_copy(&group, letter.position, stored.event, None)?;
-        let origin = EventOrigin { copy_of: None, letter: Some(letter), sent_back_at: Some(now) };
+        let origin = StoredOrigin { copy_of: None, letter: Some(letter), sent_back_at: Some(now) };
         ShardEdit::open(tables, &mut self.shards, shard, now, self.revision)?.set_origin(position, origin)
     }
 }
@@ -33,7 +33,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
     pub(super) fn label(&mut self, letter: &DeadLetterRecord) -> Result<(), T::Error> {
         let reason = limits::cut(&letter.reason, limits::MAX_DROP_REASON_BYTES).to_owned();
         let letter = Some(DeadLetterRecord { reason, ..letter.clone() });
-        self.set_origin(self.writes.head.next.saturating_sub(1), EventOrigin { letter, ..EventOrigin::default() })
+        self.set_origin(self.writes.head.next.saturating_sub(1), StoredOrigin { letter, ..StoredOrigin::default() })
     }
 
     /// Appends the event of this position again, for one group and without an expiry. If a replay is going to bring the
@@ -52,7 +52,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
         }
         let copy = self.writes.head.next;
         self.append(&[EventRecord { expires_at: None, ..event }], Some(group));
-        self.set_origin(copy, EventOrigin { copy_of, letter, sent_back_at: None })
+        self.set_origin(copy, StoredOrigin { copy_of, letter, sent_back_at: None })
     }
 
     /// The group of the dead letter, or its new name. `None`: it is removed.
@@ -69,7 +69,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
         Ok(None)
     }
 
-    fn set_origin(&mut self, position: u64, origin: EventOrigin) -> Result<(), T::Error> {
+    fn set_origin(&mut self, position: u64, origin: StoredOrigin) -> Result<(), T::Error> {
         let Some(EventBatch(mut events)) = self.batch_of(position)? else { return Ok(()) };
         if let Some(stored) = events.iter_mut().find(|stored| stored.position == position) {
             stored.origin = Some(Box::new(origin));
