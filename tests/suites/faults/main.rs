@@ -41,6 +41,7 @@ mod pause;
 mod power;
 mod register;
 mod registry;
+mod replays;
 mod retention;
 mod retries;
 mod scene;

@@ -280,7 +280,7 @@ impl<'a> EventOrigin<'a> {
     /// The end of the time to live, which begins when the event is due.
     fn expiry(&self, metadata: &EventMetadata, due_at: Option<Timestamp>) -> Option<Timestamp> {
         let span = time_to_live(metadata).or(self.rules.default_ttl)?;
-        Some(due_at.unwrap_or(self.now).saturating_add(span.min(MAX_TIME_TO_LIVE)))
+        Some(due_at.unwrap_or(self.now).max(self.now).saturating_add(span.min(MAX_TIME_TO_LIVE)))
     }
 }
 

@@ -63,6 +63,8 @@ pub struct GroupSettings {
     pub retention: Option<Duration>,
     /// The group ends with its node.
     pub is_ephemeral: bool,
+    /// The fingerprint of its subscription for actors. Groups with the same one are names of one subscription.
+    pub actor_target: Option<u64>,
 }
 
 impl GroupSettings {
@@ -118,8 +120,11 @@ mod tests {
         let mut registry = Vec::new();
         for (order, (pattern, group)) in (1..).zip(groups) {
             let is_ephemeral = *group == UUID_PLACEHOLDER;
-            let settings =
-                GroupSettings { start: GroupStart::usual(broker, is_ephemeral), retention: None, is_ephemeral };
+            let settings = GroupSettings {
+                start: GroupStart::usual(broker, is_ephemeral),
+                is_ephemeral,
+                ..GroupSettings::default()
+            };
             let op = settings.register_op(pattern, group, NodeRun { node: NodeId(1), node_start: 1 }, Timestamp(5));
             let TopicOp::Register { topic, group, since, terms } = op else { panic!("no registration") };
             registry.push(GroupRecord { topic, group, since, seen_at: Timestamp(5), order, terms });

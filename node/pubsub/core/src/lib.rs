@@ -15,6 +15,7 @@
 //!   pattern        the regular expressions of CEL
 //!   subscription   subscriptions of all kinds, which of them count, and where an event goes
 //!   delivery       what an app gets with an event, and what its answer means
+//!   dead_letter    the metadata that says where and why a dead letter has failed
 //!   shard          which event of a shard goes out next, and what its outcome changes
 //! ```
 
@@ -23,6 +24,7 @@ pub mod broker_kind;
 pub mod broker_rules;
 pub mod bulk;
 pub mod component;
+pub mod dead_letter;
 pub mod delivery;
 pub mod envelope;
 pub mod expression;

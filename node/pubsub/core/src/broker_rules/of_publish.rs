@@ -13,7 +13,7 @@ const MAX_ROUTING_KEY: usize = 255;
 /// In which order and when one event is delivered.
 pub(crate) struct PublishTerms {
     pub key: Option<String>,
-    /// In the future.
+    /// Also a time in the past: the event must not overtake one with that time which still waits for its release.
     pub due_at: Option<Timestamp>,
 }
 
@@ -46,6 +46,6 @@ impl PubsubRules {
                 PublishEffect::Retain => value.refuse_retain()?,
             }
         }
-        Ok(PublishTerms { key: key.or_else(common_key), due_at: due_at.filter(|at| *at > now) })
+        Ok(PublishTerms { key: key.or_else(common_key), due_at })
     }
 }

@@ -129,7 +129,7 @@ fn the_time_to_live_begins_when_an_event_is_due() {
     for (file, metadata, times) in [
         ("redis", "ScheduledEnqueueTimeUtc=Thu, 01 Jan 1970 00:02:00 GMT&ttl=5", [Some(120), Some(125)]),
         ("kafka", "ScheduledEnqueueTimeUtc=1970-01-01T01:02:00+01:00&rawPayload=true", [Some(120), None]),
-        ("redis", "ScheduledEnqueueTimeUtc=1970-01-01T00:00:01Z&ttl=5", [None, Some(65)]),
+        ("redis", "ScheduledEnqueueTimeUtc=1970-01-01T00:00:01Z&ttl=5", [Some(1), Some(65)]),
         ("pulsar", "deliverAfter=1m", [Some(120), None]),
         ("rabbitmq?ttlInSeconds=1", "", [None, Some(61)]),
         ("rabbitmq?ttlInSeconds=1", "ttlInSeconds=9", [None, Some(69)]),

@@ -95,8 +95,10 @@ impl EventClassifier {
     }
 
     fn is_meant(&self, stored: &StoredEvent) -> bool {
+        let history = &self.stored.history;
         match &stored.only_group {
-            Some(group) => *group == self.terms.group,
+            Some(_) if history.replays_original(stored.position, stored.origin.as_deref()) => false,
+            Some(group) => *group == self.terms.group || history.had_name(group, stored.position),
             None => stored.event.expires_at.zip(self.stored.terms.skips_expired_by).is_none_or(|(end, by)| end > by),
         }
     }

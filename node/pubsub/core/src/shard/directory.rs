@@ -78,6 +78,11 @@ impl SubscriberOffer {
         }
     }
 
+    /// See [`GroupSettings::actor_target`].
+    pub fn actor_target(&self) -> Option<u64> {
+        self.group_settings.actor_target
+    }
+
     /// Whose share of the compute pool the expressions of the subscription take.
     pub fn compute_user(&self) -> String {
         format!("events/{}/{}", self.namespace, self.app_id)
@@ -86,6 +91,7 @@ impl SubscriberOffer {
     /// Whether the same events have to wait for each other under both offers.
     pub fn orders_like(&self, other: &Self) -> bool {
         (self.is_ordered, &self.actor_id) == (other.is_ordered, &other.actor_id)
+            && self.actor_target() == other.actor_target()
             && (self.actor_id.is_none() || self.is_raw == other.is_raw)
     }
 }

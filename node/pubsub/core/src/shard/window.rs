@@ -57,6 +57,8 @@ pub type BothClocks = (Instant, Timestamp);
 #[derive(Debug)]
 pub struct GroupWindow {
     classifier: Arc<EventClassifier>,
+    /// See [`Self::retire`].
+    is_retired: bool,
     /// The first position that has not been read.
     read_to: u64,
     open: BTreeMap<u64, OpenEvent>,
@@ -114,6 +116,8 @@ pub struct PlannedDelivery {
 /// What the log has to record for one group. [`GroupWindow::recorded`] gets it back when all of it is committed.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct GroupOutcomes {
+    /// That of the group when its window was opened. The log ignores the outcomes after a later seek.
+    pub generation: u64,
     /// The positions that the group is done with.
     pub acknowledged: Vec<u64>,
     /// The positions that the group has not handled, and does not want.
@@ -188,6 +192,7 @@ impl GroupWindow {
             ready: BTreeSet::new(),
             passed_over: 0,
             resting: BTreeSet::new(),
+            is_retired: false,
             instances: GroupInstances::new(own),
             bytes_at_work: 0,
             lingers_until: None,
@@ -204,6 +209,9 @@ impl GroupWindow {
 
     /// Replaces the instances. What is at work in one that is gone stays at work.
     pub fn set_offers(&mut self, mut offers: GroupOffers) {
+        if self.is_retired {
+            offers.clear();
+        }
         keep_active(&mut offers, &self.classifier.terms);
         self.instances.set_offers(offers);
     }
@@ -214,6 +222,12 @@ impl GroupWindow {
         if self.classifier.terms.actor_id.is_none() {
             self.instances.set_outliers(detector_of);
         }
+    }
+
+    /// A seek has moved the group, so no further event goes out. The window is over when its deliveries have ended.
+    pub fn retire(&mut self) {
+        self.is_retired = true;
+        self.set_offers(GroupOffers::new());
     }
 
     /// Whether the window can be dropped: it has no instance, nothing is at work, and the log has all outcomes.
@@ -368,7 +382,7 @@ impl GroupWindow {
 
     /// The outcomes since the last call. The shell commits them in the order of these calls.
     pub fn take_outcomes(&mut self) -> GroupOutcomes {
-        std::mem::take(&mut self.gathered)
+        GroupOutcomes { generation: self.classifier.stored.history.generation, ..std::mem::take(&mut self.gathered) }
     }
 
     /// The log has these outcomes, so the failed events may go on.

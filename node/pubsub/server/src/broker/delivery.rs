@@ -79,7 +79,7 @@ async fn answer(receiver: ReceiverSlot, request: wire::DeliverEvents) -> Result<
 }
 
 fn encode_request(
-    DeliveryRequest { shard, group, actor_id, is_isolated, events }: DeliveryRequest,
+    DeliveryRequest { shard, group, marks, actor_id, is_isolated, events }: DeliveryRequest,
 ) -> wire::DeliverEvents {
     let encode = |DeliveredEvent { position, revision, attempt, event }: DeliveredEvent| wire::EventAttempt {
         position,
@@ -96,6 +96,7 @@ fn encode_request(
         topic: shard.topic.name.to_string(),
         shard: shard.number,
         group,
+        marks,
         actor_id,
         is_isolated,
         events: events.into_iter().map(encode).collect(),
@@ -120,6 +121,7 @@ fn decode_request(request: wire::DeliverEvents) -> DeliveryRequest {
     DeliveryRequest {
         shard,
         group: request.group,
+        marks: request.marks,
         actor_id: request.actor_id,
         is_isolated: request.is_isolated,
         events,
@@ -168,6 +170,7 @@ mod tests {
         let request = DeliveryRequest {
             shard: shard.clone(),
             group: "g".into(),
+            marks: Some("m".into()),
             actor_id: Some("id".into()),
             is_isolated: true,
             events,
@@ -177,6 +180,7 @@ mod tests {
         assert_eq!((found.events[0].position, found.events[0].attempt, &found.events[0].event), (7, 2, &event));
         assert_eq!(found.events[0].revision, 9);
         assert!(found.is_isolated);
+        assert_eq!(found.marks.as_deref(), Some("m"));
     }
 
     #[test]

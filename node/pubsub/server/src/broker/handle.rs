@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use callboard_actors::owner::{EpochService, OwnedEpoch, OwnerService};
 use callboard_actors::{Actors, Error};
-use callboard_admin::topics::{EventContent, EventPage, TopicChange, TopicList};
+use callboard_admin::topics::{EventContent, EventPage, SeekCounts, TopicChange, TopicList};
 use callboard_base::clock;
 use callboard_base::problems::Problem;
 use callboard_base::tasks::Tasks;
@@ -35,6 +35,7 @@ use super::keyed;
 use super::operators::{self, EventAddress, TopicEdit, TopicFilter};
 use super::outliers::SubscriberOutliers;
 use super::partition::PartitionBroker;
+use super::seek::GroupSeek;
 
 /// How many topics have their own name in the metrics of a node.
 const NAMED_TOPICS: usize = 500;
@@ -70,6 +71,7 @@ impl Broker {
             outliers: SubscriberOutliers::default(),
             directory: watch::Sender::new(Arc::default()),
             nodes: watch::Sender::new(BTreeSet::new()),
+            seeks: watch::Sender::new(()),
             counts: Mutex::default(),
             figures: Mutex::default(),
         });
@@ -157,8 +159,11 @@ impl Broker {
         settings: GroupSettings,
         run: NodeRun,
     ) -> Result<(), Error> {
-        let op = settings.register_op(&topic.name, group, run, clock::wall());
-        self.0.change_registry(topic, op).await
+        let mut ops = vec![settings.register_op(&topic.name, group, run, clock::wall())];
+        if let Some(target) = settings.actor_target.filter(|_| !settings.is_ephemeral) {
+            ops.push(TopicOp::ShareStart { topic: topic.name.to_string(), group: group.to_owned(), target });
+        }
+        self.0.change_registry_together(topic, ops).await
     }
 
     /// Undoes [`Self::register`]. Each shard removes the group's cursor later, unless the group runs by then.
@@ -256,6 +261,15 @@ impl Broker {
     /// [`Error::Invalid`] if a group cannot be removed. Otherwise an owner has failed, and some shards may be changed.
     pub async fn change(&self, topic: &TopicKey, edit: TopicEdit) -> Result<TopicChange, Error> {
         operators::change(&self.0, topic, edit).await
+    }
+
+    /// Moves a consumer group, one shard after another.
+    ///
+    /// # Errors
+    ///
+    /// An owner has failed, and the group may have moved in some shards.
+    pub async fn seek(&self, topic: &TopicKey, seek: GroupSeek) -> Result<SeekCounts, Error> {
+        operators::seek(&self.0, topic, seek).await
     }
 
     /// The figures of the shards that this node owns, about a second old. A shard that has been empty for a minute is

@@ -11,6 +11,8 @@
 //!   ephemeral    ends a `{uuid}` group with its node
 //!   operators    what operators ask and do, on their node and at the owners
 //!   delayed      names, lists and deletes the delayed events of a shard
+//!   seek         moves a group to a time
+//!   letters      shows dead letters, and sends them back
 //!   figures      a shard in the types of the cluster API
 //!   shard_log    reads the events of a shard, and commits outcomes
 //!   context      what all shards of the node share
@@ -29,10 +31,12 @@ mod ephemeral;
 mod figures;
 mod handle;
 mod keyed;
+mod letters;
 mod operators;
 mod outliers;
 mod partition;
 mod runner;
+mod seek;
 mod shard_log;
 mod upkeep;
 
@@ -41,3 +45,4 @@ pub use delayed::DelayedAddress;
 pub use delivery::EventReceiver;
 pub use handle::{Broker, FailedPublish};
 pub use operators::{EventAddress, TopicEdit, TopicFilter};
+pub use seek::{GroupSeek, SeekTime};

@@ -112,6 +112,7 @@ impl TopicHandler {
         let own_group = terms.group.as_ref();
         let is_ephemeral = own_group.map_or(component.is_group_ephemeral, |group| group.contains(UUID_PLACEHOLDER));
         let start = settings.start.unwrap_or(GroupStart::usual(BrokerKind::of(&component.kind), is_ephemeral));
+        let actor_target = subscription.actor.as_ref().map(|target| target.fingerprint());
         let offer = SubscriberOffer {
             namespace: parts.namespace.clone(),
             app_id: parts.app_id.clone(),
@@ -126,7 +127,7 @@ impl TopicHandler {
             bindings: terms.bindings,
             actor_id: subscription.actor.as_ref().map(|target| target.id.as_str().to_owned()),
             is_raw: subscription.is_raw,
-            group_settings: GroupSettings { start, retention: settings.retention, is_ephemeral },
+            group_settings: GroupSettings { start, retention: settings.retention, is_ephemeral, actor_target },
             max_events: settings.max_events,
             max_bytes: settings.max_bytes,
             drops_oldest: settings.drops_oldest,

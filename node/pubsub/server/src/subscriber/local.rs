@@ -6,6 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_machine::partition::topic::DeadLetterRecord;
+use callboard_pubsub_core::dead_letter::label;
 use callboard_pubsub_core::envelope::OutgoingEvent;
 use callboard_pubsub_core::shard::outcome::DeliveryOutcome;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -92,9 +94,10 @@ impl QueuedEvents {
                         pause = pause.max(after);
                         self.open.push(PendingEvent { attempt: pending.attempt.saturating_add(1), ..pending });
                     }
-                    DeliveryOutcome::Failed { dead_letter, .. } | DeliveryOutcome::Dropped { dead_letter, .. } => {
+                    DeliveryOutcome::Failed { dead_letter, reason }
+                    | DeliveryOutcome::Dropped { dead_letter, reason } => {
                         if dead_letter.is_some() {
-                            letters.push(OutgoingEvent { expires_at: None, ..pending.event });
+                            letters.push(letter_of(pending, &handler.offer.group, reason));
                         } else {
                             handler.count_dropped(1);
                         }
@@ -122,4 +125,11 @@ impl QueuedEvents {
             }
         }
     }
+}
+
+fn letter_of(pending: PendingEvent, group: &str, reason: String) -> OutgoingEvent {
+    let PendingEvent { shard, position, attempt: attempts, mut event, .. } = pending;
+    let topic = shard.topic.name.to_string();
+    label(&mut event.metadata, Some(&DeadLetterRecord { topic, group: group.to_owned(), position, attempts, reason }));
+    OutgoingEvent { expires_at: None, ..event }
 }

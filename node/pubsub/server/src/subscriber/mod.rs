@@ -48,7 +48,6 @@ use calls::PendingEvent;
 use futures_util::future::BoxFuture;
 use handler::{SubscriberParts, TopicHandler};
 use local::LocalQueue;
-pub use metrics::DeliveryCounts;
 use parking_lot::Mutex;
 use running::{DeliveryClaim, RunningDeliveries};
 use streams::{StreamEnds, TopicStream};
@@ -58,6 +57,7 @@ use tokio_util::sync::CancellationToken;
 use crate::alias_resolver::AliasResolver;
 use crate::broker::EventReceiver;
 
+pub use metrics::DeliveryCounts;
 /// The most subscriptions of files and of the app's list that a node serves, and the most streams.
 const MAX_SUBSCRIPTIONS: usize = 1_000;
 /// Events up to this size are parsed and routed on the task that has brought them, in bytes.
@@ -268,6 +268,7 @@ impl Subscriber {
                     shard,
                     position: rand::random(),
                     revision: 0,
+                    marks: None,
                     attempt: 1,
                     is_isolated: false,
                     event,
@@ -586,6 +587,7 @@ impl Subscriber {
                     shard,
                     position: one.position,
                     revision: one.revision,
+                    marks: request.marks.clone(),
                     attempt: one.attempt,
                     is_isolated: request.is_isolated,
                     event: one.event,

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use callboard_types::{NodeId, Timestamp};
 
 use super::delayed::{DelayedId, DelayedRecord, DelayedSummary};
+use super::history::{ActorBinding, DeadLetterRecord, GroupHistory, GroupReplay, StoredOrigin};
 use super::op::EventRecord;
 use super::row::{
     EventBatch, EventStamp, FailedAttempts, GroupProgress, GroupRecord, ParkedRecord, ShardHead, StoredEvent,
@@ -20,6 +21,8 @@ use super::terms::{CursorTerms, GroupTerms, NodeRun, RetainedEvents};
 const VERSION: u8 = 1;
 /// This bit of a position says that a revision follows. Early backups have events and marks without one.
 const HAS_REVISION: u64 = 1 << 63;
+/// This byte before the `only_group` of an event says that a [`StoredOrigin`] comes first.
+const ORIGIN_TAG: u8 = 30;
 
 /// A row of a shard, or a field of one.
 pub trait TopicRow: Sized {
@@ -102,7 +105,12 @@ records! {
     DelayedRecord { id, accepted_at, event }
     ParkedRecord { attempts, parked_at, reason, stored }
     FailedAttempts { attempts, next_at }
-    GroupProgress { cursor, acknowledged, attempts, parked, parked_bytes, terms = 25 }
+    GroupHistory { generation, replay, actors }
+    GroupReplay { from, end, began_at, marks }
+    ActorBinding { target, marks, groups }
+    StoredOrigin { copy_of, letter, sent_back_at }
+    DeadLetterRecord { topic, group, position, attempts, reason }
+    GroupProgress { cursor, acknowledged, attempts, parked, parked_bytes, terms = 25, history = 30 }
     GroupRecord { topic, group, order = 25, terms = 26, since, seen_at }
     RetainedEvents { events, bytes, time }
     GroupTerms { retention, ends_with, gets_all_if_first }
@@ -195,6 +203,7 @@ impl TopicRow for StoredEvent {
         EventStamp { revision: self.revision, position: self.position }.write_fields(out);
         self.offset.write_fields(out);
         self.published_at.write_fields(out);
+        write_tagged(&self.origin, ORIGIN_TAG, out);
         self.only_group.write_fields(out);
         self.event.write_fields(out);
     }
@@ -206,6 +215,7 @@ impl TopicRow for StoredEvent {
             revision,
             offset: TopicRow::read_fields(rest)?,
             published_at: TopicRow::read_fields(rest)?,
+            origin: read_tagged(rest, ORIGIN_TAG)?,
             only_group: TopicRow::read_fields(rest)?,
             event: TopicRow::read_fields(rest)?,
         })
@@ -285,6 +295,16 @@ impl<T: TopicRow> TopicRow for Option<T> {
             1 => T::read_fields(rest).map(Some),
             _ => None,
         }
+    }
+}
+
+impl<T: TopicRow> TopicRow for Box<T> {
+    fn write_fields(&self, out: &mut Vec<u8>) {
+        T::write_fields(self, out);
+    }
+
+    fn read_fields(rest: &mut Bytes) -> Option<Self> {
+        T::read_fields(rest).map(Box::new)
     }
 }
 
@@ -372,7 +392,7 @@ mod tests {
             due_at: None,
         };
         let stored =
-            StoredEvent { position: 1, revision: 0, offset: 2, published_at: Timestamp(3), only_group: None, event };
+            StoredEvent { position: 1, offset: 2, published_at: Timestamp(3), event, ..StoredEvent::default() };
         let of_event = "1L 2L 3L 00 01 1W 6b 1W 1W 61 1W 62 01 9L 1W 64";
         check(&stored, &format!("01 {of_event}"));
         check(&StoredEvent { revision: 9, ..stored.clone() }, &format!("01 8000000000000001 9L {}", &of_event[3..]));
@@ -412,6 +432,18 @@ mod tests {
         check(&record, "01 1L 2L 3L 00 0W 00 0W");
         let summary = DelayedSummary { events: 4, bytes: 5, first: Some(id), next_sequence: 6 };
         check(&summary, "01 4L 5L 01 1L 2L 6L");
+    }
+
+    #[test]
+    fn histories_and_origins_keep_their_bytes() {
+        let replay = Some(GroupReplay { from: 2, end: 3, began_at: Timestamp(4), marks: Some(5) });
+        let actors = Some(ActorBinding { target: 6, marks: "a".into(), groups: vec![("b".into(), 7)] });
+        check(&GroupHistory { generation: 1, replay, actors }, "01 1L 01 2L 3L 4L 01 5L 01 6L 1W 61 1W 1W 62 7L");
+        let letter =
+            DeadLetterRecord { topic: "t".into(), group: "g".into(), position: 2, attempts: 3, reason: "r".into() };
+        let origin = StoredOrigin { copy_of: Some((1, None)), letter: Some(letter), sent_back_at: Some(Timestamp(4)) };
+        let stored = StoredEvent { origin: Some(Box::new(origin)), ..StoredEvent::default() };
+        check(&stored, "01 0L 0L 0L 1e 01 01 1L 00 01 1W 74 1W 67 2L 3W 1W 72 01 4L 00 00 0W 00 0W");
     }
 
     #[test]

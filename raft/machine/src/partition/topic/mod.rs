@@ -8,16 +8,17 @@
 //!
 //! - A position is given out once. The kept events have no gap.
 //! - A delayed event gets one position, and not before it is due.
-//! - A cursor passes only events that are acknowledged, or that a limit or a purge has removed and counted.
+//! - A cursor passes only events that are acknowledged, or that a limit, a purge or a seek has counted as dropped.
 //! - A trim removes no event that a group with a cursor still needs. The owner gives each registered group a cursor
 //!   before it trims.
 //! - No group needs a retained event. So a limit removes those first, and does not count them.
-//! - An actor commits at most one turn for an event of a group.
+//! - An actor commits at most one turn for an event of a group, and one more for each seek that asks for it.
 //!
 //! Deliberately absent: timers, retry policies, and the expiry of events.
 
 mod codec;
 mod delayed;
+mod history;
 mod op;
 mod row;
 mod terms;
@@ -29,6 +30,7 @@ mod model_test;
 
 pub use codec::TopicRow;
 pub use delayed::{DELAYED_SENTINEL_KEY, DelayedId, DelayedRecord, DelayedSummary, RELEASE_BYTES, RELEASE_EVENTS};
+pub use history::{ActorBinding, DeadLetterRecord, GroupHistory, GroupReplay, StoredOrigin};
 pub use op::{BacklogLimit, BacklogOverflow, EventRecord, TopicOp, TopicRejection};
 pub use row::{
     EventBatch, EventStamp, FailedAttempts, GROUPS_KEY, GroupProgress, GroupRecord, HEAD_KEY, JOINED_KEY, MARK_LIFE,

@@ -189,6 +189,12 @@ impl NaiveShard {
                     self.events.push((event, Some(group)));
                 }
             }
+            TopicOp::Label(_)
+            | TopicOp::SendBack { .. }
+            | TopicOp::Seek { .. }
+            | TopicOp::Guard { .. }
+            | TopicOp::Bind { .. }
+            | TopicOp::ShareStart { .. } => unreachable!("{op:?}"),
             TopicOp::Discard { group, position } => {
                 if let Some(group) = self.groups.get_mut(&group) {
                     let before = group.parked.len();
