@@ -426,9 +426,12 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
 
     fn leave(&mut self, group: &str) -> Result<(), T::Error> {
         self.discard_all(group)?;
+        let has_other_name = self.names_of(group)?.len() > 1;
         self.unbind(group)?;
         if let Some(left) = self.writes.groups.remove(group) {
-            self.count_dropped(left.lag(self.writes.head.next));
+            if !has_other_name && !left.terms.is_ephemeral {
+                self.count_dropped(left.lag(self.writes.head.next));
+            }
             let mut joined = self.joined()?;
             joined.retain(|one| one != group);
             self.put(JOINED_KEY.to_owned(), &joined);
