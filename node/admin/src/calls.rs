@@ -5,17 +5,21 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The turns of the whole cluster.
+/// The turns and deliveries of the whole cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct RunningCalls {
     /// The longest first.
     pub turns: Vec<RunningTurn>,
+    /// The events and jobs that apps handle, the longest first. An event for an actor is among the turns.
+    pub deliveries: Vec<DeliveryLine>,
     /// Deadlocks, the certain ones first.
     pub cycles: Vec<CallCycle>,
-    /// How many turns run, including those beyond `limit`.
+    /// How many turns and deliveries run, including those beyond `limit`.
     pub running: usize,
+    /// How many of them are deliveries.
+    pub delivering: usize,
     /// How many calls wait.
     pub waiting: usize,
     /// Nodes that have not answered. Their calls are missing.
@@ -38,6 +42,27 @@ pub struct RunningTurn {
     pub waiting: usize,
     /// The first of them, in order.
     pub waiters: Vec<CallSummary>,
+}
+
+/// An event or a job that an app has not answered yet.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct DeliveryLine {
+    /// The namespace of the app.
+    pub namespace: String,
+    /// The app id.
+    pub app: String,
+    /// `event`, `binding` or `job`.
+    pub kind: String,
+    /// The topic of the subscription, or the name of the binding or the job.
+    pub name: String,
+    /// The publisher of an event.
+    pub caller: Option<String>,
+    /// The node beside the app.
+    pub host: String,
+    /// How long it has run, in milliseconds.
+    pub age_ms: u64,
 }
 
 /// A call that runs or waits.

@@ -1,7 +1,9 @@
 //! Statistics of the last five minutes, the last turns of an actor, and slow and failed calls.
 //!
-//! A call is a call of an actor, a firing of a reminder or a timer, or an invocation of an app. It counts once, at the
-//! node where it came in. Nodes keep all of this in memory. So an answer lacks the part of each node in `silent`, and a
+//! A call is a call of an actor, a firing of a reminder or a timer, an invocation of an app, or an attempt to deliver
+//! an event or a job. It counts once, at the node where it came in or was delivered.
+//!
+//! Nodes keep all of this in memory. So an answer lacks the part of each node in `silent`, and a
 //! node that starts again begins with nothing. Nodes are named by their names. Times are in RFC 3339.
 
 use serde::{Deserialize, Serialize};
@@ -47,7 +49,9 @@ pub struct ClusterStats {
     pub types: Vec<TypeStats>,
     /// By actor type and method. At most 500.
     pub methods: Vec<MethodStats>,
-    /// Who calls whom. Reminders and timers are left out. At most 500.
+    /// Deliveries to apps, by topic or binding. At most 500.
+    pub handlers: Vec<HandlerStats>,
+    /// Who calls whom. Reminders, timers, bindings and jobs are left out. At most 500.
     pub edges: Vec<CallEdge>,
     /// The nodes that have not answered.
     pub silent: Vec<String>,
@@ -122,6 +126,23 @@ pub struct MethodStats {
     pub figures: CallFigures,
 }
 
+/// The deliveries to one handler of an app.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct HandlerStats {
+    /// The app's namespace.
+    pub namespace: String,
+    /// The app id.
+    pub app: String,
+    /// `event`, `binding` or `job`.
+    pub kind: String,
+    /// The topic of the subscription, the binding, or [`OTHER_NAMES`]. Empty for jobs: they count together.
+    pub name: String,
+    /// Its attempts.
+    pub figures: CallFigures,
+}
+
 /// The calls of one app to another app, or to one actor type.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
@@ -129,13 +150,15 @@ pub struct MethodStats {
 pub struct CallEdge {
     /// The namespace of the callee.
     pub namespace: String,
-    /// The app id of the node where the calls came in, or `ingress`.
+    /// The app id of the node where the calls came in, or `ingress`. For events, their `source` or [`OTHER_NAMES`].
     pub from: String,
     /// The app that was called, or that hosts the actor type. Empty if no app hosts the type.
     pub to: String,
-    /// `None`: the calls are invocations of the app.
+    /// `None`: the calls are invocations of the app, or events for it.
     #[serde(rename = "type")]
     pub actor_type: Option<String>,
+    /// Set if the calls are events of this topic.
+    pub topic: Option<String>,
     /// Its calls.
     pub figures: CallFigures,
 }
@@ -194,7 +217,7 @@ pub struct NotableCall {
     pub trace: String,
     /// When it began.
     pub at: String,
-    /// `Account/a.transfer`, or `shop/orders` for an invocation. A long one is cut.
+    /// `Account/a.transfer`, `shop/orders` for an invocation, or `shop: orders` for a delivery. A long one is cut.
     pub name: String,
     /// The namespace of the callee.
     pub namespace: String,
@@ -231,7 +254,7 @@ pub struct Waterfall {
 #[serde(rename_all = "camelCase")]
 pub struct WaterfallStep {
     /// `call`, `mailbox` (the wait for the turn), `turn` (in the app), `write` (of state), `invoke` (an invocation at
-    /// its caller) or `app` (an invocation in the app that was called).
+    /// its caller), `app` (an invocation in the app that was called), or a delivery: `event`, `binding` or `job`.
     pub kind: String,
     /// As [`NotableCall::name`]. For a write, the actor.
     pub name: String,

@@ -9,7 +9,7 @@ use callboard_base::tasks::Tasks;
 use callboard_network::meta::MetaClient;
 use callboard_network::questions::{NodeQuestion, NodeQuestions, QuestionHandlers};
 use callboard_telemetry::stats::{
-    CallStats, CalleeKind, ReportedCall, ReportedCounts, ReportedSteps, ReportedTurn, TraceNotice,
+    CallStats, CalleeKind, ReportedCall, ReportedCounts, ReportedDeliveries, ReportedSteps, ReportedTurn, TraceNotice,
 };
 use callboard_types::ActorKey;
 use serde::{Deserialize, Serialize};
@@ -27,7 +27,7 @@ pub const ASKED_TOGETHER: usize = 32;
 pub struct CalleeFilter {
     /// `None`: all namespaces.
     pub namespace: Option<String>,
-    /// `None`: all actor types, and invocations.
+    /// `None`: all actor types, invocations and deliveries.
     pub actor_type: Option<String>,
 }
 
@@ -80,6 +80,18 @@ impl NodeQuestion for NotableQuestion {
     type Answer = Vec<ReportedCall>;
 }
 
+/// Asks for the deliveries that the app of a node has not answered yet.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct DeliveriesQuestion {
+    /// How many a node lists.
+    pub limit: usize,
+}
+
+impl NodeQuestion for DeliveriesQuestion {
+    const NAME: &'static str = "running-deliveries";
+    type Answer = ReportedDeliveries;
+}
+
 /// Asks for the steps of traces.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct StepsQuestion {
@@ -105,7 +117,7 @@ impl NodeQuestion for KeepQuestion {
 
 /// Adds the answers of this node.
 pub fn answer(handlers: QuestionHandlers, stats: &CallStats) -> QuestionHandlers {
-    let [counted, turns, notable, steps, kept] = [(); 5].map(|()| stats.clone());
+    let [counted, turns, notable, steps, kept, running] = [(); 6].map(|()| stats.clone());
     handlers
         .on(move |CountsQuestion { filter, seconds }: CountsQuestion| {
             counted.counts(seconds, |name| {
@@ -126,6 +138,7 @@ pub fn answer(handlers: QuestionHandlers, stats: &CallStats) -> QuestionHandlers
             traces.truncate(ASKED_TOGETHER);
             steps.steps(&traces)
         })
+        .on(move |DeliveriesQuestion { limit }: DeliveriesQuestion| running.running_deliveries(limit))
         .on(move |KeepQuestion { notices }: KeepQuestion| kept.keep(&notices))
 }
 

@@ -1,8 +1,8 @@
-//! `calls`: the turns that run at this moment, the calls that wait for them, and deadlocks.
+//! `calls`: the turns and deliveries that run at this moment, the calls that wait for them, and deadlocks.
 
 use std::io::Write;
 
-use callboard_admin::calls::{CallCycle, CallSummary, CycleCertainty, RunningCalls, RunningTurn};
+use callboard_admin::calls::{CallCycle, CallSummary, CycleCertainty, DeliveryLine, RunningCalls, RunningTurn};
 use callboard_admin::client::AdminClient;
 use callboard_admin::cluster::NodesAnswer;
 use callboard_admin::parameters::PageLimit;
@@ -15,6 +15,7 @@ use crate::paging::{RowRange, pages};
 use crate::table;
 
 pub const TURN_TITLES: [&str; 6] = ["ACTOR", "METHOD", "HOST", "AGE", "WAITING", "NEXT"];
+pub const DELIVERY_TITLES: [&str; 6] = ["APP", "HANDLES", "NAME", "HOST", "AGE", "FROM"];
 
 #[derive(Debug, Args)]
 pub struct CallsArgs {
@@ -49,6 +50,10 @@ pub async fn run(context: ClientContext<'_>, args: CallsArgs, out: &mut impl Wri
     let nodes = context.ask(ListNodes::default()).await?;
     if !calls.turns.is_empty() {
         table::print(out, &TURN_TITLES, &turn_rows(&calls, &nodes))?;
+        writeln!(out)?;
+    }
+    if !calls.deliveries.is_empty() {
+        table::print(out, &DELIVERY_TITLES, &delivery_rows(&calls))?;
         writeln!(out)?;
     }
     writeln!(out, "{}", tally(&calls))?;
@@ -105,8 +110,27 @@ pub fn turn_rows(calls: &RunningCalls, nodes: &NodesAnswer) -> Vec<Vec<String>> 
     calls.turns.iter().map(row).collect()
 }
 
+/// The rows for [`DELIVERY_TITLES`].
+pub fn delivery_rows(calls: &RunningCalls) -> Vec<Vec<String>> {
+    let row = |line: &DeliveryLine| {
+        vec![
+            in_namespace(&line.namespace, &line.app),
+            line.kind.clone(),
+            line.name.clone(),
+            line.host.clone(),
+            human::millis(line.age_ms as f64),
+            line.caller.clone().unwrap_or_default(),
+        ]
+    };
+    calls.deliveries.iter().map(row).collect()
+}
+
 pub fn tally(calls: &RunningCalls) -> String {
-    let running = human::counted(calls.running, "turn runs", "turns run");
+    let turns = human::counted(calls.running.saturating_sub(calls.delivering), "turn runs", "turns run");
+    let running = match calls.delivering {
+        0 => turns,
+        count => format!("{turns}, {}", human::counted(count, "delivery runs", "deliveries run")),
+    };
     format!("{running}, and {}.", human::counted(calls.waiting, "call waits", "calls wait"))
 }
 

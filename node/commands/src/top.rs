@@ -123,14 +123,20 @@ impl TopFrame {
         let methods = stats.methods.iter().map(|row| {
             figure_row(in_namespace(&row.namespace, &format!("{}.{}", row.actor_type, row.method)), &row.figures)
         });
+        let handlers = stats.handlers.iter().map(|row| {
+            let name = format!("{}: {} {}", row.app, row.kind, row.name);
+            figure_row(in_namespace(&row.namespace, name.trim_end()), &row.figures)
+        });
         let apps = stats.apps.iter().map(|row| figure_row(in_namespace(&row.namespace, &row.app), &row.figures));
         let nodes = stats.nodes.iter().map(|row| figure_row(row.node.clone(), &row.figures));
         let titles = |first: &'static str| [first, "CALLS", "CALLS/S", "ERRORS", "P50", "P99"];
-        let tables: [(_, Vec<Vec<String>>); 4] = [
+        let tables: [(_, Vec<Vec<String>>); 6] = [
             (titles("METHOD"), methods.collect()),
+            (titles("HANDLER"), handlers.collect()),
             (titles("APP"), apps.collect()),
             (titles("NODE"), nodes.collect()),
             (calls::TURN_TITLES, calls::turn_rows(&self.calls, &self.nodes)),
+            (calls::DELIVERY_TITLES, calls::delivery_rows(&self.calls)),
         ];
         for (titles, rows) in tables.iter().filter(|(_, rows)| !rows.is_empty()) {
             writeln!(out)?;

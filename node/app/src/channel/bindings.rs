@@ -12,6 +12,8 @@ use callboard_engine::policy::resiliency::retry::FailureKind;
 use callboard_http::client::http1::OPEN;
 use callboard_http::grpc::Code;
 use callboard_proto::dapr::runtime::{BindingEventRequest, BindingEventResponse, ListInputBindingsResponse};
+use callboard_telemetry::stats::DeliveryKind;
+use callboard_types::ErrorClass;
 use futures_util::future::BoxFuture;
 use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use http::{HeaderMap, Method, Request, Response, StatusCode, Uri};
@@ -96,6 +98,18 @@ impl AppChannel {
     ///
     /// As [`AppChannel::call_if`]. A failure that the app reports is an answer.
     pub async fn send_binding_event(&self, event: InputEvent<'_>) -> Result<InputAnswer, Error> {
+        let watch = self.stats().delivery(DeliveryKind::Binding, event.binding, "", &event.headers);
+        let answer = self.call_binding_handler(event).await;
+        match &answer {
+            Ok(InputAnswer::Handled(_)) => watch.end(None::<&str>),
+            Ok(InputAnswer::Failed(_, why)) => watch.end(Some(why)),
+            Err(error) if error.class() == ErrorClass::Busy => watch.discard(),
+            Err(error) => watch.end(Some(error)),
+        }
+        answer
+    }
+
+    async fn call_binding_handler(&self, event: InputEvent<'_>) -> Result<InputAnswer, Error> {
         let InputEvent { binding, route, metadata, mut headers } = event;
         if self.speaks_grpc() {
             let metadata = metadata.into_iter().map(|(name, text)| (name.to_owned(), text)).collect();

@@ -15,6 +15,8 @@ use callboard_http::client::http1::OPEN;
 use callboard_http::grpc::frame;
 use callboard_proto::value::Kind;
 use callboard_proto::{Any, ListValue, Struct, Value};
+use callboard_telemetry::stats::DeliveryKind;
+use callboard_types::ErrorClass;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use prost::Message;
@@ -47,7 +49,13 @@ impl AppChannel {
             return self.run_tick(name, headers).await;
         }
         let begun = clock::monotonic();
+        let watch = self.stats().delivery(DeliveryKind::Job, name, "", &headers);
         let answer = self.send_job(name, data, headers).await;
+        match answer.as_ref().map(Response::status) {
+            Ok(status) => watch.end((!status.is_success()).then(|| format!("the app has answered {status}"))),
+            Err(error) if error.class() == ErrorClass::Busy => watch.discard(),
+            Err(error) => watch.end(Some(error)),
+        }
         let is_success = answer.as_ref().is_ok_and(|answer| answer.status().is_success());
         self.counted().ran_job(is_success, clock::monotonic().saturating_since(begun));
         answer

@@ -100,6 +100,15 @@ impl AppVerdict {
         Self::Unusable(why.to_string())
     }
 
+    /// Why the attempt is an error in statistics and traces. `DROP` is a decision of the app, and no error.
+    pub fn error(&self) -> Option<String> {
+        match self {
+            Self::Success | Self::Away | Self::Drop(DropReason::Answer) => None,
+            Self::Failure(_, reason) | Self::Unusable(reason) => Some(reason.clone()),
+            Self::Drop(why) => Some(why.to_string()),
+        }
+    }
+
     /// Reads the answer of an HTTP app to a single event. A body without a status is a success.
     pub fn of_http(status: u16, body: &[u8]) -> Self {
         match status {

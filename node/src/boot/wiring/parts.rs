@@ -65,6 +65,7 @@ pub fn start_app(joined: &JoinedNode) -> AppChannel {
         let dir = joined.local.process.app_dir.as_ref().unwrap_or(&joined.local.dir);
         known_routes::keep(app.callback_routes(), &config.app_id, dir, joined.tasks());
     }
+    app.stats().set_app(&config.namespace, &config.app_id);
     app.grant_types(type_claims::first_grants(config.wants_name_owners || joined.meta.state().has_name_owners()));
     app
 }

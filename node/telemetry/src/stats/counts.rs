@@ -107,6 +107,30 @@ pub enum CalleeKind {
     Actor,
     /// An app, a service or an external server.
     App,
+    /// A handler in the node's own app.
+    Handler(DeliveryKind),
+}
+
+/// What a node delivers to a handler of its app.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum DeliveryKind {
+    /// An event of a topic.
+    Event,
+    /// An event of an input binding.
+    Binding,
+    /// A run of a job.
+    Job,
+}
+
+impl DeliveryKind {
+    /// Its name in the cluster API.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Event => "event",
+            Self::Binding => "binding",
+            Self::Job => "job",
+        }
+    }
 }
 
 /// What a call is counted under.
@@ -114,13 +138,13 @@ pub enum CalleeKind {
 pub struct SeriesName<T> {
     /// Says what `callee` is.
     pub kind: CalleeKind,
-    /// An app id. Empty for a reminder or a timer.
+    /// An app id. Empty for a reminder, a timer, a binding or a job.
     pub caller: T,
     /// The namespace of the actor, or that of the app that invokes.
     pub namespace: T,
-    /// The actor type, or the target of the invocation.
+    /// The actor type, the target of the invocation, or the app that gets the delivery.
     pub callee: T,
-    /// Empty for an invocation, because its path may have ids.
+    /// The method, the topic or the binding. Empty for an invocation or a job, because their names may have ids.
     pub method: T,
 }
 

@@ -1,8 +1,8 @@
 //! The statistics of one node. Each table is split into shards, so that calls seldom wait for each other.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use callboard_base::clock;
@@ -13,7 +13,10 @@ use prometheus::proto::{Bucket, Histogram, MetricFamily, MetricType};
 use tokio::sync::Notify;
 
 use super::counts::{CallCounts, CalleeKind, EndedCall, SLOT_SECONDS, SLOTS, SeriesName, SeriesTable, key_of, slot_of};
-use super::reports::{ReportedCall, ReportedCounts, ReportedStep, ReportedSteps, ReportedTurn};
+use super::deliveries::DeliveryMemory;
+use super::reports::{
+    ReportedCall, ReportedCounts, ReportedDeliveries, ReportedDelivery, ReportedStep, ReportedSteps, ReportedTurn,
+};
 use super::steps::{CallStep, NotableStep, StepContext, StepLog, TraceNotice};
 use super::text::cut;
 use super::turns::TurnMemory;
@@ -31,6 +34,8 @@ const RUNNING_COUNTERS: usize = 4_096;
 const NOTICES: usize = 512;
 /// How many calls are guessed to be made by one turn.
 const GUESSES: u32 = 16;
+/// How many running deliveries a node reports.
+const REPORTED_DELIVERIES: usize = 1_000;
 
 /// The statistics of a node. Clones share them.
 #[derive(Clone)]
@@ -46,6 +51,9 @@ struct StatsShards {
     running_steps: Vec<AtomicU32>,
     /// By actor.
     turns: [Mutex<TurnMemory>; SHARDS],
+    deliveries: Mutex<DeliveryMemory>,
+    /// The namespace and the id of the node's app.
+    app: OnceLock<[String; 2]>,
     /// How many requests the app handles, and the XOR of their keys. If there is one, that is its key.
     in_app: AtomicU32,
     keys_in_app: AtomicU64,
@@ -63,6 +71,8 @@ impl Default for CallStats {
             steps: Default::default(),
             running_steps: (0..RUNNING_COUNTERS).map(|_| AtomicU32::new(0)).collect(),
             turns: Default::default(),
+            deliveries: Mutex::default(),
+            app: OnceLock::new(),
             in_app: AtomicU32::new(0),
             keys_in_app: AtomicU64::new(0),
             guesses: AtomicU32::new(0),
@@ -74,6 +84,26 @@ impl Default for CallStats {
 
 /// What the path of a call writes.
 impl CallStats {
+    /// Names the app under which deliveries count. Only the first call has an effect.
+    pub fn set_app(&self, namespace: &str, app_id: &str) {
+        self.0.app.get_or_init(|| [namespace, app_id].map(str::to_owned));
+    }
+
+    /// The namespace and the id of the node's app.
+    pub(super) fn app(&self) -> [&str; 2] {
+        self.0.app.get().map_or(["", ""], |names| names.each_ref().map(String::as_str))
+    }
+
+    pub(super) fn deliveries(&self) -> MutexGuard<'_, DeliveryMemory> {
+        self.0.deliveries.lock()
+    }
+
+    /// The caller under which an event with this `source` counts. A topic has only a few: the rest is `(other)`.
+    pub fn publisher<'a>(&self, topic: &str, source: &'a str) -> &'a str {
+        let now = clock::monotonic();
+        self.deliveries().publisher(topic, source, now)
+    }
+
     pub(super) fn turns(&self, key: u64) -> MutexGuard<'_, TurnMemory> {
         self.0.turns[key as usize % SHARDS].lock()
     }
@@ -222,6 +252,20 @@ impl CallStats {
             status: turn.status.map(|status| status.as_u16()),
         });
         turns.collect()
+    }
+
+    /// The deliveries that the app has not answered yet. At most `limit` are listed.
+    pub fn running_deliveries(&self, limit: usize) -> ReportedDeliveries {
+        let now = clock::monotonic();
+        let [namespace, app] = self.app().map(str::to_owned);
+        let memory = self.deliveries();
+        let oldest = memory.running.values().take(limit.min(REPORTED_DELIVERIES)).map(|delivery| ReportedDelivery {
+            kind: delivery.kind,
+            name: delivery.name.as_str().to_owned(),
+            caller: delivery.caller.as_str().to_owned(),
+            age: micros(now.saturating_since(delivery.began)),
+        });
+        ReportedDeliveries { namespace, app, running: memory.running.len(), oldest: oldest.collect() }
     }
 
     /// The slow and failed calls that came in at this node, in no order.

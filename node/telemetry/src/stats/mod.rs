@@ -6,6 +6,7 @@
 //!   memory      the tables below in shards, each with a lock; what operators read
 //!   waterfall   arranges the steps that all nodes have of one trace
 //!   reports     what a node tells others
+//!   deliveries  which events and jobs the app handles, and who has published them
 //!   turns       which turns run, and the last ones of each actor
 //!   steps       recent steps, and the traces that are kept
 //!   counts      calls by caller, callee, method and duration
@@ -17,6 +18,7 @@
 //! yet whether the call will be slow. An ordinary call allocates nothing here.
 
 mod counts;
+mod deliveries;
 mod memory;
 mod reports;
 mod steps;
@@ -25,9 +27,11 @@ mod turns;
 mod watch;
 pub mod waterfall;
 
-pub use counts::{CallCounts, CalleeKind, OTHER, SLOT_SECONDS, SLOTS, SeriesName};
+pub use counts::{CallCounts, CalleeKind, DeliveryKind, OTHER, SLOT_SECONDS, SLOTS, SeriesName};
 pub use memory::{CallStats, SLOW};
-pub use reports::{ReportedCall, ReportedCounts, ReportedStep, ReportedSteps, ReportedTurn};
+pub use reports::{
+    ReportedCall, ReportedCounts, ReportedDeliveries, ReportedDelivery, ReportedStep, ReportedSteps, ReportedTurn,
+};
 pub use steps::{CallStepKind, StepLink, TraceNotice};
 pub use turns::TURNS_OF_ACTOR;
-pub use watch::{AppWatch, CallWatch, MailboxWatch, StepWatch, method_of, status_of};
+pub use watch::{AppWatch, CallWatch, DeliveryWatch, MailboxWatch, StepWatch, method_of, status_of};

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::counts::{CallCounts, SeriesName};
+use super::counts::{CallCounts, DeliveryKind, SeriesName};
 use super::steps::{CallStepKind, StepLink};
 
 /// The calls that came in at one node.
@@ -72,4 +72,30 @@ pub struct ReportedTurn {
     pub ran: u64,
     /// The status of the app's answer, if there was one.
     pub status: Option<u16>,
+}
+
+/// The deliveries that the app of one node has not answered yet.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct ReportedDeliveries {
+    /// The namespace of the app.
+    pub namespace: String,
+    /// The app id.
+    pub app: String,
+    /// How many there are.
+    pub running: usize,
+    /// The oldest of them.
+    pub oldest: Vec<ReportedDelivery>,
+}
+
+/// A delivery that runs.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct ReportedDelivery {
+    /// Says what `name` is.
+    pub kind: DeliveryKind,
+    /// The topic, the binding or the job.
+    pub name: String,
+    /// The publisher of an event, or empty.
+    pub caller: String,
+    /// How long it has run.
+    pub age: u64,
 }

@@ -13,6 +13,7 @@ use std::time::Duration;
 use callboard_engine::Instant;
 use serde::{Deserialize, Serialize};
 
+use super::counts::DeliveryKind;
 use super::text::ShortText;
 
 /// How long a trace is kept.
@@ -41,6 +42,8 @@ pub enum CallStepKind {
     Invoke,
     /// An invocation in the app that was called.
     App,
+    /// One attempt to deliver something to the app, at its node.
+    Delivery(DeliveryKind),
 }
 
 impl CallStepKind {
@@ -53,6 +56,7 @@ impl CallStepKind {
             Self::Write => "write",
             Self::Invoke => "invoke",
             Self::App => "app",
+            Self::Delivery(kind) => kind.name(),
         }
     }
 }

@@ -11,7 +11,8 @@ use callboard_http::trace_context::{SpanContext, TRACEPARENT};
 use callboard_types::ActorKey;
 use http::{HeaderMap, Response, StatusCode};
 
-use super::counts::{CalleeKind, OTHER, SeriesName, key_of};
+use super::counts::{CalleeKind, DeliveryKind, OTHER, SeriesName, key_of};
+use super::deliveries::UnansweredDelivery;
 use super::memory::CallStats;
 use super::steps::{CallStep, CallStepKind, StepContext, StepLink};
 use super::text::{ShortText, cut};
@@ -83,6 +84,35 @@ impl CallStats {
             cause,
             is_known: None,
         }
+    }
+
+    /// An event becomes a call of an actor at this node. No turn of this node's app has made that call.
+    pub fn actor_event<'a>(
+        &self,
+        publisher: &'a str,
+        actor: &'a ActorKey,
+        method: &'a str,
+        headers: &mut HeaderMap,
+    ) -> CallWatch<'a> {
+        let mut watch = self.actor_call("", actor, method, None, headers);
+        watch.name = watch.name.map(|name| SeriesName { caller: publisher, ..name });
+        watch
+    }
+
+    /// An event or a job goes to this node's app. `name` is its topic, binding or job. `caller` is the
+    /// [publisher](Self::publisher), or empty.
+    pub fn delivery(&self, kind: DeliveryKind, name: &str, caller: &str, headers: &HeaderMap) -> DeliveryWatch {
+        let context = context_of(headers).unwrap_or_else(fresh_context);
+        let [_, app_id] = self.app();
+        let title = ShortText::of(&[cut(app_id, PART_BYTES), ": ", name]);
+        let step = self.begin(CallStepKind::Delivery(kind), context, title);
+        let name = ShortText::of(&[name]);
+        let caller = ShortText::of(&[caller]);
+        let number = self.deliveries().begin(UnansweredDelivery { kind, name, caller, began: step.step.began });
+        // The span is no key here: the events of one publish share it.
+        let key = key_of((kind, number));
+        let outer = self.enter_app(key, context);
+        DeliveryWatch { in_app: AppWatch { step, key, outer, chain: None }, number }
     }
 
     /// An invocation of `callee` comes in at this node.
@@ -307,6 +337,39 @@ impl Drop for AppWatch {
     }
 }
 
+/// One attempt to deliver an event or a job to this node's app. It counts as a call when it is dropped.
+#[must_use = "a delivery ends when it is dropped"]
+pub struct DeliveryWatch {
+    in_app: AppWatch,
+    /// Its key among the running deliveries.
+    number: u64,
+}
+
+impl DeliveryWatch {
+    /// Ends the attempt. `error`: why it has failed.
+    pub fn end(mut self, error: Option<impl Display>) {
+        self.in_app.step.finish(error);
+    }
+
+    /// The attempt does not count: the app could not take it.
+    pub fn discard(mut self) {
+        self.in_app.step.has_ended = true;
+        self.in_app.step.stats.deliveries().running.remove(&self.number);
+    }
+}
+
+impl Drop for DeliveryWatch {
+    fn drop(&mut self) {
+        self.in_app.step.finish_if_abandoned();
+        let StepWatch { stats, step, .. } = &self.in_app.step;
+        let Some(delivery) = stats.deliveries().running.remove(&self.number) else { return };
+        let [namespace, callee] = stats.app();
+        let kind = CalleeKind::Handler(delivery.kind);
+        let method = if delivery.kind == DeliveryKind::Job { "" } else { delivery.name.as_str() };
+        stats.count(SeriesName { kind, caller: delivery.caller.as_str(), namespace, callee, method }, step);
+    }
+}
+
 fn context_of(headers: &HeaderMap) -> Option<StepContext> {
     SpanContext::of(headers).map(context_in)
 }
@@ -407,6 +470,22 @@ mod tests {
         let line = r#"callboard_turn_seconds_count{actor_type="Cat",method="purr",app_id="a"} 2"#;
         let page = metrics.render();
         assert!(page.lines().any(|other| other == line), "{page}");
+    }
+
+    #[test]
+    fn a_delivery_runs_until_it_ends_and_counts_unless_the_app_was_away() {
+        let stats = CallStats::default();
+        let [done, failed, away, left] =
+            ["a", "b", "c", "d"].map(|job| stats.delivery(DeliveryKind::Job, job, "", &HeaderMap::new()));
+        done.end(None::<&str>);
+        let report = stats.running_deliveries(1);
+        assert_eq!((report.running, report.oldest.len(), report.oldest[0].name.as_str()), (3, 1, "b"));
+        failed.end(Some("no fish"));
+        away.discard();
+        drop(left);
+        assert_eq!(stats.running_deliveries(1).running, 0);
+        let series = stats.counts(60, |_| true).series;
+        assert_eq!((series.len(), series[0].1.calls(), series[0].1.errors), (1, 3, 2));
     }
 
     #[test]

@@ -43,9 +43,11 @@ fn parent(steps: &[NodeStep], child: &NodeStep) -> Option<usize> {
     let distance = |other: &ReportedStep| match step.kind {
         // It may have waited long, but its call ends with it.
         CallStepKind::Turn | CallStepKind::App => ends(other).abs_diff(ends(step)),
-        CallStepKind::Call | CallStepKind::Mailbox | CallStepKind::Write | CallStepKind::Invoke => {
-            other.began.abs_diff(step.began)
-        }
+        CallStepKind::Call
+        | CallStepKind::Mailbox
+        | CallStepKind::Write
+        | CallStepKind::Invoke
+        | CallStepKind::Delivery(_) => other.began.abs_diff(step.began),
     };
     candidates.min_by_key(|(_, (_, other))| (other.span != span, distance(other))).map(|(at, _)| at)
 }
@@ -54,12 +56,16 @@ fn may_cause((parent_node, parent): &NodeStep, (node, step): &NodeStep) -> bool 
     match step.kind {
         CallStepKind::Mailbox | CallStepKind::Turn => parent.kind == CallStepKind::Call && parent.name == step.name,
         CallStepKind::App => parent.kind == CallStepKind::Invoke,
+        // The publisher does not wait for it.
+        CallStepKind::Delivery(_) => false,
         CallStepKind::Write => parent.kind == CallStepKind::Turn && parent.span == step.span,
         CallStepKind::Call | CallStepKind::Invoke => {
             let runs = (parent.began..=parent.began.saturating_add_unsigned(parent.took)).contains(&step.began);
             let has_mark = parent.span >> 32 == step.span >> 32 && parent.span != step.span;
             let is_cause = step.link.map_or(runs && has_mark, |link| link.turn == parent.span);
-            matches!(parent.kind, CallStepKind::Turn | CallStepKind::App) && parent_node == node && is_cause
+            matches!(parent.kind, CallStepKind::Turn | CallStepKind::App | CallStepKind::Delivery(_))
+                && parent_node == node
+                && is_cause
         }
     }
 }

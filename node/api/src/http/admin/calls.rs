@@ -1,4 +1,4 @@
-//! What runs at this moment: turns, waiting calls and active actors.
+//! What runs at this moment: turns, deliveries, waiting calls and active actors.
 //!
 //! The answers never have the span or the reentrancy id of a turn. With them, a reader could send calls that seem to
 //! come from that turn.
@@ -8,16 +8,19 @@ use std::time::Duration;
 
 use callboard_actors::live_calls::{ActivationsQuestion, CallSurvey, LiveActivation, LiveActorQuestion};
 use callboard_admin::calls::{
-    ActivationPage, ActiveActor, CallCycle, CallSummary, CycleCertainty, LiveActor, LiveTimer, RunningCalls,
-    RunningTurn,
+    ActivationPage, ActiveActor, CallCycle, CallSummary, CycleCertainty, DeliveryLine, LiveActor, LiveTimer,
+    RunningCalls, RunningTurn,
 };
 use callboard_admin::requests::{GetActivation, ListActivations, ListCalls};
 use callboard_engine::actor::deadlock::{LiveCall, LiveCallId, WaitCycle};
 use callboard_http::error::ApiError;
+use callboard_telemetry::stats::ReportedDeliveries;
 use callboard_types::NodeId;
+use futures_util::future::join;
 
 use super::pages::{cursor, cursor_parts, invalid_cursor};
 use crate::context::NodeContext;
+use crate::statistics::DeliveriesQuestion;
 
 /// How many waiting calls are listed with a turn.
 const WAITERS: usize = 10;
@@ -26,7 +29,11 @@ pub async fn running(node: &NodeContext, request: ListCalls) -> Result<RunningCa
     let limit = request.limit.0;
     let namespace = request.namespace.as_deref();
     let actor_type = request.actor_type.as_deref();
-    let survey = CallSurvey::take(&node.cluster.questions, Duration::ZERO).await;
+    let questions = &node.cluster.questions;
+    let question = DeliveriesQuestion { limit };
+    let (survey, mut apps) = join(CallSurvey::take(questions, Duration::ZERO), questions.ask_all(&question)).await;
+    let delivering: usize = apps.answers.values().map(|app| app.running).sum();
+    apps.answers.retain(|_, app| actor_type.is_none() && namespace.is_none_or(|name| name == app.namespace));
     let (calls, in_cycles) = (&survey.calls, cycle_members(&survey));
     let is_wanted = |call: &LiveCall| {
         namespace.is_none_or(|name| name == call.namespace) && actor_type.is_none_or(|name| name == call.actor_type)
@@ -55,10 +62,35 @@ pub async fn running(node: &NodeContext, request: ListCalls) -> Result<RunningCa
     Ok(RunningCalls {
         turns: turns.collect(),
         cycles: cycles.collect(),
-        running: survey.running,
+        deliveries: longest_deliveries(node, apps.answers, limit),
+        running: survey.running + delivering,
+        delivering,
         waiting: survey.waiting,
-        silent: names(node, &survey.silent),
+        silent: names(node, &(&survey.silent | &apps.silent)),
     })
+}
+
+fn longest_deliveries(
+    node: &NodeContext,
+    apps: BTreeMap<NodeId, ReportedDeliveries>,
+    limit: usize,
+) -> Vec<DeliveryLine> {
+    let mut lines = Vec::new();
+    for (id, ReportedDeliveries { namespace, app, oldest, .. }) in apps {
+        let host = name(node, id.0);
+        lines.extend(oldest.into_iter().map(|delivery| DeliveryLine {
+            namespace: namespace.clone(),
+            app: app.clone(),
+            kind: delivery.kind.name().to_owned(),
+            name: delivery.name,
+            caller: Some(delivery.caller).filter(|caller| !caller.is_empty()),
+            host: host.clone(),
+            age_ms: delivery.age / 1_000,
+        }));
+    }
+    lines.sort_by_key(|line| std::cmp::Reverse(line.age_ms));
+    lines.truncate(limit);
+    lines
 }
 
 pub async fn activations(node: &NodeContext, request: ListActivations) -> Result<ActivationPage, ApiError> {

@@ -6,16 +6,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use callboard_admin::parameters::NotableKind;
 use callboard_admin::requests::{GetStats, GetTrace, ListTraces, ListTurns};
 use callboard_admin::stats::{
-    AppStats, CallEdge, CallFigures, ClusterStats, LastTurns, MethodStats, NodeStats, NotableCall, NotableCalls,
-    PastTurn, StatsPoint, TypeStats, Waterfall, WaterfallStep,
+    AppStats, CallEdge, CallFigures, ClusterStats, HandlerStats, LastTurns, MethodStats, NodeStats, NotableCall,
+    NotableCalls, PastTurn, StatsPoint, TypeStats, Waterfall, WaterfallStep,
 };
 use callboard_base::clock;
 use callboard_engine::human::rfc3339;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_telemetry::stats::waterfall::NodeStep;
 use callboard_telemetry::stats::{
-    CallCounts, CalleeKind, ReportedCall, ReportedCounts, ReportedTurn, SLOT_SECONDS, SLOTS, SLOW, SeriesName,
-    TURNS_OF_ACTOR, waterfall,
+    CallCounts, CalleeKind, DeliveryKind, ReportedCall, ReportedCounts, ReportedTurn, SLOT_SECONDS, SLOTS, SLOW,
+    SeriesName, TURNS_OF_ACTOR, waterfall,
 };
 use callboard_types::{NodeId, Timestamp};
 
@@ -54,6 +54,7 @@ fn app_of(node: &NodeContext, name: &SeriesName<String>) -> (String, String) {
             let app = host.map(|app| app.id.to_string()).or_else(registered).unwrap_or_default();
             (namespace, app)
         }
+        CalleeKind::Handler(_) => (namespace, callee),
         CalleeKind::App => match name.callee.split_once('.') {
             Some((app, other)) if view.instances(other, app).is_some() => (other.to_owned(), app.to_owned()),
             Some(_) | None => (namespace, callee),
@@ -89,6 +90,9 @@ impl CallSum {
     }
 }
 
+/// The namespace, the caller and the app; then the actor type, and the topic.
+type EdgeNames = ([String; 3], Option<String>, Option<String>);
+
 /// The lists of [`ClusterStats`]. The keys have the fields of their rows, in the same order.
 #[derive(Default)]
 struct StatsSums {
@@ -99,7 +103,8 @@ struct StatsSums {
     apps: BTreeMap<[String; 2], CallSum>,
     types: BTreeMap<[String; 3], CallSum>,
     methods: BTreeMap<[String; 3], CallSum>,
-    edges: BTreeMap<([String; 3], Option<String>), CallSum>,
+    handlers: BTreeMap<[String; 4], CallSum>,
+    edges: BTreeMap<EdgeNames, CallSum>,
 }
 
 impl StatsSums {
@@ -121,8 +126,13 @@ impl StatsSums {
                 add(self.types.entry([namespace.clone(), kind.clone(), app.clone()]).or_default());
                 add(self.methods.entry([namespace.clone(), kind.clone(), name.method.clone()]).or_default());
             }
+            if let CalleeKind::Handler(kind) = name.kind {
+                let key = [namespace.clone(), app.clone(), kind.name().to_owned(), name.method.clone()];
+                add(self.handlers.entry(key).or_default());
+            }
             if !name.caller.is_empty() {
-                add(self.edges.entry(([namespace, name.caller.clone(), app], actor_type)).or_default());
+                let topic = (name.kind == CalleeKind::Handler(DeliveryKind::Event)).then(|| name.method.clone());
+                add(self.edges.entry(([namespace, name.caller.clone(), app], actor_type, topic)).or_default());
             }
         }
     }
@@ -150,11 +160,19 @@ impl StatsSums {
                 method,
                 figures,
             }),
-            edges: rows(self.edges, |([namespace, from, to], actor_type), figures| CallEdge {
+            handlers: rows(self.handlers, |[namespace, app, kind, name], figures| HandlerStats {
+                namespace,
+                app,
+                kind,
+                name,
+                figures,
+            }),
+            edges: rows(self.edges, |([namespace, from, to], actor_type, topic), figures| CallEdge {
                 namespace,
                 from,
                 to,
                 actor_type,
+                topic,
                 figures,
             }),
             ..ClusterStats::default()

@@ -26,11 +26,12 @@ use callboard_pubsub_core::envelope::{CLOUD_EVENT, NO_TRACE, OutgoingEvent, meta
 use callboard_pubsub_core::received::ReceivedEvent;
 use callboard_pubsub_core::subscription::{ActorTarget, TopicSubscription};
 use callboard_resources::executor::{AttemptOutcome, CallTimeout, PolicyExecutor, RepeatableCall};
+use callboard_telemetry::stats::{DeliveryKind, DeliveryWatch};
 use callboard_telemetry::traces::repeated::RepeatedLine;
 use callboard_telemetry::traces::span::Span;
 use callboard_types::ShardKey;
 use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderName, HeaderValue, Response};
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 use prost::Name;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
@@ -96,6 +97,7 @@ impl RepeatableCall for EventCall<'_> {
         let events = self.events;
         let Some(first) = events.first() else { return Vec::new() };
         let (mut traces, mut spans): (Vec<HeaderMap>, Vec<Span>) = events.iter().map(begin_span).unzip();
+        let watches = self.begin_watches(&traces);
         let trace = traces.swap_remove(0);
         let of_policy = self.executor.and_then(|executor| executor.rule.timeout);
         let limit = of_policy.or(self.component.settings.processing_timeout);
@@ -110,9 +112,12 @@ impl RepeatableCall for EventCall<'_> {
             }),
         };
         let verdicts = answer.unwrap_or_else(|verdict| vec![verdict; events.len()]);
+        for (watch, verdict) in watches.into_iter().zip(&verdicts) {
+            if *verdict == AppVerdict::Away { watch.discard() } else { watch.end(verdict.error()) }
+        }
         for (span, verdict) in spans.iter_mut().zip(&verdicts) {
-            if let AppVerdict::Failure(_, reason) | AppVerdict::Unusable(reason) = verdict {
-                span.set_error(reason);
+            if let Some(reason) = verdict.error() {
+                span.set_error(&reason);
             }
         }
         verdicts
@@ -134,6 +139,25 @@ impl RepeatableCall for EventCall<'_> {
 }
 
 impl EventCall<'_> {
+    /// One for each event. An event for an actor has none: it counts as a call of that actor.
+    fn begin_watches(&self, traces: &[HeaderMap]) -> Vec<DeliveryWatch> {
+        if self.subscription.actor.is_some() {
+            return Vec::new();
+        }
+        let stats = self.app.stats();
+        // Not the topic of the event: behind a wildcard, publishers choose that.
+        let topic = &self.subscription.topic;
+        let watches = self.events.iter().zip(traces).map(|(event, trace)| {
+            stats.delivery(DeliveryKind::Event, topic, stats.publisher(topic, &self.source(event)), trace)
+        });
+        watches.collect()
+    }
+
+    /// Empty if it is not known. The envelope of a raw subscription is the node's own.
+    fn source(&self, event: &RoutedEvent<'_>) -> String {
+        event.envelope.text("source").filter(|_| !self.subscription.is_raw).unwrap_or_default()
+    }
+
     /// An error is the verdict for all events.
     async fn send(&self, first: &RoutedEvent<'_>, trace: HeaderMap) -> Result<Vec<AppVerdict>, AppVerdict> {
         if let Some(stream) = self.stream {
@@ -151,7 +175,7 @@ impl EventCall<'_> {
         &self,
         target: &ActorTarget,
         event: &RoutedEvent<'_>,
-        trace: HeaderMap,
+        mut trace: HeaderMap,
         limit: Option<Duration>,
     ) -> AppVerdict {
         let (shard, position) = (event.pending.shard.clone(), event.pending.position);
@@ -163,17 +187,28 @@ impl EventCall<'_> {
             revision: event.pending.revision,
         });
         let body = event.envelope.json().clone();
+        let actor = self.actors.key(target.actor_type.as_str().into(), event.target.as_str().into());
+        let source = self.source(event);
+        let publisher = self.app.stats().publisher(&self.subscription.topic, &source);
+        let watch = self.app.stats().actor_event(publisher, &actor, &target.method, &mut trace);
         // Boxed, because the future of a turn is large.
-        match Box::pin(actor_turns::deliver(self.actors, target, &event.target, mark, trace, body, limit)).await {
-            ActorTurnOutcome::Done => AppVerdict::Success,
-            ActorTurnOutcome::NotSent(why) => {
-                if !self.draining.is_cancelled() && self.waiting.note().is_some() {
-                    tracing::warn!(topic = event.topic, "events wait for their actor: {why}");
+        let verdict =
+            match Box::pin(actor_turns::deliver(self.actors, target, &event.target, mark, trace, body, limit)).await {
+                ActorTurnOutcome::Done => AppVerdict::Success,
+                ActorTurnOutcome::NotSent(why) => {
+                    if !self.draining.is_cancelled() && self.waiting.note().is_some() {
+                        tracing::warn!(topic = event.topic, "events wait for their actor: {why}");
+                    }
+                    AppVerdict::Away
                 }
-                AppVerdict::Away
-            }
-            ActorTurnOutcome::Failed(reason) => AppVerdict::failure(reason),
+                ActorTurnOutcome::Failed(reason) => AppVerdict::failure(reason),
+            };
+        if verdict == AppVerdict::Away {
+            watch.discard();
+        } else {
+            watch.end(verdict.error().map_or(Ok(StatusCode::OK), Err));
         }
+        verdict
     }
 
     async fn post_event(&self, event: &RoutedEvent<'_>, trace: HeaderMap) -> Result<AppVerdict, AppVerdict> {

@@ -1,0 +1,77 @@
+//! The deliveries that run in the app, and the names under which their publishers count. Pure code.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use callboard_engine::Instant;
+
+use super::counts::{DeliveryKind, OTHER, SLOT_SECONDS, SLOTS, key_of};
+use super::text::ShortText;
+
+/// Topics share this many lists of publishers, and each list has this many names.
+const LISTS: u64 = 64;
+const PUBLISHERS: usize = 16;
+/// A publisher gives up its place when the statistics have forgotten its last event.
+const IDLE_AFTER: Duration = Duration::from_secs(SLOT_SECONDS * SLOTS as u64);
+const PUBLISHER_BYTES: usize = 64;
+
+/// A delivery without an answer.
+#[derive(Clone, Copy)]
+pub(super) struct UnansweredDelivery {
+    pub kind: DeliveryKind,
+    pub name: ShortText<128>,
+    pub caller: ShortText<PUBLISHER_BYTES>,
+    pub began: Instant,
+}
+
+#[derive(Default)]
+pub(super) struct DeliveryMemory {
+    /// The oldest first. The concurrency of subscriptions and jobs limits their number.
+    pub running: BTreeMap<u64, UnansweredDelivery>,
+    begun: u64,
+    /// For each list: the keys of the names, and the times of their last events.
+    publishers: BTreeMap<u64, BTreeMap<u64, Instant>>,
+}
+
+impl DeliveryMemory {
+    /// Returns the key of the delivery in `running`.
+    pub fn begin(&mut self, delivery: UnansweredDelivery) -> u64 {
+        self.begun += 1;
+        self.running.insert(self.begun, delivery);
+        self.begun
+    }
+
+    /// The caller of an event. Its `source` is an app id by default, but a publisher may give each event another one.
+    pub fn publisher<'a>(&mut self, topic: &str, source: &'a str, now: Instant) -> &'a str {
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+        if !(1..=PUBLISHER_BYTES).contains(&source.len()) || !source.bytes().all(is_plain) {
+            return OTHER;
+        }
+        let known = self.publishers.entry(key_of(topic) % LISTS).or_default();
+        let key = key_of(source);
+        if !known.contains_key(&key) {
+            known.retain(|_, last| now.saturating_since(*last) < IDLE_AFTER);
+            if known.len() >= PUBLISHERS {
+                return OTHER;
+            }
+        }
+        known.insert(key, now);
+        source
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_topic_has_few_publishers_and_idle_ones_make_room() {
+        let mut memory = DeliveryMemory::default();
+        let now = Instant(0);
+        assert_eq!(["shop", "", "/users/7"].map(|source| memory.publisher("t", source, now)), ["shop", OTHER, OTHER]);
+        let named = (0..1_000).filter(|n| memory.publisher("t", &format!("device-{n}"), now) != OTHER).count();
+        assert_eq!(named, PUBLISHERS - 1);
+        assert_eq!(memory.publisher("t", "shop", now), "shop");
+        assert_eq!(memory.publisher("t", "bank", now.saturating_add(IDLE_AFTER)), "bank");
+    }
+}
