@@ -94,6 +94,8 @@ kinds! {
     EventsRepeated = "events-repeated", critical: false;
     /// A consumer group has given up events, which wait for an operator.
     EventsParked = "events-parked", critical: false;
+    /// Events wait for a consumer group, and it does not catch up.
+    LagGrowing = "lag-growing", critical: false;
     /// Reminders, jobs or their firings were given up.
     RemindersDropped = "reminders-dropped", critical: false;
     /// Due reminders wait for the turns of earlier ones.

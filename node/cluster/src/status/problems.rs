@@ -18,12 +18,13 @@ use crate::shared_folder::SHARED_STORE;
 /// The most problems of one kind that are named. A wrong firewall rule may affect each pair of nodes.
 const MAX_OF_KIND: usize = 20;
 /// For these kinds it does not matter which nodes report them. Each subject is listed once.
-const OF_WHOLE_CLUSTER: [ProblemKind; 7] = [
+const OF_WHOLE_CLUSTER: [ProblemKind; 8] = [
     ProblemKind::RestoreUnfinished,
     ProblemKind::BackupFailing,
     ProblemKind::BackupKeysDiffer,
     ProblemKind::GroupAbsent,
     ProblemKind::EventsParked,
+    ProblemKind::LagGrowing,
     ProblemKind::Deadlock,
     ProblemKind::DeadlockSuspected,
 ];

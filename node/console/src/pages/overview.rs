@@ -23,13 +23,14 @@ const ROWS: usize = 6;
 /// Errors count as trouble from this many, if they are also one of twenty calls.
 const MANY_ERRORS: u64 = 5;
 /// The kinds of problems that another page says more about: the sentence, and that page.
-const HEADLINES: [(ProblemKind, &str, &str); 7] = [
+const HEADLINES: [(ProblemKind, &str, &str); 8] = [
     (ProblemKind::NoMajority, "Too many nodes are down, so a part of the cluster cannot serve.", "/cluster"),
     (ProblemKind::NoOwner, "Some partitions have no owner, so calls of their actors wait.", "/cluster"),
     (ProblemKind::Deadlock, "A deadlock blocks calls.", "/calls"),
     (ProblemKind::NodeDown, "Not all nodes are up. The others serve all data.", "/cluster"),
     (ProblemKind::AppDown, "An app does not answer.", "/apps"),
     (ProblemKind::EventsParked, "Parked events wait for you.", "/topics"),
+    (ProblemKind::LagGrowing, "A subscriber does not keep up with its events.", "/topics"),
     (ProblemKind::DeadlockSuspected, "A deadlock is suspected.", "/calls"),
 ];
 

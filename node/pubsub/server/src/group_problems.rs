@@ -1,18 +1,23 @@
 //! Lists consumer groups that need an operator among the problems of the node.
 
+use callboard_admin::topics::TopicLine;
+use callboard_base::clock;
 use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 
 use crate::broker::Broker;
+use crate::lag_trends::LagTrends;
 
 /// Brings the list up to date for the partitions that this node owns.
-pub fn list(broker: &Broker, problems: &NodeProblems) {
-    problems.set(ProblemKind::EventsParked, parked_events(broker));
+pub fn list(broker: &Broker, trends: &LagTrends, problems: &NodeProblems) {
+    let topics = broker.owned_topics().topics;
+    problems.set(ProblemKind::EventsParked, parked_events(&topics));
+    problems.set(ProblemKind::LagGrowing, trends.observe(&topics, clock::wall()));
     problems.set(ProblemKind::GroupAbsent, broker.absent_groups());
 }
 
-fn parked_events(broker: &Broker) -> Vec<Problem> {
+fn parked_events(topics: &[TopicLine]) -> Vec<Problem> {
     let mut parked = Vec::new();
-    for line in broker.owned_topics().topics {
+    for line in topics {
         for group in line.groups.iter().filter(|group| group.parked > 0) {
             let what = format!("the group {} has given up events of the topic {}", group.group, line.topic);
             let advice = "deliver them again or discard them: see `callboard topics`";

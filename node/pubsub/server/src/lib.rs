@@ -3,7 +3,8 @@
 //! ```text
 //!   subscriber_sync  which nodes serve which subscriptions
 //!   group_claims   which consumer groups the app may use, and how many subscriptions
-//!   group_problems lists groups that are absent, or have given up events
+//!   group_problems lists groups that are absent, fall behind, or have given up events
+//!   lag_trends     decides whether a group falls behind
 //!   broker         publishes, and delivers the events of the partitions that this node owns
 //!   subscriber     the subscriptions of this node's app, and the deliveries to it
 //!   actor_turns    turns an event into a call of an actor
@@ -27,5 +28,6 @@ pub mod broker;
 mod dropped;
 pub mod group_claims;
 pub mod group_problems;
+pub mod lag_trends;
 pub mod subscriber;
 pub mod subscriber_sync;

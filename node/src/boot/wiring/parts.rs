@@ -28,6 +28,7 @@ use callboard_os::app_dir::FolderAge;
 use callboard_os::disk_room::DiskRoom;
 use callboard_pubsub_server::group_claims::GroupClaims;
 use callboard_pubsub_server::group_problems;
+use callboard_pubsub_server::lag_trends::LagTrends;
 use callboard_pubsub_server::subscriber_sync::{PublishedOffers, SubscriberSync};
 use callboard_registry_core::cluster::EngineCluster;
 use callboard_registry_core::{RegistrySettings, SidecarCaller};
@@ -210,8 +211,9 @@ pub fn subscriber_sync(member: &ClusterMember, blocks: &BuildingBlocks, publishe
 pub fn problem_lister(blocks: &BuildingBlocks) -> ProblemLister {
     let broker = blocks.broker.clone();
     let backup = blocks.backup.clone();
+    let trends = LagTrends::default();
     Box::new(move |problems: &NodeProblems| {
-        group_problems::list(&broker, problems);
+        group_problems::list(&broker, &trends, problems);
         if let Some(backup) = &backup {
             backup.list_problems(problems);
         }
