@@ -24,6 +24,7 @@
 //! **To add a route,** write its type, its line and its handler. Then write the description again:
 //! `UPDATE_OPENAPI=1 cargo test -p callboard-admin`.
 
+pub mod apps;
 pub mod body;
 pub mod calls;
 pub mod client;

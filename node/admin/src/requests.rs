@@ -229,7 +229,32 @@ requests! {
 }
 
 requests! {
-    /// Lists the turns that run, the calls that wait, and deadlocks.
+    /// Reads the Components and subscriptions of an app. The answer is 404 if no instance of it runs.
+    pub struct GetApp {
+        /// The namespace of the app. Without it: that of the node, or the only one that has the app.
+        pub namespace: Option<String>,
+        /// The app id.
+        pub id: String,
+    }
+
+    /// Lists the values of a state store that have one key prefix.
+    pub struct ListStoreValues {
+        /// Without it: that of the node.
+        pub namespace: Option<String>,
+        /// The name of the Component.
+        pub store: String,
+        /// The whole `keyPrefix`, which is mostly the app id. Without it: the keys that have none.
+        pub prefix: Option<String>,
+        /// The most rows of the answer.
+        #[serde(default)]
+        pub limit: PageLimit,
+        /// The cursor that the last page has given.
+        pub after: Option<String>,
+    }
+}
+
+requests! {
+    /// Lists the turns and deliveries that run, the calls that wait, and deadlocks.
     #[derive(Default)]
     pub struct ListCalls {
         /// Only this namespace.

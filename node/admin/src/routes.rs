@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::body::{Binary, BodyFormat, InvalidBody, Json, JsonLike, JsonOr202, NoBody, Utf8Text};
 use crate::parameters::{self, InvalidParameter, placeholder};
-use crate::{calls::*, cluster::*, data::*, requests::*, restore::*, stats::*, topics::*, upgrade::*};
+use crate::{apps::*, calls::*, cluster::*, data::*, requests::*, restore::*, stats::*, topics::*, upgrade::*};
 
 /// All paths begin with this.
 pub const BASE_PATH: &str = "/cluster/v1/";
@@ -101,6 +101,10 @@ routes! {
         DeleteActorValue: DELETE "actor/state", Change, NoBody => NoBody, refuses_empty = true;
         GetState: GET "state", Read, NoBody => StateAnswer,
             held_by_restore = true, keeps_empty = &["prefix", "key", "type", "id"];
+    }
+    "apps" {
+        GetApp: GET "app", Read, NoBody => Json<AppDetails>;
+        ListStoreValues: GET "store/values", Read, NoBody => Json<StoreValuePage>, held_by_restore = true;
     }
     "calls" {
         ListCalls: GET "calls", Read, NoBody => Json<RunningCalls>;

@@ -290,6 +290,26 @@ impl<A> PrefixRows<'_, A> {
     }
 }
 
+/// The values that apps have in this bucket, and in those that differ from it only by a later partition key.
+pub struct StoreValueRows(pub StateBucket);
+
+impl RowFilter for StoreValueRows {
+    fn start(&self) -> Option<ScanPosition> {
+        Some((self.0.place(), String::new()))
+    }
+
+    fn judge(&self, at: &ActorKey, _key: &str) -> FilterVerdict {
+        let StateBucket { namespace, store, prefix, .. } = &self.0;
+        let is_wanted =
+            |found: &StateBucket| found.namespace == *namespace && found.store == *store && found.prefix == *prefix;
+        match StateBucket::at(at).filter(is_wanted) {
+            Some(found) if bucket::is_reserved(&found.partition_key) => FilterVerdict::Jump(behind_id(at)),
+            Some(_) => FilterVerdict::Wanted,
+            None => FilterVerdict::Beyond,
+        }
+    }
+}
+
 /// What remains of a prefix behind `part||`.
 enum PrefixRest<'a> {
     /// Nothing remains, so everything behind the part matches.

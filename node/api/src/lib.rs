@@ -9,7 +9,7 @@
 //! rights       who may use a route, by its token
 //! operations   checks, calls and Dapr's errors, the same for both
 //! large_requests  handlers of large bodies begin in the compute pool
-//! statistics, configuration_stores  what the cluster API asks all nodes, and their answers
+//! statistics, configuration_stores, app_inventory  what the cluster API asks all nodes, and their answers
 //! context      the parts of the node that the operations use
 //! metrics      counts answers, operations on stores, and publishes
 //! ```
@@ -22,6 +22,7 @@
 #![recursion_limit = "256"]
 
 mod admission;
+pub mod app_inventory;
 pub mod configuration_stores;
 mod context;
 mod filtered_scan;

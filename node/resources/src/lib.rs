@@ -14,6 +14,7 @@
 //!   configuration    features, access control, the parts of the API
 //!   telemetry_parts  logs, traces and metrics
 //!   startup_config   the settings that the node needs before it reads the resources
+//!   unused           what operators see of ignored resources
 //!   resources        all of them together
 //!     pipelines      middleware, and the pipelines that name it
 //!     current        the current resources
@@ -53,6 +54,7 @@ mod secrets;
 mod startup_config;
 mod store;
 mod telemetry_parts;
+mod unused;
 
 pub use binding::{
     BINDING_TYPES, BindingComponent, BindingTarget, CronBinding, FolderBinding, HttpBinding, SmtpBinding,
@@ -68,3 +70,4 @@ pub use resources::{ResourceCheck, Resources, reload};
 pub use secrets::{SecretLookupError, SecretStores, SecretTexts};
 pub use startup_config::{TracingSpecError, has_access_list, metrics, tracing, trust_domain, wants_mtls};
 pub use store::{StateComponent, StateOutbox};
+pub use unused::UnusedResource;

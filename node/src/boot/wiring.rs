@@ -15,7 +15,7 @@ use anyhow::Context;
 use callboard_actors::host::LeftActors;
 use callboard_actors::owner::StoreHandover;
 use callboard_actors::{PartitionOwners, peer_requests};
-use callboard_api::{BuildingBlocks, NodeContext, configuration_stores, statistics};
+use callboard_api::{BuildingBlocks, NodeContext, app_inventory, configuration_stores, statistics};
 use callboard_backup::{capture, continuous_backup};
 use callboard_base::tasks::TaskKind;
 use callboard_cluster::join::JoinMode;
@@ -76,6 +76,7 @@ fn start_parts(
     let registry =
         ServiceRegistry::start(parts::registry_context(&joined, disk.clone()), parts::registry_settings(&joined)?);
     let broker = Broker::start(joined.node(), actors.clone(), joined.links.clone(), tasks.clone());
+    let subscriber = Subscriber::start(config, app.clone(), actors.clone(), resources.clone(), tasks);
     let offers = PublishedOffers::new(Vec::new());
 
     // 2. The requests and questions that they answer.
@@ -87,6 +88,7 @@ fn start_parts(
     let answers = subscriber_sync::answer(QuestionHandlers::default(), &offers);
     let answers = configuration_stores::answer(answers, resources.clone(), config.namespace.clone());
     let answers = continuous_backup::answer(answers, backup.clone());
+    let answers = app_inventory::answer(answers, config.clone(), resources.clone(), subscriber.clone());
     let answers = statistics::answer(answers, app.stats());
     let answers = actors.answer_live_calls(answers);
 
@@ -94,7 +96,6 @@ fn start_parts(
     let member = starting.serve(handlers, answers)?;
 
     // 4. The parts and tasks that follow the cluster.
-    let subscriber = Subscriber::start(config, app.clone(), actors.clone(), resources.clone(), tasks);
     let backup_source = parts::backup_source(&member);
     let blocks = BuildingBlocks { app, actors, broker, subscriber, registry, backup, backup_source };
     parts::subscriber_sync(&member, &blocks, offers).start(tasks);

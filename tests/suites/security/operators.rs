@@ -116,6 +116,8 @@ const RIGHTS: &[(&str, &str, [bool; 4])] = &[
     ("GET", "/cluster/v1/turns", READERS),
     ("GET", "/cluster/v1/traces", READERS),
     ("GET", "/cluster/v1/traces/trace", READERS),
+    ("GET", "/cluster/v1/app?id=shop", READERS),
+    ("GET", "/cluster/v1/store/values?store=statestore", READERS),
     ("GET", "/cluster/v1/calls", READERS),
     ("GET", "/cluster/v1/activations", READERS),
     ("GET", "/cluster/v1/activation?type=cat&id=felix", READERS),

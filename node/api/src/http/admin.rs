@@ -25,6 +25,7 @@ use super::console;
 use super::route::AdminPath;
 use crate::context::NodeContext;
 
+mod apps;
 mod backup;
 mod calls;
 mod errors;
@@ -113,6 +114,8 @@ fn dispatch(call: RoutedAdminCall<'_>) -> StartedHandler<'_> {
         AdminRoute::SetActorValue => call.run_with_body(stored::set_value),
         AdminRoute::DeleteActorValue => call.run(stored::delete_value),
         AdminRoute::GetState => call.run(move |node, request| rows::state(node, request, role)),
+        AdminRoute::GetApp => call.run(apps::details),
+        AdminRoute::ListStoreValues => call.run(apps::values),
         AdminRoute::ListCalls => call.run(calls::running),
         AdminRoute::ListActivations => call.run(calls::activations),
         AdminRoute::GetActivation => call.run(calls::activation),

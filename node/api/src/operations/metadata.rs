@@ -211,7 +211,7 @@ fn component(store: &StateComponent) -> ComponentInfo<'_> {
 }
 
 /// Secret stores, middleware, pub/sub, bindings, lock stores and configuration stores.
-fn others(resources: &Resources) -> impl Iterator<Item = ComponentInfo<'_>> {
+pub fn others(resources: &Resources) -> impl Iterator<Item = ComponentInfo<'_>> {
     let secrets = resources.secrets.names().map(|(name, kind): (_, &str)| (name, kind));
     let secrets = secrets.chain(resources.middleware.iter().map(|(name, one)| (name.as_str(), one.kind.as_str())));
     let secrets = secrets.chain(resources.bindings.iter().map(|one| (one.name.as_str(), one.kind.as_str())));

@@ -22,6 +22,7 @@ use super::files::ResourceFiles;
 use super::middleware::{HttpMiddleware, HttpPipeline};
 use super::secrets::SecretStores;
 use super::store::StateComponent;
+use super::unused::UnusedResource;
 use super::{binding, document, files, pubsub, secrets, store};
 
 /// The types of lock stores begin with this.
@@ -76,6 +77,8 @@ pub struct Resources {
     pub app_pipeline: HttpPipeline,
     /// Warnings about the resources as a whole.
     pub(crate) notes: Vec<String>,
+    /// The resources that are ignored as a whole.
+    pub unused: Vec<UnusedResource>,
     /// The text of each resource, to find out which ones have changed.
     texts: BTreeMap<ResourceKey, String>,
     /// The errors, by file.
@@ -279,6 +282,10 @@ impl Resources {
         for IgnoredResource { kind, name, .. } in complaints.iter().filter(|complaint| complaint.fault().is_some()) {
             let component = components.get(&(kind.clone(), name.clone())).unwrap_or(kind);
             *resources.faulty.entry((component.clone(), name.clone())).or_default() += 1;
+        }
+        for complaint in &complaints {
+            let spec_type = components.get(&(complaint.kind.clone(), complaint.name.clone()));
+            resources.unused.extend(UnusedResource::of(complaint, spec_type));
         }
         if !policies.is_empty() {
             resources.executors = Some(Arc::new(PolicyExecutors::new(ResiliencyPolicies::of(&policies))));

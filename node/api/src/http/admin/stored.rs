@@ -170,7 +170,7 @@ fn actor_of(node: &NodeContext, namespace: Option<&str>, actor_type: &str, id: &
     Ok(actor)
 }
 
-fn state_line(row: &StateRow) -> ActorStateLine {
+pub fn state_line(row: &StateRow) -> ActorStateLine {
     let (value, is_partial) = shown(&row.value.value);
     ActorStateLine {
         key: row.key.clone(),

@@ -1,0 +1,81 @@
+//! One app: what its instances have loaded, and the values in its state stores.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use callboard_admin::apps::{AppComponentLine, AppDetails, AppSubscriptionLine, StoreValueLine, StoreValuePage};
+use callboard_admin::requests::{GetApp, ListStoreValues};
+use callboard_engine::placement::bucket::{RESERVED_STORES, StateBucket};
+use callboard_http::error::{ApiCode, ApiError};
+use callboard_raft::StateRow;
+
+use super::errors::unavailable;
+use super::namespaces::choose_namespace;
+use super::pages::{bounds, cursor_at, position_after};
+use super::stored::state_line;
+use crate::app_inventory::{AppInventory, AppInventoryQuestion};
+use crate::context::NodeContext;
+use crate::filtered_scan::{FilteredRows, StoreValueRows, walk};
+
+pub async fn details(node: &NodeContext, request: GetApp) -> Result<AppDetails, ApiError> {
+    let questions = &node.cluster.questions;
+    let gathered = questions.ask_all(&AppInventoryQuestion(request.id.clone())).await;
+    // A shared store is no instance of the app in whose process it runs.
+    let answers = gathered.answers.into_iter().filter(|(id, _)| questions.process_of(*id) == *id);
+    let mut instances: Vec<(String, AppInventory)> =
+        answers.filter_map(|(id, answer)| answer.map(|inventory| (questions.name(id), inventory))).collect();
+    let namespaces: BTreeSet<String> = instances.iter().map(|(_, one)| one.namespace.clone()).collect();
+    let namespace =
+        choose_namespace(node, request.namespace.as_deref(), namespaces.iter().map(String::as_str).collect())?;
+    instances.retain(|(_, one)| one.namespace == namespace);
+    if instances.is_empty() {
+        return Err(ApiError::new(ApiCode::NotFound, format!("no node of the app {} answers", request.id)));
+    }
+    instances.sort_by(|one, other| one.0.cmp(&other.0));
+    let components = nodes_by_line(&instances, |one| one.components.as_slice()).into_iter();
+    let mut components: Vec<_> = components.map(|(line, nodes)| AppComponentLine { nodes, ..line }).collect();
+    components.sort_by_key(|line| line.ignored.is_none());
+    let subscriptions = nodes_by_line(&instances, |one| one.subscriptions.as_slice()).into_iter();
+    Ok(AppDetails {
+        namespace,
+        namespaces: namespaces.into_iter().collect(),
+        nodes: instances.into_iter().map(|(name, _)| name).collect(),
+        components,
+        subscriptions: subscriptions.map(|(line, nodes)| AppSubscriptionLine { nodes, ..line }).collect(),
+        silent: gathered.silent.iter().map(|id| questions.name(*id)).collect(),
+    })
+}
+
+/// Instances may differ, as during a rollout.
+fn nodes_by_line<L: Ord + Clone>(
+    instances: &[(String, AppInventory)],
+    lines: fn(&AppInventory) -> &[L],
+) -> BTreeMap<L, Vec<String>> {
+    let mut nodes = BTreeMap::<L, Vec<String>>::new();
+    for (name, inventory) in instances {
+        for line in lines(inventory).iter().cloned().collect::<BTreeSet<L>>() {
+            nodes.entry(line).or_default().push(name.clone());
+        }
+    }
+    nodes
+}
+
+pub async fn values(node: &NodeContext, request: ListStoreValues) -> Result<StoreValuePage, ApiError> {
+    let ListStoreValues { namespace, store, prefix, limit, after } = request;
+    // The node's own stores have tokens and keys, which a reader must not see.
+    if store.starts_with(RESERVED_STORES) {
+        return Err(ApiError::bad_request("store is not the name of a Component"));
+    }
+    let namespace = choose_namespace(node, namespace.as_deref(), BTreeSet::new())?;
+    let prefix = prefix.unwrap_or_default();
+    let filter = StoreValueRows(StateBucket { namespace, store, prefix, partition_key: String::new() });
+    let after = position_after(after.as_deref())?;
+    let position = |row: &StateRow| (row.actor.clone(), row.key.clone());
+    let read = |after, limit| node.actors.scan_state(Some(after), limit);
+    let FilteredRows { rows, more } =
+        walk(&filter, after, bounds(limit.0), position, read).await.map_err(unavailable)?;
+    let values = rows.iter().map(|row| StoreValueLine {
+        line: state_line(row),
+        partition_key: StateBucket::at(&row.actor).map(|bucket| bucket.partition_key).unwrap_or_default(),
+    });
+    Ok(StoreValuePage { values: values.collect(), next: more.as_ref().map(cursor_at) })
+}

@@ -1,0 +1,49 @@
+//! The resources that have no effect, in words that every reader of the cluster API may see.
+
+use crate::error::{IgnoreReason, IgnoredResource};
+
+/// A resource that the node ignores as a whole.
+#[derive(Debug)]
+pub struct UnusedResource {
+    /// `metadata.name`. Empty if the document cannot be read.
+    pub name: String,
+    /// `spec.type` if it is known, or else the kind of the resource.
+    pub kind: String,
+    /// It has no value of the file.
+    pub reason: String,
+}
+
+impl UnusedResource {
+    /// `None`: only a part of the resource is ignored.
+    pub(crate) fn of(ignored: &IgnoredResource, spec_type: Option<&String>) -> Option<Self> {
+        let kind = spec_type.unwrap_or(&ignored.kind).clone();
+        let path = ignored.path.display();
+        // An error may quote a password, so only the log has its text. A secret store of any type may have an error.
+        let reason = if matches!(ignored.why, IgnoreReason::Broken(_)) {
+            format!("{path} has an error, or needs a secret that cannot be read: the node's log has the details")
+        } else if let IgnoreReason::Unsupported(why) = &ignored.why {
+            let why = if kind.starts_with("secretstores.") { "this type is not supported" } else { why.as_str() };
+            format!("{why} ({path})")
+        } else {
+            return None;
+        };
+        Some(Self { name: ignored.name.clone(), kind, reason })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_reason_of_an_unused_resource_quotes_no_error() {
+        for (kind, why) in [
+            ("state.redis", IgnoreReason::Broken("hunter2".into())),
+            ("secretstores.vault", IgnoreReason::Unsupported("hunter2".into())),
+        ] {
+            let ignored = IgnoredResource { path: "db.yaml".into(), kind: "Component".into(), name: "db".into(), why };
+            let reason = UnusedResource::of(&ignored, Some(&kind.to_owned())).unwrap().reason;
+            assert!(reason.contains("db.yaml") && !reason.contains("hunter2"), "{reason}");
+        }
+    }
+}
