@@ -94,7 +94,7 @@ fn console() -> ConsoleServer {
 #[tokio::test]
 async fn every_page_shows_a_script_tag_as_text() {
     let console = console();
-    let details = ["/cluster/drain", "/actor", "/trace", "/service", "/item", "/proxy", "/topic", "/event"];
+    let details = ["/cluster/drain", "/app", "/actor", "/trace", "/service", "/item", "/proxy", "/topic", "/event"];
     let names = ["id", "type", "q", "node", "name", "key", "pubsub", "topic", "group", "event"];
     let query = names.map(|name| format!("{name}={}", escaped(HOSTILE))).join("&");
     for path in SECTIONS.map(|link| link.path).into_iter().chain(details) {
@@ -147,6 +147,7 @@ async fn each_form_of_the_pages_is_a_valid_request() {
     for path in [
         "/cluster/drain?node=*",
         "/actor?type=*&id=*",
+        "/app?id=*",
         "/reminders?type=*&app=&namespace=",
         "/reminders?view=dropped&app=*",
         "/topic?pubsub=*&topic=*",

@@ -139,6 +139,13 @@ struct InlineText<'a> {
     tone: Option<Tone>,
 }
 
+impl InlineText<'_> {
+    /// A table that lacks room may break such a text at any letter. Shorter ones stay whole.
+    fn is_long(&self) -> bool {
+        self.text.chars().count() > 16
+    }
+}
+
 pub fn plain(text: impl ToString) -> Markup {
     inline("", text)
 }

@@ -13,15 +13,22 @@ use crate::view::{Markup, Tone, markup};
 
 /// The columns use this width, if they fit.
 const WIDTH: f64 = 1_040.0;
-const CARD: f64 = 200.0;
+/// A wider map would be too small to read if it shrank, so the user scrolls it.
+const SHRINKS_UP_TO: f64 = 1_400.0;
+const NARROWEST_CARD: f64 = 200.0;
+/// Between the side of a card and its texts.
+const PADDING: f64 = 14.0;
+/// Names have a monospaced font with letters of this width, and are cut after this many.
+const LETTER: f64 = 7.3;
+const LETTERS: usize = 32;
 const HEAD: f64 = 40.0;
-const ROW: f64 = 28.0;
+const ROW: f64 = 44.0;
 /// Between the places of a column.
 const GAP: f64 = 22.0;
 /// Around the drawing. The arrows from an app to itself are in it.
 const MARGIN: f64 = 28.0;
 
-/// The calls of one app to another app, or to one of its actor types.
+/// The calls of one app to another app, or to one of its actor types or subscriptions.
 #[derive(Default)]
 pub struct MapArrow {
     pub from: String,
@@ -51,13 +58,13 @@ pub fn call_map(arrows: &[MapArrow]) -> Markup {
     arrows.sort_by_key(|arrow| (&arrow.to, arrow.from != arrow.to, &arrow.from, &arrow.target));
     let layout = MapLayout::of(&arrows);
     let label = "Who calls whom. The table below has the same numbers.";
-    // A wider one would be too small to read if it shrank, so the user scrolls it.
-    let class = if layout.width <= WIDTH { "map shrinks" } else { "map" };
+    let card = layout.card;
+    let class = if layout.width <= SHRINKS_UP_TO { "map shrinks" } else { "map" };
     let mut drawing = SvgDrawing::new(class, label, layout.width, layout.height);
     for app in layout.columns.keys() {
         let (x, y) = (layout.left(layout.columns[app]), layout.tops[&MapPlace::Card(app)]);
-        drawing.shape("box", rounded_box(x, y, CARD, card_height(&arrows, app)), app);
-        drawing.text("name", (x + 14.0, y + HEAD / 2.0), shortened(app, 20), "");
+        drawing.shape("box", rounded_box(x, y, card, card_height(&arrows, app)), app);
+        drawing.text("name", (x + PADDING, y + HEAD / 2.0), shortened(app, LETTERS), "");
     }
     let fastest = arrows.iter().map(|arrow| arrow.rate).fold(f64::MIN_POSITIVE, f64::max);
     for (at, arrow) in arrows.iter().enumerate() {
@@ -66,13 +73,12 @@ pub fn call_map(arrows: &[MapArrow]) -> Markup {
         let y = layout.tops[&MapPlace::Card(&arrow.to)] + HEAD + (row as f64 + 0.5) * ROW;
         let (line, tip) = layout.line(at, arrow, y);
         let weight = (arrow.rate / fastest * 3.0).ceil().max(1.0);
-        drawing.shape("rule", format!("M{x:.1} {:.1}h{CARD}", y - ROW / 2.0), "");
+        drawing.shape("rule", format!("M{x:.1} {:.1}h{card}", y - ROW / 2.0), "");
         drawing.shape(format!("arrow weight-{weight} {}", arrow.tone), line, &arrow.tooltip);
         drawing.shape(format!("tip {}", arrow.tone), tip, "");
-        let room = 27_usize.saturating_sub(arrow.label.chars().count());
-        drawing.text("target", (x + 14.0, y), shortened(&arrow.target, room), &arrow.href);
+        drawing.text("target", (x + PADDING, y - 9.0), shortened(&arrow.target, LETTERS), &arrow.href);
         let class = if arrow.tone == Tone::Bad { "rate bad" } else { "rate" };
-        drawing.text(class, (x + CARD - 12.0, y), arrow.label.clone(), "");
+        drawing.text(class, (x + PADDING, y + 9.0), arrow.label.clone(), "");
     }
     markup(&drawing)
 }
@@ -81,6 +87,8 @@ struct MapLayout<'a> {
     /// Of each app.
     columns: BTreeMap<&'a str, usize>,
     tops: BTreeMap<MapPlace<'a>, f64>,
+    /// The width of each card: the longest name fits.
+    card: f64,
     /// From one column to the next.
     step: f64,
     width: f64,
@@ -120,9 +128,12 @@ impl<'a> MapLayout<'a> {
                 top += height_of(&place) + GAP;
             }
         }
+        let names = arrows.iter().flat_map(|arrow| [&arrow.from, &arrow.to, &arrow.target]);
+        let letters = names.map(|name| shortened(name, LETTERS).chars().count()).max().unwrap_or(0);
+        let card = (letters as f64 * LETTER + 2.0 * PADDING).ceil().max(NARROWEST_CARD);
         let gaps = (count - 1) as f64;
-        let step = ((WIDTH - 2.0 * MARGIN - CARD) / gaps.max(1.0)).clamp(CARD + 60.0, CARD + 200.0).floor();
-        Self { columns, tops, step, width: gaps * step + CARD + 2.0 * MARGIN, height }
+        let step = ((WIDTH - 2.0 * MARGIN - card) / gaps.max(1.0)).clamp(card + 60.0, card + 200.0).floor();
+        Self { columns, tops, card, step, width: gaps * step + card + 2.0 * MARGIN, height }
     }
 
     fn left(&self, column: usize) -> f64 {
@@ -134,7 +145,7 @@ impl<'a> MapLayout<'a> {
         let (from, to) = (self.columns[arrow.from.as_str()], self.columns[arrow.to.as_str()]);
         let start = self.tops[&MapPlace::Card(&arrow.from)] + HEAD / 2.0;
         // The side of a card at which the arrow arrives, the side at which it leaves, and its direction.
-        let (near, far, way_on) = if to < from { (CARD, 0.0, -1.0) } else { (0.0, CARD, 1.0) };
+        let (near, far, way_on) = if to < from { (self.card, 0.0, -1.0) } else { (0.0, self.card, 1.0) };
         let base = self.left(to) + near - 8.0 * way_on;
         let tip = format!("M{base} {:.1}l{} 4.5l{} 4.5z", end - 4.5, 8.0 * way_on, -8.0 * way_on);
         if from == to {

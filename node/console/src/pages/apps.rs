@@ -9,7 +9,7 @@ use callboard_admin::stats::{CallEdge, ClusterStats};
 use callboard_engine::human;
 use futures_util::future::join;
 
-use super::parts::{row_key, shown, silence, type_url, unusual};
+use super::parts::{app_url, row_key, shown, silence, type_url, unusual};
 use super::traffic;
 use crate::drawings::{MapArrow, call_map};
 use crate::view::{ConsolePage, Markup, Tone, badge, dash, empty, inline, link, panel, plain};
@@ -52,7 +52,7 @@ fn app_table(answer: &NodesAnswer, stats: Option<&ClusterStats>) -> Markup {
         let places = nodes.iter().map(|node| inline(if is_healthy(node) { "chip" } else { "chip warn" }, &node.name));
         let types: BTreeSet<&String> = nodes.iter().flat_map(|node| &node.types).collect();
         let first = vec![
-            inline("strong", app),
+            link("strong", app, app_url("", app)),
             badge(tone, format!("{healthy} of {} healthy", nodes.len())),
             some_of(places),
             some_of(types.iter().map(|name| link("chip mono", name, type_url("", name)))),
@@ -72,16 +72,20 @@ fn some_of(names: impl ExactSizeIterator<Item = Markup>) -> Markup {
 
 pub fn map(edges: &[CallEdge]) -> Markup {
     if edges.is_empty() {
-        return empty("No calls in the last minute", "Call an actor or invoke an app, and an arrow appears here.");
+        return empty(
+            "No calls in the last minute",
+            "Call an actor, invoke an app or publish an event, and an arrow appears here.",
+        );
     }
     let arrow = |edge: &CallEdge| {
         let figures = &edge.figures;
-        let (target, href) = match &edge.actor_type {
-            Some(name) => (name.clone(), type_url(&edge.namespace, name)),
-            None => ("invocations".to_owned(), String::new()),
+        let (target, href) = match (&edge.actor_type, &edge.topic) {
+            (Some(name), _) => (name.clone(), type_url(&edge.namespace, name)),
+            (None, Some(topic)) => (topic.clone(), app_url(&edge.namespace, &edge.to)),
+            (None, None) => ("invocations".to_owned(), String::new()),
         };
         let to = if edge.to.is_empty() { "(no app)".to_owned() } else { edge.to.clone() };
-        let rate = human::rounded(figures.calls_per_second);
+        let rate = human::rounded(figures.calls_per_second) + if edge.topic.is_some() { " events" } else { "" };
         let failed = traffic::failed_share(figures);
         let label = if figures.errors == 0 { format!("{rate}/s") } else { format!("{rate}/s \u{b7} {failed} fail") };
         let tone = if figures.errors > figures.calls / RED_FROM_ONE_IN { Tone::Bad } else { Tone::Plain };
@@ -94,15 +98,23 @@ pub fn map(edges: &[CallEdge]) -> Markup {
 }
 
 fn edge_table(edges: &[CallEdge]) -> Markup {
-    let mut table = traffic::table(&["Caller", "App", "Actor type"]);
+    let mut table = traffic::table(&["Caller", "App", "Actor type or topic"]);
     for edge in edges {
         let actor_type = edge.actor_type.as_deref();
+        let topic = edge.topic.as_deref();
+        let of_topic = || topic.map_or_else(dash, |name| inline("dim", "topic").and(inline("mono", name)));
         let first = vec![
-            inline("nowrap", &edge.from),
+            link("nowrap", &edge.from, app_url("", &edge.from)),
             plain(&edge.to).note(unusual(&edge.namespace)),
-            actor_type.map_or_else(dash, |name| traffic::type_link(&edge.namespace, name)),
+            actor_type.map_or_else(of_topic, |name| traffic::type_link(&edge.namespace, name)),
         ];
-        let key = row_key(&[&edge.namespace, &edge.from, &edge.to, actor_type.unwrap_or_default()]);
+        let key = row_key(&[
+            &edge.namespace,
+            &edge.from,
+            &edge.to,
+            actor_type.unwrap_or_default(),
+            topic.unwrap_or_default(),
+        ]);
         table.row(key, Tone::Plain, traffic::cells(first, Some(&edge.figures)));
     }
     table.unless_empty()

@@ -1,11 +1,11 @@
-//! The turns that run at this moment, the calls behind them, and deadlocks.
+//! The turns and deliveries that run at this moment, the calls behind them, and deadlocks.
 
-use callboard_admin::calls::{CallCycle, CallSummary, CycleCertainty, RunningCalls, RunningTurn};
+use callboard_admin::calls::{CallCycle, CallSummary, CycleCertainty, DeliveryLine, RunningCalls, RunningTurn};
 use callboard_admin::client::AdminClient;
 use callboard_admin::requests::ListCalls;
 use callboard_engine::human;
 
-use super::parts::{CELL_TEXT, actor_link, row_key, shown, silence};
+use super::parts::{CELL_TEXT, actor_link, app_url, row_key, shown, silence, unusual};
 use crate::view::{ConsolePage, DataTable, Markup, Tone, badge, dash, inline, link, notice, panel, plain};
 use crate::visit::{PageVisit, url};
 
@@ -15,13 +15,18 @@ const WAITERS: usize = 3;
 pub async fn page(visit: &PageVisit) -> ConsolePage {
     let calls = visit.ask(ListCalls::default()).await;
     let of_calls = |show: fn(&RunningCalls) -> Markup| calls.as_ref().map(show).unwrap_or_default();
-    let hint = calls.as_ref().map(|calls| format!("{} running, {} waiting", calls.running, calls.waiting));
+    let hint = calls
+        .as_ref()
+        .map(|calls| format!("{} running, {} waiting", calls.running.saturating_sub(calls.delivering), calls.waiting));
     let turns = panel("turns", "Turns").hint(hint.unwrap_or_default());
+    let hint = calls.as_ref().map(|calls| format!("{} running", calls.delivering));
+    let deliveries = panel("deliveries", "Events and jobs").hint(hint.unwrap_or_default());
     ConsolePage::new("calls", "/calls", "Running calls")
         .lead("An actor runs one turn at a time, and its other calls wait. The longest turn is first.")
         .with(of_calls(|calls| silence(&calls.silent)))
         .with(panel("cycles", "").class("bare").body(of_calls(|calls| calls.cycles.iter().map(cycle).collect())))
         .with(turns.body(shown(&calls, |calls| turn_table(&calls.turns))))
+        .with(deliveries.body(of_calls(|calls| delivery_table(&calls.deliveries))))
 }
 
 /// How a call in a cycle is marked: the tone of its row, and a badge.
@@ -79,4 +84,19 @@ fn turn_table(turns: &[RunningTurn]) -> Markup {
         table.row(row_key(&[&call.namespace, &call.actor_type, &call.actor_id, &call.method]), tone, cells);
     }
     table.or_empty("No turn runs at this moment", "Most turns end within milliseconds. One that hangs stays here.")
+}
+
+fn delivery_table(deliveries: &[DeliveryLine]) -> Markup {
+    let mut table = DataTable::new(&["App", "Handles", ">Running for", "Host", "Publisher"]);
+    for (at, line) in deliveries.iter().enumerate() {
+        let cells = [
+            link("", &line.app, app_url(&line.namespace, &line.app)).note(unusual(&line.namespace)),
+            inline("dim", &line.kind).and(inline("mono", &line.name)),
+            inline("strong", human::millis(line.age_ms as f64)),
+            plain(&line.host),
+            line.caller.as_ref().map_or_else(dash, plain),
+        ];
+        table.row(at, Tone::Plain, cells);
+    }
+    table.or_empty("No app handles an event or a job at this moment", "A handler that hangs stays here.")
 }

@@ -7,9 +7,10 @@
 //! | `/cluster` | `cluster` | `ring`, `nodes`, `moves`, `partitions` |
 //! | `/cluster/drain?node=` | `drain` | `plan` |
 //! | `/apps` | `apps` | `map`, `apps`, `edges` |
+//! | `/app?id=&store=` | `app` | `components`, `subscriptions`, `deliveries`, `values` |
 //! | `/actors?q=&type=` | `actors` | `filter`, `traffic`, `types`, `methods`, `active`, `stored` |
 //! | `/actor?type=&id=` | `actor` | `place`, `running`, `state`, `reminders`, `timers`, `turns`, `call` |
-//! | `/calls` | `calls` | `cycles`, `turns` |
+//! | `/calls` | `calls` | `cycles`, `turns`, `deliveries` |
 //! | `/traces?only=`, `/trace?id=&steps=` | `traces`, `trace` | `traces`; `summary`, `waterfall` |
 //! | `/reminders?view=&type=` | `reminders` | `filter`, `schedule`, `dropped` |
 //! | `/topics`, `/topic?topic=&group=` | `topics`, `topic` | `topics`; `groups`, `events` or `parked` |
@@ -20,6 +21,7 @@
 
 mod actor;
 mod actors;
+mod app;
 mod apps;
 mod calls;
 mod cluster;
@@ -72,6 +74,7 @@ pub async fn show(visit: &PageVisit) -> Option<ConsolePage> {
         "/cluster" => cluster::page(visit).await,
         "/cluster/drain" => cluster::drain_page(visit).await,
         "/apps" => apps::page(visit).await,
+        "/app" => app::page(visit).await,
         "/actors" => actors::page(visit).await,
         "/actor" => actor::page(visit).await,
         "/calls" => calls::page(visit).await,

@@ -35,6 +35,10 @@ pub fn actor_link(namespace: &str, actor_type: &str, id: &str) -> Markup {
     link("mono", human::shortened(&format!("{actor_type}/{id}"), CELL_TEXT), href).note(unusual(namespace))
 }
 
+pub fn app_url(namespace: &str, id: &str) -> String {
+    url("/app", &[("namespace", namespace), ("id", id)])
+}
+
 pub fn type_url(namespace: &str, actor_type: &str) -> String {
     url("/actors", &[("namespace", namespace), ("type", actor_type)])
 }
