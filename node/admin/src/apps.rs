@@ -6,6 +6,30 @@ use serde::{Deserialize, Serialize};
 
 use crate::data::ActorStateLine;
 
+/// The apps that run, also those without a port.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct AppRoster {
+    /// By id, then by namespace.
+    pub apps: Vec<AppRosterLine>,
+    /// The nodes that have not answered.
+    pub silent: Vec<String>,
+}
+
+/// An app, and where it runs.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct AppRosterLine {
+    /// The app id.
+    pub id: String,
+    /// The namespace of the app.
+    pub namespace: String,
+    /// The nodes of its instances.
+    pub nodes: Vec<String>,
+}
+
 /// What the running instances of an app have loaded.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]

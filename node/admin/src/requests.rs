@@ -229,9 +229,12 @@ requests! {
 }
 
 requests! {
+    /// Lists the apps that run, also those without a port.
+    pub struct ListApps {}
+
     /// Reads the Components and subscriptions of an app. The answer is 404 if no instance of it runs.
     pub struct GetApp {
-        /// The namespace of the app. Without it: that of the node, or the only one that has the app.
+        /// The namespace of the app. Without it: that of the node, or else the first one that has the app.
         pub namespace: Option<String>,
         /// The app id.
         pub id: String,

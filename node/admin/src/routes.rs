@@ -103,6 +103,7 @@ routes! {
             held_by_restore = true, keeps_empty = &["prefix", "key", "type", "id"];
     }
     "apps" {
+        ListApps: GET "apps", Read, NoBody => Json<AppRoster>;
         GetApp: GET "app", Read, NoBody => Json<AppDetails>;
         ListStoreValues: GET "store/values", Read, NoBody => Json<StoreValuePage>, held_by_restore = true;
     }

@@ -1,9 +1,9 @@
 //! Which Components and subscriptions an app has. Only the nodes beside its instances know that.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use callboard_admin::apps::{AppComponentLine, AppSubscriptionLine};
-use callboard_config::Config;
+use callboard_config::{Config, WITHOUT_APP};
 use callboard_engine::human::shortened;
 use callboard_network::questions::{NodeQuestion, QuestionHandlers};
 use callboard_pubsub_core::subscription::TopicSubscription;
@@ -17,6 +17,15 @@ use crate::operations::metadata;
 const MAX_COMPONENTS: usize = 1_000;
 const MAX_TARGETS: usize = 8;
 const MAX_TEXT: usize = 400;
+
+/// Asks a node for the id and the namespace of its app. Gossip names only the apps that have a port.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct AppNameQuestion;
+
+impl NodeQuestion for AppNameQuestion {
+    const NAME: &'static str = "app-name";
+    type Answer = Option<[String; 2]>;
+}
 
 /// Asks the nodes of the app with this id. The others answer `None`.
 #[derive(Serialize, Deserialize)]
@@ -35,19 +44,22 @@ pub(crate) struct AppInventory {
     pub subscriptions: Vec<AppSubscriptionLine>,
 }
 
-/// Adds the answer of this node.
+/// Adds the answers of this node. It answers already before its `subscriber` has started.
 pub fn answer(
     handlers: QuestionHandlers,
     config: Arc<Config>,
     resources: Arc<LiveResources>,
-    subscriber: Subscriber,
+    subscriber: Arc<OnceLock<Subscriber>>,
 ) -> QuestionHandlers {
+    let names = (config.app_id != WITHOUT_APP).then(|| [config.app_id.clone(), config.namespace.clone()]);
+    let handlers = handlers.on(move |_: AppNameQuestion| names.clone());
     handlers.on(move |AppInventoryQuestion(app_id): AppInventoryQuestion| -> Option<AppInventory> {
         let resources = resources.now();
+        let subscriptions = subscriber.get().map(Subscriber::subscriptions).unwrap_or_default();
         (app_id == config.app_id).then(|| AppInventory {
             namespace: config.namespace.clone(),
             components: components(&resources),
-            subscriptions: subscriber.subscriptions().iter().map(|one| subscription(one, &resources)).collect(),
+            subscriptions: subscriptions.iter().map(|one| subscription(one, &resources)).collect(),
         })
     })
 }

@@ -251,6 +251,8 @@ pub const DAPR_VERSION: &str = "1.16.0";
 pub const JOIN_TOKEN_PREFIX: &str = "callboard-join-";
 /// The cluster's name without `--cluster`.
 pub const DEFAULT_CLUSTER: &str = "default";
+/// The app id of a node without an app.
+pub const WITHOUT_APP: &str = "app";
 
 /// Both loopback addresses. A machine without IPv6 only uses the first.
 pub fn loopback() -> Vec<IpAddr> {

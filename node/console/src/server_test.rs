@@ -147,7 +147,6 @@ async fn each_form_of_the_pages_is_a_valid_request() {
     for path in [
         "/cluster/drain?node=*",
         "/actor?type=*&id=*",
-        "/app?id=*",
         "/reminders?type=*&app=&namespace=",
         "/reminders?view=dropped&app=*",
         "/topic?pubsub=*&topic=*",

@@ -8,7 +8,7 @@ mod parts;
 mod type_claims;
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use adapters::ActorOwners;
 use anyhow::Context;
@@ -76,7 +76,7 @@ fn start_parts(
     let registry =
         ServiceRegistry::start(parts::registry_context(&joined, disk.clone()), parts::registry_settings(&joined)?);
     let broker = Broker::start(joined.node(), actors.clone(), joined.links.clone(), tasks.clone());
-    let subscriber = Subscriber::start(config, app.clone(), actors.clone(), resources.clone(), tasks);
+    let started_subscriber = Arc::new(OnceLock::new());
     let offers = PublishedOffers::new(Vec::new());
 
     // 2. The requests and questions that they answer.
@@ -88,7 +88,7 @@ fn start_parts(
     let answers = subscriber_sync::answer(QuestionHandlers::default(), &offers);
     let answers = configuration_stores::answer(answers, resources.clone(), config.namespace.clone());
     let answers = continuous_backup::answer(answers, backup.clone());
-    let answers = app_inventory::answer(answers, config.clone(), resources.clone(), subscriber.clone());
+    let answers = app_inventory::answer(answers, config.clone(), resources.clone(), started_subscriber.clone());
     let answers = statistics::answer(answers, app.stats());
     let answers = actors.answer_live_calls(answers);
 
@@ -96,8 +96,10 @@ fn start_parts(
     let member = starting.serve(handlers, answers)?;
 
     // 4. The parts and tasks that follow the cluster.
+    let subscriber = Subscriber::start(config, app.clone(), actors.clone(), resources.clone(), tasks);
     let backup_source = parts::backup_source(&member);
     let blocks = BuildingBlocks { app, actors, broker, subscriber, registry, backup, backup_source };
+    started_subscriber.get_or_init(|| blocks.subscriber.clone());
     parts::subscriber_sync(&member, &blocks, offers).start(tasks);
     start_block_tasks(&member, &blocks)?;
     let updates = member.start_tasks(disk, parts::problem_lister(&blocks));

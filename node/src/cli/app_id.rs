@@ -11,13 +11,12 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
+use callboard_config::WITHOUT_APP;
 use callboard_os::app_process::AppCommand;
 use callboard_os::program_name::ProgramName;
 
 use super::flag_reader::{FlagReader, MAX_NAME, path_safe};
 
-/// The id of a node without an app.
-const WITHOUT_APP: &str = "app";
 /// Most characters of the folder's name in an id.
 const MAX_FOLDER: usize = 40;
 /// With one of these flags a node may have a store of its own.

@@ -114,6 +114,7 @@ fn dispatch(call: RoutedAdminCall<'_>) -> StartedHandler<'_> {
         AdminRoute::SetActorValue => call.run_with_body(stored::set_value),
         AdminRoute::DeleteActorValue => call.run(stored::delete_value),
         AdminRoute::GetState => call.run(move |node, request| rows::state(node, request, role)),
+        AdminRoute::ListApps => call.run(apps::list),
         AdminRoute::GetApp => call.run(apps::details),
         AdminRoute::ListStoreValues => call.run(apps::values),
         AdminRoute::ListCalls => call.run(calls::running),

@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use callboard_admin::apps::AppRoster;
 use callboard_admin::client::AdminClient;
 use callboard_admin::cluster::{ListedNode, NodesAnswer};
-use callboard_admin::requests::{GetStats, ListNodes};
+use callboard_admin::requests::{GetStats, ListApps, ListNodes};
 use callboard_admin::stats::{CallEdge, ClusterStats};
 use callboard_engine::human;
-use futures_util::future::join;
+use futures_util::future::join3;
 
 use super::parts::{app_url, row_key, shown, silence, type_url, unusual};
 use super::traffic;
@@ -23,7 +24,9 @@ const RED_FROM_ONE_IN: u64 = 100;
 const NAMES: usize = 12;
 
 pub async fn page(visit: &PageVisit) -> ConsolePage {
-    let (nodes, stats) = join(visit.ask(ListNodes::default()), visit.ask(GetStats::default())).await;
+    let (nodes, stats, roster) =
+        join3(visit.ask(ListNodes::default()), visit.ask(GetStats::default()), visit.ask(ListApps {})).await;
+    let roster = roster.unwrap_or_default();
     let hint = match &stats {
         Ok(stats) if stats.edges.len() > ARROWS => format!("the {ARROWS} busiest connections of the last minute"),
         Ok(_) | Err(_) => "in the last minute".to_owned(),
@@ -32,12 +35,15 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
     ConsolePage::new("apps", "/apps", "Apps")
         .lead("Your programs, each beside a node.")
         .with(stats.as_ref().map(|stats| silence(&stats.silent)).unwrap_or_default())
-        .with(panel("apps", "Who runs where").body(shown(&nodes, |answer| app_table(answer, stats.as_ref().ok()))))
+        .with(
+            panel("apps", "Who runs where")
+                .body(shown(&nodes, |answer| app_table(answer, &roster, stats.as_ref().ok()))),
+        )
         .with(panel("map", "Who calls whom").hint(hint).body(shown(&stats, |stats| map(&stats.edges))))
         .with(panel("edges", "Connections").body(edges))
 }
 
-fn app_table(answer: &NodesAnswer, stats: Option<&ClusterStats>) -> Markup {
+fn app_table(answer: &NodesAnswer, roster: &AppRoster, stats: Option<&ClusterStats>) -> Markup {
     let mut apps: BTreeMap<&str, Vec<&ListedNode>> = BTreeMap::new();
     for node in &answer.nodes {
         if let Some(app) = &node.app {
@@ -45,7 +51,7 @@ fn app_table(answer: &NodesAnswer, stats: Option<&ClusterStats>) -> Markup {
         }
     }
     let mut table = traffic::table(&["App", "Instances", "Nodes", "Actor types"]);
-    for (app, nodes) in apps {
+    for (&app, nodes) in &apps {
         let is_healthy = |node: &ListedNode| node.app.as_ref().is_some_and(|app| app.healthy);
         let healthy = nodes.iter().filter(|node| is_healthy(node)).count();
         let tone = if healthy == nodes.len() { Tone::Good } else { Tone::Warn };
@@ -59,6 +65,15 @@ fn app_table(answer: &NodesAnswer, stats: Option<&ClusterStats>) -> Markup {
         ];
         let figures = stats.and_then(|stats| stats.apps.iter().find(|row| row.app == app)).map(|row| &row.figures);
         table.row(app, Tone::Plain, traffic::cells(first, figures));
+    }
+    for app in roster.apps.iter().filter(|app| !apps.contains_key(app.id.as_str())) {
+        let first = vec![
+            link("strong", &app.id, app_url(&app.namespace, &app.id)).note(unusual(&app.namespace)),
+            badge(Tone::Plain, format!("{} without a port", app.nodes.len())),
+            some_of(app.nodes.iter().map(|name| inline("chip", name))),
+            dash(),
+        ];
+        table.row(row_key(&[&app.namespace, &app.id]), Tone::Plain, traffic::cells(first, None));
     }
     table.or_empty("No app runs", "Start one: callboard run --app-id shop --app-port 8080 -- python app.py")
 }

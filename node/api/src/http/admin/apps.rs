@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use callboard_admin::apps::{AppComponentLine, AppDetails, AppSubscriptionLine, StoreValueLine, StoreValuePage};
-use callboard_admin::requests::{GetApp, ListStoreValues};
+use callboard_admin::apps::{
+    AppComponentLine, AppDetails, AppRoster, AppRosterLine, AppSubscriptionLine, StoreValueLine, StoreValuePage,
+};
+use callboard_admin::requests::{GetApp, ListApps, ListStoreValues};
 use callboard_engine::placement::bucket::{RESERVED_STORES, StateBucket};
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_raft::StateRow;
@@ -12,9 +14,24 @@ use super::errors::unavailable;
 use super::namespaces::choose_namespace;
 use super::pages::{bounds, cursor_at, position_after};
 use super::stored::state_line;
-use crate::app_inventory::{AppInventory, AppInventoryQuestion};
+use crate::app_inventory::{AppInventory, AppInventoryQuestion, AppNameQuestion};
 use crate::context::NodeContext;
 use crate::filtered_scan::{FilteredRows, StoreValueRows, walk};
+
+pub async fn list(node: &NodeContext, _: ListApps) -> Result<AppRoster, ApiError> {
+    let questions = &node.cluster.questions;
+    let gathered = questions.ask_all(&AppNameQuestion).await;
+    let mut apps = BTreeMap::<[String; 2], Vec<String>>::new();
+    for (id, names) in gathered.answers {
+        if let Some(names) = names.filter(|_| questions.process_of(id) == id) {
+            apps.entry(names).or_default().push(questions.name(id));
+        }
+    }
+    Ok(AppRoster {
+        apps: apps.into_iter().map(|([id, namespace], nodes)| AppRosterLine { id, namespace, nodes }).collect(),
+        silent: gathered.silent.iter().map(|id| questions.name(*id)).collect(),
+    })
+}
 
 pub async fn details(node: &NodeContext, request: GetApp) -> Result<AppDetails, ApiError> {
     let questions = &node.cluster.questions;
@@ -24,8 +41,8 @@ pub async fn details(node: &NodeContext, request: GetApp) -> Result<AppDetails, 
     let mut instances: Vec<(String, AppInventory)> =
         answers.filter_map(|(id, answer)| answer.map(|inventory| (questions.name(id), inventory))).collect();
     let namespaces: BTreeSet<String> = instances.iter().map(|(_, one)| one.namespace.clone()).collect();
-    let namespace =
-        choose_namespace(node, request.namespace.as_deref(), namespaces.iter().map(String::as_str).collect())?;
+    let usual = namespaces.get(node.actors.namespace()).or(namespaces.first());
+    let namespace = request.namespace.as_ref().or(usual).cloned().unwrap_or_default();
     instances.retain(|(_, one)| one.namespace == namespace);
     if instances.is_empty() {
         return Err(ApiError::new(ApiCode::NotFound, format!("no node of the app {} answers", request.id)));
