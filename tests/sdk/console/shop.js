@@ -41,6 +41,14 @@ const APPS = {
     },
     Stock: { reserve: (turn) => turn.save("reserved", 1) },
   },
+  // It only has names of 30 letters, for the layout.
+  warehousemanagementcommandroom: {
+    save: (turn) => turn.send("POST", "state/statestore", [{ key: process.argv[2], value: "on the shelf" }]),
+    // The handler of its topic.
+    warehousemanagementcommandroom: (turn) =>
+      turn.call("WarehouseManagementCommandRoom", process.argv[2], "recommendmaximumwarehouserooms"),
+    WarehouseManagementCommandRoom: { recommendmaximumwarehouserooms: (turn) => turn.save("rooms", 1) },
+  },
   payments: {
     "give-up": () => transfers.abort(),
     Account: {

@@ -7,12 +7,14 @@ const { execSync } = require("node:child_process");
 const { chromium } = require("playwright-core");
 const { ITEMS, TIMEOUT_MS, cluster, fill, load, registerService, settled } = require("./cluster");
 const { actor, ask, eventually, send } = require("./cluster");
+const { layoutFaults } = require("./layout");
 
 const WIDE = { width: 1360, height: 820 };
 const NARROW = { width: 400, height: 820 };
 const SCRIPT = "<script>alert(1)</script>";
 // For names that cannot have a slash.
 const OPEN_TAG = "<script>alert(1)";
+const LONG = "warehousemanagementcommandroom";
 const LINK = cluster.loginLinkOutput.match(/http:\S+/)[0];
 
 let page;
@@ -323,6 +325,29 @@ async function seesScriptTagsAsText() {
   for (const part of ["#apps td", "#map .name", "#edges td"]) await isText(part, OPEN_TAG);
 }
 
+async function readsAnAppWithLongNames() {
+  console.log("please start an app with long names");
+  await eventually("it answers", async () => (await send("POST", `/v1.0/invoke/${LONG}/method/save`)).ok);
+  await open("/apps", "apps");
+  await follow("#apps a.strong", LONG, "app");
+  await sees("#components tbody tr:first-child", /ignored.*twilio.sms are not supported/s);
+  await Promise.all([sees("#subscriptions td", LONG), sees("#values pre", "on the shelf")]);
+  for (const [path, name, part] of [
+    [`/app?id=${LONG}`, "app", "#deliveries td"],
+    ["/apps", "apps", "#map .target"],
+    ["/", "overview", "#map .name"],
+    ["/cluster", "cluster", "#nodes td"],
+    ["/actors", "actors", "#methods td"],
+    ["/topics", "topics", "#topics td"],
+  ]) {
+    await ask("POST", `/v1.0/publish/pubsub/${LONG}`, {});
+    await open(path, name);
+    await sees(part, LONG);
+    await picture(`long-names-${name}`);
+    assert.deepEqual(await page.evaluate(layoutFaults), [], name);
+  }
+}
+
 async function seesANodeDieAndReturn() {
   await open("/cluster", "cluster");
   await withoutReload(async () => {
@@ -370,6 +395,7 @@ const TOUR = [
   firesRemindersAndJobs,
   seesANodeDieAndReturn,
   seesScriptTagsAsText,
+  readsAnAppWithLongNames,
   drainsANode,
   aReaderHasNoButtons,
 ];

@@ -15,6 +15,7 @@ mod import;
 mod moves;
 mod mtls;
 mod numbers;
+mod observed;
 mod operate;
 mod orphans;
 mod problems;

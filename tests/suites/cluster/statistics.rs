@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::CAT;
 
 /// These fields of each row.
-fn columns(rows: &Value, names: &[&str]) -> Value {
+pub fn columns(rows: &Value, names: &[&str]) -> Value {
     let row = |row: &Value| names.iter().map(|name| row.pointer(name).expect("a field").clone()).collect::<Value>();
     rows.as_array().expect("a list").iter().map(row).collect()
 }

@@ -28,6 +28,7 @@ mod history;
 mod hour;
 mod ingress;
 mod kill;
+mod lag;
 mod ledger;
 mod load;
 mod locks;

@@ -8,7 +8,8 @@ use std::env;
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use callboard_tests::node::{Node, Setup, document};
+use callboard_tests::events::subscribed;
+use callboard_tests::node::{Node, Setup, binding, document};
 use callboard_tests::ports;
 use callboard_tests::process::Process;
 use callboard_tests::slots::Slot;
@@ -23,6 +24,8 @@ const PLAYWRIGHT: &str = "CALLBOARD_SDK_PLAYWRIGHT";
 const PART: Duration = Duration::from_secs(300);
 /// An app id cannot have the slash of a closing tag.
 const SCRIPT_APP: &str = "<script>alert(1)";
+/// 30 letters. It names an app, its node, its topic and a Component.
+const LONG: &str = "warehousemanagementcommandroom";
 /// With such a token, the cluster asks for a login.
 const APP_TOKEN: &str = "of-the-apps";
 
@@ -87,8 +90,11 @@ async fn a_browser_sees_and_changes_a_cluster_under_load() {
     third.start_again();
     asks_for(&mut tour, "please start an app with a script tag as its id").await;
     let fourth = setup("node-4", "gateway", SCRIPT_APP).arg(&join).spawn();
+    asks_for(&mut tour, "please start an app with long names").await;
+    let fifth = subscribed(setup(LONG, "gateway", LONG), LONG, json!({}));
+    let fifth = fifth.resource("sms.yaml", &binding(LONG, "twilio.sms", &[])).arg(&join).spawn();
     let status = tour.wait_end(PART).await;
     println!("{}", tour.log());
     assert!(status.success(), "the tour ended with {status}");
-    assert!(![&first, &second, &third, &fourth].map(Node::log).concat().contains("panicked"));
+    assert!(![&first, &second, &third, &fourth, &fifth].map(Node::log).concat().contains("panicked"));
 }

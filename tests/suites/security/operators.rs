@@ -116,6 +116,7 @@ const RIGHTS: &[(&str, &str, [bool; 4])] = &[
     ("GET", "/cluster/v1/turns", READERS),
     ("GET", "/cluster/v1/traces", READERS),
     ("GET", "/cluster/v1/traces/trace", READERS),
+    ("GET", "/cluster/v1/apps", READERS),
     ("GET", "/cluster/v1/app?id=shop", READERS),
     ("GET", "/cluster/v1/store/values?store=statestore", READERS),
     ("GET", "/cluster/v1/calls", READERS),
