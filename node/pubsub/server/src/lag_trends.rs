@@ -80,7 +80,7 @@ impl LagSamples {
 mod tests {
     use super::*;
 
-    /// The first and the last second of 200 in which the group is listed. Its oldest event has waited for `wait` seconds.
+    /// The first and the last second of 200 in which the group is listed. Its oldest event is `wait` seconds old.
     fn listed(subscribers: u64, wait: i64, lag: fn(u64) -> u64) -> Option<(u64, u64)> {
         let trends = LagTrends::default();
         let is_listed = |second: &u64| {

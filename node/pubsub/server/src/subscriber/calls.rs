@@ -192,17 +192,17 @@ impl EventCall<'_> {
         let publisher = self.app.stats().publisher(&self.subscription.topic, &source);
         let watch = self.app.stats().actor_event(publisher, &actor, &target.method, &mut trace);
         // Boxed, because the future of a turn is large.
-        let verdict =
-            match Box::pin(actor_turns::deliver(self.actors, target, &event.target, mark, trace, body, limit)).await {
-                ActorTurnOutcome::Done => AppVerdict::Success,
-                ActorTurnOutcome::NotSent(why) => {
-                    if !self.draining.is_cancelled() && self.waiting.note().is_some() {
-                        tracing::warn!(topic = event.topic, "events wait for their actor: {why}");
-                    }
-                    AppVerdict::Away
+        let turn = Box::pin(actor_turns::deliver(self.actors, target, &event.target, mark, trace, body, limit));
+        let verdict = match turn.await {
+            ActorTurnOutcome::Done => AppVerdict::Success,
+            ActorTurnOutcome::NotSent(why) => {
+                if !self.draining.is_cancelled() && self.waiting.note().is_some() {
+                    tracing::warn!(topic = event.topic, "events wait for their actor: {why}");
                 }
-                ActorTurnOutcome::Failed(reason) => AppVerdict::failure(reason),
-            };
+                AppVerdict::Away
+            }
+            ActorTurnOutcome::Failed(reason) => AppVerdict::failure(reason),
+        };
         if verdict == AppVerdict::Away {
             watch.discard();
         } else {
