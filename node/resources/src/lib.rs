@@ -17,6 +17,7 @@
 //!   configuration    features, access control, the parts of the API
 //!   telemetry_parts  logs, traces and metrics
 //!   startup_config   the settings that the node needs before it reads the resources
+//!   unused           what operators see of ignored resources
 //!   resources        all of them together
 //!     pipelines      middleware, and the pipelines that name it
 //!     twin_stores    warns of stores that name the same server
@@ -60,6 +61,7 @@ mod startup_config;
 mod store;
 mod telemetry_parts;
 mod unquoted;
+mod unused;
 
 pub use binding::{
     BINDING_TYPES, BindingComponent, BindingTarget, CronBinding, FolderBinding, HttpBinding, SmtpBinding,
@@ -75,3 +77,4 @@ pub use resources::{ResourceCheck, Resources, reload};
 pub use secrets::{SecretLookupError, SecretStores, SecretTexts};
 pub use startup_config::{TracingSpecError, has_access_list, metrics, tracing, trust_domain, wants_mtls};
 pub use store::{StateComponent, StateOutbox};
+pub use unused::UnusedResource;

@@ -8,14 +8,14 @@ mod parts;
 mod type_claims;
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use adapters::ActorOwners;
 use anyhow::Context;
 use callboard_actors::host::LeftActors;
 use callboard_actors::owner::StoreHandover;
 use callboard_actors::{PartitionOwners, peer_requests};
-use callboard_api::{BuildingBlocks, NodeContext, configuration_stores, statistics};
+use callboard_api::{BuildingBlocks, NodeContext, app_inventory, configuration_stores, statistics};
 use callboard_backup::{capture, continuous_backup};
 use callboard_base::tasks::TaskKind;
 use callboard_cluster::join::JoinMode;
@@ -77,6 +77,7 @@ fn start_parts(
     let registry =
         ServiceRegistry::start(parts::registry_context(&joined, disk.clone()), parts::registry_settings(&joined)?);
     let broker = Broker::start(joined.node(), actors.clone(), joined.links.clone(), tasks.clone());
+    let started_subscriber = Arc::new(OnceLock::new());
     let offers = PublishedOffers::new(Vec::new());
     let alias_cache = Arc::new(AliasCache::default());
 
@@ -90,6 +91,7 @@ fn start_parts(
     let answers = alias_cache.answer(answers, config.namespace.clone());
     let answers = configuration_stores::answer(answers, resources.clone(), config.namespace.clone());
     let answers = continuous_backup::answer(answers, backup.clone());
+    let answers = app_inventory::answer(answers, config.clone(), resources.clone(), started_subscriber.clone());
     let answers = statistics::answer(answers, app.stats());
     let answers = actors.answer_live_calls(answers);
 
@@ -102,6 +104,7 @@ fn start_parts(
     let subscriber = Subscriber::start(config, app.clone(), actors.clone(), resources.clone(), aliases, tasks);
     let backup_source = parts::backup_source(&member);
     let blocks = BuildingBlocks { app, actors, broker, subscriber, registry, backup, backup_source };
+    started_subscriber.get_or_init(|| blocks.subscriber.clone());
     parts::subscriber_sync(&member, &blocks, offers).start(tasks);
     start_block_tasks(&member, &blocks)?;
     let updates = member.start_tasks(disk, parts::problem_lister(&blocks));

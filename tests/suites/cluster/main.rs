@@ -17,6 +17,7 @@ mod import;
 mod moves;
 mod mtls;
 mod numbers;
+mod observed;
 mod operate;
 mod orphans;
 mod problems;

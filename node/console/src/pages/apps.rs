@@ -2,14 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use callboard_admin::apps::AppRoster;
 use callboard_admin::client::AdminClient;
 use callboard_admin::cluster::{ListedNode, NodesAnswer};
-use callboard_admin::requests::{GetStats, ListNodes};
+use callboard_admin::requests::{GetStats, ListApps, ListNodes};
 use callboard_admin::stats::{CallEdge, ClusterStats};
 use callboard_engine::human;
-use futures_util::future::join;
+use futures_util::future::join3;
 
-use super::parts::{row_key, shown, silence, type_url, unusual};
+use super::parts::{app_url, row_key, shown, silence, type_url, unusual};
 use super::traffic;
 use crate::drawings::{MapArrow, call_map};
 use crate::view::{ConsolePage, Markup, Tone, badge, dash, empty, inline, link, panel, plain};
@@ -23,7 +24,9 @@ const RED_FROM_ONE_IN: u64 = 100;
 const NAMES: usize = 12;
 
 pub async fn page(visit: &PageVisit) -> ConsolePage {
-    let (nodes, stats) = join(visit.ask(ListNodes::default()), visit.ask(GetStats::default())).await;
+    let (nodes, stats, roster) =
+        join3(visit.ask(ListNodes::default()), visit.ask(GetStats::default()), visit.ask(ListApps {})).await;
+    let roster = roster.unwrap_or_default();
     let hint = match &stats {
         Ok(stats) if stats.edges.len() > ARROWS => format!("the {ARROWS} busiest connections of the last minute"),
         Ok(_) | Err(_) => "in the last minute".to_owned(),
@@ -32,12 +35,15 @@ pub async fn page(visit: &PageVisit) -> ConsolePage {
     ConsolePage::new("apps", "/apps", "Apps")
         .lead("Your programs, each beside a node.")
         .with(stats.as_ref().map(|stats| silence(&stats.silent)).unwrap_or_default())
-        .with(panel("apps", "Who runs where").body(shown(&nodes, |answer| app_table(answer, stats.as_ref().ok()))))
+        .with(
+            panel("apps", "Who runs where")
+                .body(shown(&nodes, |answer| app_table(answer, &roster, stats.as_ref().ok()))),
+        )
         .with(panel("map", "Who calls whom").hint(hint).body(shown(&stats, |stats| map(&stats.edges))))
         .with(panel("edges", "Connections").body(edges))
 }
 
-fn app_table(answer: &NodesAnswer, stats: Option<&ClusterStats>) -> Markup {
+fn app_table(answer: &NodesAnswer, roster: &AppRoster, stats: Option<&ClusterStats>) -> Markup {
     let mut apps: BTreeMap<&str, Vec<&ListedNode>> = BTreeMap::new();
     for node in &answer.nodes {
         if let Some(app) = &node.app {
@@ -45,20 +51,29 @@ fn app_table(answer: &NodesAnswer, stats: Option<&ClusterStats>) -> Markup {
         }
     }
     let mut table = traffic::table(&["App", "Instances", "Nodes", "Actor types"]);
-    for (app, nodes) in apps {
+    for (&app, nodes) in &apps {
         let is_healthy = |node: &ListedNode| node.app.as_ref().is_some_and(|app| app.healthy);
         let healthy = nodes.iter().filter(|node| is_healthy(node)).count();
         let tone = if healthy == nodes.len() { Tone::Good } else { Tone::Warn };
         let places = nodes.iter().map(|node| inline(if is_healthy(node) { "chip" } else { "chip warn" }, &node.name));
         let types: BTreeSet<&String> = nodes.iter().flat_map(|node| &node.types).collect();
         let first = vec![
-            inline("strong", app),
+            link("strong", app, app_url("", app)),
             badge(tone, format!("{healthy} of {} healthy", nodes.len())),
             some_of(places),
             some_of(types.iter().map(|name| link("chip mono", name, type_url("", name)))),
         ];
         let figures = stats.and_then(|stats| stats.apps.iter().find(|row| row.app == app)).map(|row| &row.figures);
         table.row(app, Tone::Plain, traffic::cells(first, figures));
+    }
+    for app in roster.apps.iter().filter(|app| !apps.contains_key(app.id.as_str())) {
+        let first = vec![
+            link("strong", &app.id, app_url(&app.namespace, &app.id)).note(unusual(&app.namespace)),
+            badge(Tone::Plain, format!("{} without a port", app.nodes.len())),
+            some_of(app.nodes.iter().map(|name| inline("chip", name))),
+            dash(),
+        ];
+        table.row(row_key(&[&app.namespace, &app.id]), Tone::Plain, traffic::cells(first, None));
     }
     table.or_empty("No app runs", "Start one: callboard run --app-id shop --app-port 8080 -- python app.py")
 }
@@ -72,16 +87,20 @@ fn some_of(names: impl ExactSizeIterator<Item = Markup>) -> Markup {
 
 pub fn map(edges: &[CallEdge]) -> Markup {
     if edges.is_empty() {
-        return empty("No calls in the last minute", "Call an actor or invoke an app, and an arrow appears here.");
+        return empty(
+            "No calls in the last minute",
+            "Call an actor, invoke an app or publish an event, and an arrow appears here.",
+        );
     }
     let arrow = |edge: &CallEdge| {
         let figures = &edge.figures;
-        let (target, href) = match &edge.actor_type {
-            Some(name) => (name.clone(), type_url(&edge.namespace, name)),
-            None => ("invocations".to_owned(), String::new()),
+        let (target, href) = match (&edge.actor_type, &edge.topic) {
+            (Some(name), _) => (name.clone(), type_url(&edge.namespace, name)),
+            (None, Some(topic)) => (topic.clone(), app_url(&edge.namespace, &edge.to)),
+            (None, None) => ("invocations".to_owned(), String::new()),
         };
         let to = if edge.to.is_empty() { "(no app)".to_owned() } else { edge.to.clone() };
-        let rate = human::rounded(figures.calls_per_second);
+        let rate = human::rounded(figures.calls_per_second) + if edge.topic.is_some() { " events" } else { "" };
         let failed = traffic::failed_share(figures);
         let label = if figures.errors == 0 { format!("{rate}/s") } else { format!("{rate}/s \u{b7} {failed} fail") };
         let tone = if figures.errors > figures.calls / RED_FROM_ONE_IN { Tone::Bad } else { Tone::Plain };
@@ -94,15 +113,23 @@ pub fn map(edges: &[CallEdge]) -> Markup {
 }
 
 fn edge_table(edges: &[CallEdge]) -> Markup {
-    let mut table = traffic::table(&["Caller", "App", "Actor type"]);
+    let mut table = traffic::table(&["Caller", "App", "Actor type or topic"]);
     for edge in edges {
         let actor_type = edge.actor_type.as_deref();
+        let topic = edge.topic.as_deref();
+        let of_topic = || topic.map_or_else(dash, |name| inline("dim", "topic").and(inline("mono", name)));
         let first = vec![
-            inline("nowrap", &edge.from),
+            link("nowrap", &edge.from, app_url("", &edge.from)),
             plain(&edge.to).note(unusual(&edge.namespace)),
-            actor_type.map_or_else(dash, |name| traffic::type_link(&edge.namespace, name)),
+            actor_type.map_or_else(of_topic, |name| traffic::type_link(&edge.namespace, name)),
         ];
-        let key = row_key(&[&edge.namespace, &edge.from, &edge.to, actor_type.unwrap_or_default()]);
+        let key = row_key(&[
+            &edge.namespace,
+            &edge.from,
+            &edge.to,
+            actor_type.unwrap_or_default(),
+            topic.unwrap_or_default(),
+        ]);
         table.row(key, Tone::Plain, traffic::cells(first, Some(&edge.figures)));
     }
     table.unless_empty()

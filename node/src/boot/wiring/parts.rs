@@ -28,6 +28,7 @@ use callboard_os::app_dir::FolderAge;
 use callboard_os::disk_room::DiskRoom;
 use callboard_pubsub_server::group_claims::GroupClaims;
 use callboard_pubsub_server::group_problems;
+use callboard_pubsub_server::lag_trends::LagTrends;
 use callboard_pubsub_server::subscriber_sync::{PublishedOffers, SubscriberSync};
 use callboard_registry_core::cluster::EngineCluster;
 use callboard_registry_core::{RegistrySettings, SidecarCaller};
@@ -65,6 +66,7 @@ pub fn start_app(joined: &JoinedNode) -> AppChannel {
         let dir = joined.local.process.app_dir.as_ref().unwrap_or(&joined.local.dir);
         known_routes::keep(app.callback_routes(), &config.app_id, dir, joined.tasks());
     }
+    app.stats().set_app(&config.namespace, &config.app_id);
     app.grant_types(type_claims::first_grants(config.wants_name_owners || joined.meta.state().has_name_owners()));
     app
 }
@@ -210,8 +212,9 @@ pub fn subscriber_sync(member: &ClusterMember, blocks: &BuildingBlocks, publishe
 pub fn problem_lister(blocks: &BuildingBlocks) -> ProblemLister {
     let broker = blocks.broker.clone();
     let backup = blocks.backup.clone();
+    let trends = LagTrends::default();
     Box::new(move |problems: &NodeProblems| {
-        group_problems::list(&broker, problems);
+        group_problems::list(&broker, &trends, problems);
         if let Some(backup) = &backup {
             backup.list_problems(problems);
         }
