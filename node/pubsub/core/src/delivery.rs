@@ -100,6 +100,7 @@ impl AppVerdict {
         match self {
             Self::Success | Self::Away | Self::Drop(DropReason::Answer) => None,
             Self::Failure(_, reason) | Self::Unusable(reason) => Some(reason.clone()),
+            Self::Interrupted => Some("the app has ended the connection without an answer".to_owned()),
             Self::Drop(why) => Some(why.to_string()),
         }
     }

@@ -45,7 +45,6 @@ const ON_EVENT: &str = "/dapr.proto.runtime.v1.AppCallback/OnTopicEvent";
 const ON_BULK: &str = "/dapr.proto.runtime.v1.AppCallback/OnBulkTopicEvent";
 /// Older SDKs have only this method.
 const ON_BULK_ALPHA: &str = "/dapr.proto.runtime.v1.AppCallbackAlpha/OnBulkTopicEventAlpha1";
-const INTERRUPTED: &str = "the app has ended the connection without an answer";
 
 /// An event that waits for its next attempt.
 #[derive(Clone)]
