@@ -31,8 +31,6 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
                 continue;
             }
             progress.history.generation = revision;
-            let cursor = progress.cursor;
-            self.need_from(cursor)?;
             self.writes.has_other_groups = true;
         }
         self.writes.head.dropped = head.dropped.saturating_add(skipped);
