@@ -219,6 +219,7 @@ mod tests {
     fn decided_with_slow(short: &[u64], slow: &[u64], down: &[u64]) -> (bool, Option<u64>) {
         let report = |node: u64| {
             Arc::new(NodeReport {
+                evicts_events: false,
                 node: NodeId(node),
                 node_start: 1,
                 presence: if down.contains(&node) { NodePresence::Down } else { NodePresence::Up },
