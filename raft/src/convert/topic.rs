@@ -23,8 +23,7 @@ pub fn change_to_disk(shard: &ShardKey, op: &TopicOp) -> disk::TopicChange {
             max_bytes: limit.bytes,
             drops_oldest: limit.overflow == BacklogOverflow::DropOldest,
         }),
-        TopicOp::Join { group } => Op::Join(of_group(group)),
-        TopicOp::JoinAt { group, position, terms } => Op::JoinAt(disk::JoinAtPosition {
+        TopicOp::Join { group, position, terms } => Op::JoinAt(disk::JoinAtPosition {
             group: group.clone(),
             position: *position,
             is_ephemeral: terms.is_ephemeral,
@@ -106,10 +105,10 @@ pub fn change_from_disk(change: disk::TopicChange) -> Result<ActorOp, Invalid> {
             let limit = BacklogLimit { events: max_events, bytes: max_bytes, overflow };
             TopicOp::Publish { events: events.into_iter().map(event_from_disk).collect(), limit }
         }
-        Op::Join(of) => TopicOp::Join { group: of.group },
+        Op::Join(of) => TopicOp::join_at_oldest(of.group),
         Op::JoinAt(disk::JoinAtPosition { group, position, is_ephemeral, skips_expired_by }) => {
             let terms = CursorTerms { is_ephemeral, skips_expired_by: skips_expired_by.map(Timestamp::from_micros) };
-            TopicOp::JoinAt { group, position, terms }
+            TopicOp::Join { group, position, terms }
         }
         Op::Leave(of) => TopicOp::Leave { group: of.group },
         Op::Acknowledge(disk::AcknowledgeEvents { group, positions }) => TopicOp::Acknowledge { group, positions },
@@ -206,7 +205,7 @@ mod tests {
                         \x10\x07\x18\x08\x20\x01";
         let golden: [(TopicOp, &[u8]); 15] = [
             (TopicOp::Publish { events: vec![event], limit }, publish),
-            (TopicOp::Join { group: g() }, b"\x32\x03\x0a\x01g"),
+            (TopicOp::join_at_oldest(g()), b"\xca\x01\x03\x0a\x01g"),
             (TopicOp::Leave { group: g() }, b"\x3a\x03\x0a\x01g"),
             (TopicOp::Drop { group: g(), positions: vec![0, 2] }, b"\xea\x02\x07\x0a\x01g\x12\x02\x00\x02"),
             (TopicOp::Acknowledge { group: g(), positions: vec![0, 2] }, b"\x42\x07\x0a\x01g\x12\x02\x00\x02"),
@@ -240,6 +239,14 @@ mod tests {
     }
 
     #[test]
+    fn a_join_of_an_early_log_begins_at_the_oldest_event() {
+        let stored = disk::TopicChange::decode(&b"\x32\x03\x0a\x01g"[..]).unwrap();
+        let shard = TopicKey::new("", "", "").shard(0);
+        let op = TopicOp::join_at_oldest("g".to_owned());
+        assert_eq!(change_from_disk(stored).ok(), Some(ActorOp::Topic { shard, op }));
+    }
+
+    #[test]
     fn the_terms_of_groups_and_cursors_survive_the_log() {
         let time = Duration::from_millis(1);
         let ends_with = Some(NodeRun { node: NodeId(2), node_start: 3 });
@@ -247,7 +254,7 @@ mod tests {
         let of_cursor = CursorTerms { is_ephemeral: true, skips_expired_by: Some(Timestamp(4)) };
         for op in [
             TopicOp::Register { topic: "t".to_owned(), group: "g".to_owned(), since: None, terms },
-            TopicOp::JoinAt { group: "g".to_owned(), position: 5, terms: of_cursor },
+            TopicOp::Join { group: "g".to_owned(), position: 5, terms: of_cursor },
             TopicOp::Retain { before: 6, time },
         ] {
             let shard = TopicKey::new("n", "p", "t").shard(3);

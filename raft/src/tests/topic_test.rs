@@ -34,7 +34,7 @@ async fn a_reader_finds_shards_events_groups_and_marks_and_a_backup_sees_a_trim(
         TopicOp::Register { topic: "orders".to_owned(), group: group(), since: None, terms: Default::default() };
     run(&partition, epoch, &ShardKey::of_groups("default", "pubsub"), vec![register]).await;
     run(&partition, epoch, &stock, vec![publish(1)]).await;
-    run(&partition, epoch, &orders, vec![publish(200), TopicOp::Join { group: group() }]).await;
+    run(&partition, epoch, &orders, vec![publish(200), TopicOp::join_at_oldest(group())]).await;
     let park = TopicOp::Park { group: group(), position: 7, attempts: 3, reason: "500".to_owned() };
     let acknowledge = TopicOp::Acknowledge { group: group(), positions: (0..150).chain([160]).collect() };
     run(

@@ -124,8 +124,7 @@ fn check_topic_op(op: &TopicOp) -> Result<usize, LimitExceeded> {
             within("topic name", topic.len(), MAX_TOPIC_BYTES)?;
             (group.as_str(), topic.len())
         }
-        TopicOp::Join { group }
-        | TopicOp::JoinAt { group, .. }
+        TopicOp::Join { group, .. }
         | TopicOp::Leave { group }
         | TopicOp::Attempt { group, .. }
         | TopicOp::Redeliver { group, .. }

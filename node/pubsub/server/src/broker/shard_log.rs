@@ -92,13 +92,13 @@ impl ShardLog {
             let offers = self.context.directory.borrow().groups_of(&shard.topic).remove(&group).unwrap_or_default();
             let is_ephemeral = offers.values().all(|offer| offer.group_settings.is_ephemeral);
             let terms = CursorTerms { is_ephemeral, skips_expired_by: None };
-            return Ok(TopicOp::JoinAt { group, position: head.first_waiting(), terms });
+            return Ok(TopicOp::Join { group, position: head.first_waiting(), terms });
         };
         let position = match since {
             Some(time) => self.epoch.read(move |reader| reader.position_at(&shard, head, time)).await?,
             None => head.first,
         };
-        Ok(TopicOp::JoinAt { group, position, terms })
+        Ok(TopicOp::Join { group, position, terms })
     }
 
     /// The classes of the first of [`Self::events`]. `None`: the disk or the compute pool cannot do it at the moment.

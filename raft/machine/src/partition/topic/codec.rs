@@ -425,6 +425,20 @@ mod tests {
     }
 
     #[test]
+    fn each_tagged_field_of_a_row_may_be_absent() {
+        for (one, other) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
+            let retained = RetainedEvents { events: one, ..RetainedEvents::default() };
+            let delayed = DelayedSummary { events: other, ..DelayedSummary::default() };
+            let head = ShardHead { retained, delayed, ..ShardHead::default() };
+            assert_eq!(ShardHead::from_row(&head.to_row()), Some(head));
+            let terms = CursorTerms { is_ephemeral: one == 1, skips_expired_by: None };
+            let history = GroupHistory { generation: other, ..GroupHistory::default() };
+            let progress = GroupProgress { terms, history, ..GroupProgress::default() };
+            assert_eq!(GroupProgress::from_row(&progress.to_row()), Some(progress));
+        }
+    }
+
+    #[test]
     fn delayed_events_keep_their_bytes_and_keys() {
         let id = DelayedId { due_at: Timestamp(1), sequence: 2 };
         assert_eq!(id.key(), "d80000000000000010000000000000002");

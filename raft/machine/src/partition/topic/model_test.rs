@@ -34,7 +34,7 @@ fn publish(count: usize, limit: BacklogLimit) -> TopicOp {
 }
 
 fn join(group: &str) -> TopicOp {
-    TopicOp::Join { group: group.to_owned() }
+    TopicOp::join_at_oldest(group.to_owned())
 }
 
 fn acknowledge(group: &str, positions: &[u64]) -> TopicOp {
@@ -148,8 +148,7 @@ impl NaiveShard {
                 self.events.extend(events.into_iter().map(|event| (event, None)));
             }
             TopicOp::Release { .. } | TopicOp::PurgeDelayed => unreachable!("delayed events have a model of their own"),
-            TopicOp::Join { group } => self.join(group, 0),
-            TopicOp::JoinAt { group, position, .. } => self.join(group, position),
+            TopicOp::Join { group, position, .. } => self.join(group, position),
             TopicOp::Leave { group } => {
                 if let Some(left) = self.groups.remove(&group) {
                     self.dropped += (self.open(&left).len() + left.parked.len()) as u64;
@@ -285,7 +284,7 @@ fn any_op() -> impl Strategy<Value = TopicOp> {
     prop_oneof![
         6 => (events, limit).prop_map(|(events, limit)| TopicOp::Publish { events, limit }),
         1 => (4..24_usize).prop_map(|count| publish(count, ROOMY)),
-        4 => group().prop_map(|group| TopicOp::Join { group }),
+        4 => group().prop_map(TopicOp::join_at_oldest),
         1 => group().prop_map(|group| TopicOp::Leave { group }),
         8 => (group(), prop::collection::vec(position(), 0..6))
             .prop_map(|(group, positions)| TopicOp::Acknowledge { group, positions }),
@@ -300,7 +299,7 @@ fn any_op() -> impl Strategy<Value = TopicOp> {
         2 => (group(), prop::option::of(position()))
             .prop_map(|(group, position)| TopicOp::Discard { group, position }),
         3 => (group(), position())
-            .prop_map(|(group, position)| TopicOp::JoinAt { group, position, terms: CursorTerms::default() }),
+            .prop_map(|(group, position)| TopicOp::Join { group, position, terms: CursorTerms::default() }),
         6 => position().prop_map(|before| TopicOp::Retain { before, time: Duration::from_secs(1) }),
         4 => position().prop_map(|before| TopicOp::Trim { before }),
         1 => position().prop_map(|before| TopicOp::Purge { before }),

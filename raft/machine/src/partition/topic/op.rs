@@ -73,13 +73,8 @@ pub enum TopicOp {
     },
     /// Deletes all delayed events, and counts them as dropped.
     PurgeDelayed,
-    /// Gives a group a cursor at the oldest kept event, unless it has one.
-    Join {
-        /// The name of the consumer group.
-        group: String,
-    },
     /// Gives a group a cursor at the kept position that is nearest to `position`, unless it has one.
-    JoinAt {
+    Join {
         /// The name of the consumer group.
         group: String,
         /// The first event that it wants.
@@ -228,6 +223,13 @@ pub enum TopicOp {
         /// The name of the consumer group.
         group: String,
     },
+}
+
+impl TopicOp {
+    /// The `Join` of a durable group that wants all kept events.
+    pub fn join_at_oldest(group: String) -> Self {
+        Self::Join { group, position: 0, terms: CursorTerms::default() }
+    }
 }
 
 /// Why an operation on a shard rejects its command.

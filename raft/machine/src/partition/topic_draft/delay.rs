@@ -70,10 +70,10 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
     }
 
     pub(super) fn purge_delayed(&mut self) {
-        let head = &mut self.writes.head;
-        if head.delayed.events > 0 {
-            head.dropped = head.dropped.saturating_add(head.delayed.events);
-            head.delayed = head.delayed.emptied();
+        let delayed = self.writes.head.delayed;
+        if delayed.events > 0 {
+            self.count_dropped(delayed.events);
+            self.writes.head.delayed = delayed.emptied();
             self.clear(DelayedId::MIN.keys_from());
         }
     }

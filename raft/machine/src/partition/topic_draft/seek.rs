@@ -33,7 +33,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
             progress.history.generation = revision;
             self.writes.has_other_groups = true;
         }
-        self.writes.head.dropped = head.dropped.saturating_add(skipped);
+        self.count_dropped(skipped);
         Ok(())
     }
 

@@ -33,13 +33,13 @@ fn seek(position: u64, applies_again: bool) -> TopicOp {
 }
 
 fn bind(group: &str, target: u64) -> [TopicOp; 2] {
-    [TopicOp::Join { group: group.into() }, TopicOp::Bind { group: group.into(), target: Some(target) }]
+    [TopicOp::join_at_oldest(group.into()), TopicOp::Bind { group: group.into(), target: Some(target) }]
 }
 
 impl SeekRig {
     fn new() -> Self {
         let mut rig = Self(SamplePartition::claimed(1));
-        rig.run([publish(EVENTS), TopicOp::Join { group: "a".into() }]);
+        rig.run([publish(EVENTS), TopicOp::join_at_oldest("a".into())]);
         rig
     }
 
