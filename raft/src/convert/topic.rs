@@ -22,6 +22,7 @@ pub fn change_to_disk(shard: &ShardKey, op: &TopicOp) -> disk::TopicChange {
             max_events: limit.events,
             max_bytes: limit.bytes,
             drops_oldest: limit.overflow == BacklogOverflow::DropOldest,
+            is_admitted: limit.overflow == BacklogOverflow::Admit,
         }),
         TopicOp::Join { group, position, terms } => Op::JoinAt(disk::JoinAtPosition {
             group: group.clone(),
@@ -100,8 +101,8 @@ pub fn change_from_disk(change: disk::TopicChange) -> Result<ActorOp, Invalid> {
     let op = match need("operation on a topic", change.op)? {
         Op::ReleaseUntil(until) => TopicOp::Release { until: Timestamp::from_micros(until) },
         Op::PurgeDelayed(_) => TopicOp::PurgeDelayed,
-        Op::Publish(disk::PublishEvents { events, max_events, max_bytes, drops_oldest }) => {
-            let overflow = if drops_oldest { BacklogOverflow::DropOldest } else { BacklogOverflow::Refuse };
+        Op::Publish(disk::PublishEvents { events, max_events, max_bytes, drops_oldest, is_admitted }) => {
+            let overflow = overflow_from_disk(drops_oldest, is_admitted);
             let limit = BacklogLimit { events: max_events, bytes: max_bytes, overflow };
             TopicOp::Publish { events: events.into_iter().map(event_from_disk).collect(), limit }
         }
@@ -153,6 +154,16 @@ pub fn change_from_disk(change: disk::TopicChange) -> Result<ActorOp, Invalid> {
         Op::Unregister(disk::ConsumerGroup { topic, group, .. }) => TopicOp::Unregister { topic, group },
     };
     Ok(ActorOp::Topic { shard, op })
+}
+
+fn overflow_from_disk(drops_oldest: bool, is_admitted: bool) -> BacklogOverflow {
+    if drops_oldest {
+        BacklogOverflow::DropOldest
+    } else if is_admitted {
+        BacklogOverflow::Admit
+    } else {
+        BacklogOverflow::Refuse
+    }
 }
 
 fn millis(time: Duration) -> u64 {
@@ -256,6 +267,10 @@ mod tests {
             TopicOp::Register { topic: "t".to_owned(), group: "g".to_owned(), since: None, terms },
             TopicOp::Join { group: "g".to_owned(), position: 5, terms: of_cursor },
             TopicOp::Retain { before: 6, time },
+            TopicOp::Publish {
+                events: Vec::new(),
+                limit: BacklogLimit { events: 7, bytes: 8, overflow: BacklogOverflow::Admit },
+            },
         ] {
             let shard = TopicKey::new("n", "p", "t").shard(3);
             let stored = change_to_disk(&shard, &op);

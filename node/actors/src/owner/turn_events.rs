@@ -4,7 +4,7 @@
 
 use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 use callboard_machine::partition::topic::{
-    BacklogLimit, BacklogOverflow, EventRecord, EventStamp, TopicOp, TopicRejection,
+    BacklogLimit, BacklogOverflow, EventRecord, EventStamp, ShardProgress, TopicOp, TopicRejection,
 };
 use callboard_machine::partition::{ActorOp, CommandRejection};
 use callboard_types::{ActorKey, ShardKey};
@@ -92,20 +92,31 @@ pub(super) async fn admit_events(
     limit: &mut BacklogLimit,
 ) -> Result<(), Error> {
     let of = shard.clone();
-    let head = reads.scan(move |reader| reader.shard(&of)).await?.head;
-    let (kept, kept_bytes) = match limit.overflow {
-        BacklogOverflow::Refuse => (head.waiting(), head.waiting_bytes()),
-        BacklogOverflow::DropOldest => (0, 0),
-    };
+    let given = *limit;
+    let count = events.len() as u64;
     let bytes: u64 = events.iter().map(|event| event.size() as u64).sum();
-    if kept + head.pinned() + events.len() as u64 > limit.events
-        || kept_bytes + head.pinned_bytes() + bytes > limit.bytes
-    {
+    let has_room = reads.scan(move |reader| {
+        let ShardProgress { head, groups } = reader.shard(&of)?;
+        let fits_beside = |kept: u64, kept_bytes: u64| {
+            kept + head.pinned() + count <= given.events && kept_bytes + head.pinned_bytes() + bytes <= given.bytes
+        };
+        if given.overflow == BacklogOverflow::DropOldest {
+            return Ok(fits_beside(0, 0));
+        }
+        if fits_beside(head.waiting(), head.waiting_bytes()) {
+            return Ok(true);
+        }
+        // The head does not know of the latest deliveries.
+        let Some(slowest) = groups.values().map(|group| group.cursor).min() else { return Ok(false) };
+        let offset = reader.events(&of, slowest, 1)?.first().map_or(head.next_offset, |stored| stored.offset);
+        Ok(fits_beside(head.next.saturating_sub(slowest), head.next_offset.saturating_sub(offset)))
+    });
+    if !has_room.await? {
         let topic = shard.topic.name.to_string();
         return Err(CommandRejection::Topic(TopicRejection::BacklogFull { topic }).into());
     }
     if limit.overflow == BacklogOverflow::Refuse {
-        (limit.events, limit.bytes) = (u64::MAX, u64::MAX);
+        limit.overflow = BacklogOverflow::Admit;
     }
     Ok(())
 }

@@ -33,6 +33,9 @@ use crate::limits::MAX_GROUPS;
 
 /// A full shard removes one in this many of its retained events beyond its need, so that few publishes must delete.
 const SPARE_ROOM: u64 = 16;
+/// Retained events leave one in this many parts of the limit free. A new group or a seek makes them wait again, and
+/// publishers need room until that group has caught up.
+const CATCH_UP_ROOM: u64 = 8;
 
 /// Whether an operation is accepted, or the error of the disk.
 type OpVerdict<T> = Result<Result<(), TopicRejection>, <T as PartitionRows>::Error>;
@@ -238,28 +241,59 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
 
     /// The rule "a shard keeps no more than its limit".
     fn publish(&mut self, topic: &str, events: &[EventRecord], limit: BacklogLimit) -> OpVerdict<T> {
-        let full = || Ok(Err(TopicRejection::BacklogFull { topic: topic.to_owned() }));
         let head = self.writes.head;
-        let size: u64 = events.iter().map(size_of_event).sum();
+        let count = head.pinned().saturating_add(events.len() as u64);
+        let size = head.pinned_bytes().saturating_add(events.iter().map(size_of_event).sum());
         // What remains for the events that the shard has.
-        let room = limit.events.checked_sub(head.pinned().saturating_add(events.len() as u64));
-        let room_bytes = limit.bytes.checked_sub(head.pinned_bytes().saturating_add(size));
-        let Some((room, room_bytes)) = room.zip(room_bytes) else { return full() };
-        if head.events() > room || head.bytes() > room_bytes {
-            let has_backlog = head.waiting() > room || head.waiting_bytes() > room_bytes;
-            if has_backlog && limit.overflow == BacklogOverflow::Refuse {
-                return full();
-            }
-            let by_count = head.first.max(head.next.saturating_sub(room));
-            let before = self.first_at_offset(by_count, head.next_offset.saturating_sub(room_bytes))?;
-            self.purge(before + head.first_waiting().saturating_sub(before) / SPARE_ROOM)?;
+        let room = limit.events.saturating_sub(count);
+        let room_bytes = limit.bytes.saturating_sub(size);
+        let has_backlog = |head: ShardHead| head.waiting() > room || head.waiting_bytes() > room_bytes;
+        if has_backlog(head) {
+            // The owner marks delivered events only once in a second.
+            let delivered = self.slowest_cursor()?;
+            self.set_first_waiting(delivered)?;
         }
+        let can_fit = count <= limit.events && size <= limit.bytes;
+        if !can_fit || has_backlog(self.writes.head) {
+            match limit.overflow {
+                BacklogOverflow::Admit => {}
+                BacklogOverflow::DropOldest if can_fit => {
+                    let before = self.first_within(room, room_bytes)?;
+                    self.purge(before)?;
+                }
+                BacklogOverflow::Refuse | BacklogOverflow::DropOldest => {
+                    return Ok(Err(TopicRejection::BacklogFull { topic: topic.to_owned() }));
+                }
+            }
+        }
+        self.evict(
+            room.saturating_sub(limit.events / CATCH_UP_ROOM),
+            room_bytes.saturating_sub(limit.bytes / CATCH_UP_ROOM),
+        )?;
         self.append_or_delay(events);
         debug_assert!(
-            self.writes.head.events().saturating_add(self.writes.head.pinned()) <= limit.events,
+            limit.overflow == BacklogOverflow::Admit
+                || self.writes.head.events().saturating_add(self.writes.head.pinned()) <= limit.events,
             "a publish leaves the shard within its limit"
         );
         Ok(Ok(()))
+    }
+
+    /// Deletes retained events until the kept ones fit into this room, or until none is retained.
+    fn evict(&mut self, room: u64, room_bytes: u64) -> Result<(), T::Error> {
+        let head = self.writes.head;
+        if head.retained.events == 0 || (head.events() <= room && head.bytes() <= room_bytes) {
+            return Ok(());
+        }
+        let before = self.first_within(room, room_bytes)?.min(head.first_waiting());
+        self.trim(before + (head.first_waiting() - before) / SPARE_ROOM)
+    }
+
+    /// The first position from which the kept events fit into this room.
+    fn first_within(&self, room: u64, room_bytes: u64) -> Result<u64, T::Error> {
+        let head = self.writes.head;
+        let by_count = head.first.max(head.next.saturating_sub(room));
+        self.first_at_offset(by_count, head.next_offset.saturating_sub(room_bytes))
     }
 
     /// Gives the events their positions, and stores them in as few rows as [`EventBatch`] allows.

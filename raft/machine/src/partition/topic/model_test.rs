@@ -132,21 +132,39 @@ impl NaiveShard {
         self.first = self.first.max(before);
     }
 
+    /// The first position from which the kept events, the parked ones and `new` are within these limits.
+    fn first_within(&self, new: &[EventRecord], events: u64, bytes: u64) -> Option<u64> {
+        let size: u64 = new.iter().map(|one| one.size() as u64).sum();
+        (self.first..=self.next()).find(|first| {
+            let kept = || (*first..self.next()).chain(self.parked());
+            (kept().count() + new.len()) as u64 <= events && self.size(kept()) + size <= bytes
+        })
+    }
+
+    fn publish(&mut self, new: Vec<EventRecord>, BacklogLimit { events, bytes, overflow }: BacklogLimit) -> bool {
+        let first = self.first_within(&new, events, bytes);
+        if first.is_none_or(|first| first > self.first_waiting()) {
+            self.retained_before = self.slowest();
+        }
+        match (first, overflow) {
+            (_, BacklogOverflow::Admit) => {}
+            (Some(first), _) if first <= self.first_waiting() => {}
+            (Some(first), BacklogOverflow::DropOldest) => self.purge(first),
+            (_, BacklogOverflow::Refuse | BacklogOverflow::DropOldest) => return false,
+        }
+        let wanted = self.first_within(&new, events - events / 8, bytes - bytes / 8);
+        let evicted = wanted.unwrap_or(u64::MAX).min(self.first_waiting());
+        if evicted > self.first {
+            self.first = evicted + (self.first_waiting() - evicted) / 16;
+        }
+        self.events.extend(new.into_iter().map(|event| (event, None)));
+        true
+    }
+
     /// Whether the operation is accepted.
     fn take(&mut self, op: &TopicOp) -> bool {
         match op.clone() {
-            TopicOp::Publish { events, limit } => {
-                let (count, size) = (events.len() as u64, events.iter().map(|one| one.size() as u64).sum::<u64>());
-                let fits = |first: &u64| {
-                    let kept = || (*first..self.next()).chain(self.parked());
-                    kept().count() as u64 + count <= limit.events && self.size(kept()) + size <= limit.bytes
-                };
-                let last = if limit.overflow == BacklogOverflow::Refuse { self.first_waiting() } else { self.next() };
-                let Some(first) = (self.first..=last).find(fits) else { return false };
-                let spare = if first > self.first { self.first_waiting().saturating_sub(first) / 16 } else { 0 };
-                self.purge(first + spare);
-                self.events.extend(events.into_iter().map(|event| (event, None)));
-            }
+            TopicOp::Publish { events, limit } => return self.publish(events, limit),
             TopicOp::Release { .. } | TopicOp::PurgeDelayed => unreachable!("delayed events have a model of their own"),
             TopicOp::Join { group, position, .. } => self.join(group, position),
             TopicOp::Leave { group } => {
@@ -277,7 +295,8 @@ fn any_op() -> impl Strategy<Value = TopicOp> {
     let group = || prop_oneof![Just("a".to_owned()), Just("a0".to_owned())];
     // Many positions are in the first batch.
     let position = || prop_oneof![0..16_u64, 10..36_u64];
-    let overflow = prop_oneof![Just(BacklogOverflow::Refuse), Just(BacklogOverflow::DropOldest)];
+    let overflow =
+        prop_oneof![Just(BacklogOverflow::Refuse), Just(BacklogOverflow::Admit), Just(BacklogOverflow::DropOldest)];
     let limit = (1..30_u64, 100..4_000_u64, overflow);
     let limit = limit.prop_map(|(events, bytes, overflow)| BacklogLimit { events, bytes, overflow });
     let events = prop::collection::vec((0..200_usize).prop_map(event), 0..4);
@@ -365,6 +384,19 @@ fn retained_events_make_room_without_a_drop_until_a_later_group_needs_them() {
     partition.run(on(&shard(), vec![join("late")]));
     let full = rejected(TopicRejection::BacklogFull { topic: "orders".to_owned() });
     assert_eq!(partition.run(on(&shard(), vec![publish(1, limit)])).response, full);
+}
+
+#[test]
+fn events_make_room_as_soon_as_they_are_delivered_and_leave_some_for_a_later_group() {
+    for overflow in [BacklogOverflow::Refuse, BacklogOverflow::Admit, BacklogOverflow::DropOldest] {
+        let mut partition = SamplePartition::claimed(1);
+        let limit = BacklogLimit { events: 16, overflow, ..ROOMY };
+        partition.run(on(&shard(), vec![publish(16, limit), join("early"), acknowledge("early", &[0, 1, 2, 3])]));
+        for op in [publish(1, limit), join("late"), publish(2, limit)] {
+            assert_eq!(partition.run(on(&shard(), vec![op])).response, PartitionResponse::Done);
+            assert_eq!((head(&partition).first, head(&partition).dropped), (3, 0));
+        }
+    }
 }
 
 #[test]

@@ -43,11 +43,13 @@ pub struct BacklogLimit {
     pub overflow: BacklogOverflow,
 }
 
-/// What a publish does when its shard is full.
+/// What a publish does when its shard is full, even without the events that all groups have passed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BacklogOverflow {
     /// The command is rejected.
     Refuse,
+    /// The shard exceeds its limit. The owner has checked it before, and the command of a turn must not fail by it.
+    Admit,
     /// The oldest events are removed and counted. Parked and delayed events stay: if they leave no room, the command is
     /// rejected.
     DropOldest,
