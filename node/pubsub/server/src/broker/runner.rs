@@ -48,7 +48,8 @@ enum ShardStep {
     /// Of the windows whose groups a seek has moved.
     Moved(Vec<Arc<EventClassifier>>),
     Delivered(String, PlannedDelivery, Vec<DeliveryOutcome>, Option<RunningJob>),
-    Recorded(Vec<(String, GroupOutcomes)>),
+    /// With the windows whose failures the log may have ignored, as in `Moved`.
+    Recorded(Vec<(String, GroupOutcomes)>, Vec<Arc<EventClassifier>>),
     Released,
     /// `None`: the round has failed.
     KeptUp(Option<UpkeepEnd>),
@@ -189,14 +190,7 @@ impl ShardRunner {
                     self.windows.insert(group, *window);
                 }
             }
-            ShardStep::Moved(moved) => {
-                for classifier in moved {
-                    let window = self.windows.get_mut(&classifier.terms.group);
-                    if let Some(window) = window.filter(|window| Arc::ptr_eq(window.classifier(), &classifier)) {
-                        window.retire();
-                    }
-                }
-            }
+            ShardStep::Moved(moved) => self.retire(&moved),
             ShardStep::Read(group, events) => {
                 self.reading.remove(&group);
                 self.windows.get_mut(&group)?.admit(events, clock::both());
@@ -207,7 +201,8 @@ impl ShardRunner {
                 self.jobs.extend(job.filter(|_| window.gathered() > 0));
             }
             ShardStep::Released => self.is_releasing = false,
-            ShardStep::Recorded(all) => {
+            ShardStep::Recorded(all, moved) => {
+                self.retire(&moved);
                 for (group, outcomes) in all {
                     if let Some(window) = self.windows.get_mut(&group) {
                         window.recorded(outcomes);
@@ -254,6 +249,15 @@ impl ShardRunner {
         if !opened.is_empty() {
             let log = self.log.clone();
             self.steps.push(Box::pin(async move { ShardStep::Moved(seek::moved(&log, opened).await) }));
+        }
+    }
+
+    fn retire(&mut self, moved: &[Arc<EventClassifier>]) {
+        for classifier in moved {
+            let window = self.windows.get_mut(&classifier.terms.group);
+            if let Some(window) = window.filter(|window| Arc::ptr_eq(window.classifier(), classifier)) {
+                window.retire();
+            }
         }
     }
 
@@ -353,12 +357,17 @@ impl ShardRunner {
         }
         let windows = self.windows.iter_mut().filter(|(_, window)| window.gathered() > 0);
         let outcomes: Vec<_> = windows.map(|(group, window)| (group.clone(), window.take_outcomes())).collect();
+        // After a seek the log ignores a failure. The next event must not raise the actor's mark over the failed one.
+        let failed = outcomes.iter().filter(|(_, outcomes)| !outcomes.failures.is_empty());
+        let failed: Vec<_> =
+            failed.filter_map(|(group, _)| Some(self.windows.get(group)?.classifier().clone())).collect();
         let (log, jobs) = (self.log.clone(), std::mem::take(&mut self.jobs));
         self.recording = RecordPhase::Committing;
         self.steps.push(Box::pin(async move {
             log.record(&outcomes).await;
             drop(jobs);
-            ShardStep::Recorded(outcomes)
+            let moved = if failed.is_empty() { Vec::new() } else { seek::moved(&log, failed).await };
+            ShardStep::Recorded(outcomes, moved)
         }));
         Instant::MAX
     }

@@ -68,6 +68,11 @@ impl ActorBinding {
     /// The end of a group that has not left.
     pub const STILL_BOUND: u64 = u64::MAX;
 
+    /// Whether several groups are bound to it.
+    pub fn is_shared(&self) -> bool {
+        self.groups.iter().filter(|(_, end)| *end == Self::STILL_BOUND).count() > 1
+    }
+
     /// A name for marks that no actor has yet, because no revision is given out twice.
     pub(crate) fn new_marks(name: &str, revision: u64) -> String {
         format!("{name}\0{revision:x}")
@@ -92,6 +97,13 @@ impl GroupHistory {
         let marks = &self.actors.as_ref()?.marks;
         let of_replay = self.replay.filter(|replay| position < replay.end).and_then(|replay| replay.marks);
         Some(of_replay.map_or_else(|| marks.clone(), |revision| ActorBinding::new_marks(marks, revision)))
+    }
+
+    /// Whether the last seek came after the entry with this revision, and gives the group this event again.
+    pub fn replays_after(&self, revision: u64, position: u64) -> bool {
+        // A group of actors keeps its replay when a later seek moves it forward.
+        let last = self.replay.filter(|replay| self.actors.is_none() || replay.marks == Some(self.generation));
+        revision < self.generation && last.is_some_and(|replay| (replay.from..replay.end).contains(&position))
     }
 
     /// Whether the event at this position is a copy, and the replay has both it and its original.

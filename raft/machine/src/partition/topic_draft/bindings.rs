@@ -28,6 +28,7 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
         if self.progress(group)?.is_none_or(|progress| progress.history.target() == target) {
             return Ok(());
         }
+        let former = self.read_progress(group)?.history.actors.filter(|actors| !actors.is_shared());
         self.unbind(group)?;
         let Some(target) = target else { return Ok(()) };
         let own = self.read_progress(group)?;
@@ -35,17 +36,27 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
             self.joined()?.iter().map(|name| self.read_progress(name)).collect::<Result<_, _>>()?;
         let mut unbound = self.get::<Vec<GroupProgress>>(UNBOUND_KEY)?.unwrap_or_default();
         let has_target = |other: &GroupProgress| other.history.target() == Some(target);
-        let mut progress = if let Some(at) = joined.iter().position(has_target) {
-            joined[at].clone()
-        } else if let Some(at) = unbound.iter().position(has_target) {
-            let mut left = unbound.remove(at);
-            self.put(UNBOUND_KEY.to_owned(), &unbound);
+        let left = unbound.iter().position(has_target).map(|at| unbound.remove(at));
+        // After a rollback, the group knows more than the place that it has left.
+        let is_outdated =
+            |left: &GroupProgress| former.is_some() && left.cursor <= own.cursor && left.history.had_name(group, 0);
+        let mut progress = own.clone();
+        if let Some(at) = joined.iter().position(has_target) {
+            progress.clone_from(&joined[at]);
+        } else if let Some(left) = left.filter(|left| !is_outdated(left)) {
+            progress = left;
             // The group may have handled later events under another target.
-            left.skip_to(own.cursor);
-            left
-        } else {
-            own.clone()
-        };
+            progress.skip_to(own.cursor);
+            self.put(UNBOUND_KEY.to_owned(), &unbound);
+        } else if let Some(former) = former {
+            // The group keeps its marks, because a crash may have lost acknowledgements. Its old target gets new ones.
+            if let Some(old) = unbound.last_mut().and_then(|left| left.history.actors.as_mut()) {
+                debug_assert_eq!(old.target, former.target, "the group has just left this target");
+                old.marks = ActorBinding::new_marks(group, self.revision);
+            }
+            progress.history.actors = Some(ActorBinding { target, ..former });
+            self.put(UNBOUND_KEY.to_owned(), &unbound);
+        }
         let mut actors = progress.history.actors.take().unwrap_or_else(|| {
             // The marks of early backups have the name of the group, so that is the first choice.
             let mut others = joined.iter().chain(&unbound).filter_map(|other| other.history.actors.as_ref());

@@ -23,7 +23,11 @@ impl TopicDraft {
         let source = TopicKey { name: letter.topic.as_str().into(), ..shard.topic.clone() }.shard(shard.number);
         let mut source = ShardEdit::open(tables, &mut self.shards, &source, now, self.revision)?;
         let Some(group) = source.receiver_of(&letter)? else { return Ok(()) };
-        source.append_copy(&group, letter.position, stored.event, None)?;
+        // A replay has handled the event, or has made a later dead letter of it.
+        let is_replayed = source.read_progress(&group)?.history.replays_after(stored.revision, letter.position);
+        if !(is_replayed && source.is_deliverable(letter.position)?) {
+            source.append_copy(&group, letter.position, stored.event, None)?;
+        }
         let origin = StoredOrigin { copy_of: None, letter: Some(letter), sent_back_at: Some(now) };
         ShardEdit::open(tables, &mut self.shards, shard, now, self.revision)?.set_origin(position, origin)
     }
@@ -45,14 +49,18 @@ impl<T: PartitionRows> ShardEdit<'_, T> {
         event: EventRecord,
         letter: Option<DeadLetterRecord>,
     ) -> Result<(), T::Error> {
-        let copy_of = self.event(position)?.map(|original| (position, original.event.expires_at));
-        let is_deliverable = copy_of.is_some_and(|(_, expires_at)| expires_at.is_none_or(|end| self.now < end));
-        if is_deliverable && self.is_waiting(group, position)? {
+        if self.is_waiting(group, position)? && self.is_deliverable(position)? {
             return Ok(());
         }
+        let copy_of = self.event(position)?.map(|original| (position, original.event.expires_at));
         let copy = self.writes.head.next;
         self.append(&[EventRecord { expires_at: None, ..event }], Some(group));
         self.set_origin(copy, StoredOrigin { copy_of, letter, sent_back_at: None })
+    }
+
+    /// Whether the event is kept, and has not expired.
+    fn is_deliverable(&self, position: u64) -> Result<bool, T::Error> {
+        Ok(self.event(position)?.is_some_and(|stored| stored.event.expires_at.is_none_or(|end| self.now < end)))
     }
 
     /// The group of the dead letter, or its new name. `None`: it is removed.

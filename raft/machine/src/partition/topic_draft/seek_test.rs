@@ -162,3 +162,40 @@ fn only_a_dead_letter_goes_back_and_only_once() {
     assert_eq!(rig.head().next, EVENTS + 1);
     assert_eq!(rig.row::<StoredEvent>(&event_key(EVENTS)).only_group.as_deref(), Some("a"));
 }
+
+#[test]
+fn a_dead_letter_from_before_a_replay_makes_no_copy_unless_a_seek_has_skipped_its_event() {
+    let fail = |rig: &mut SeekRig| {
+        let letter = DeadLetterRecord { topic: "orders".into(), group: "a".into(), ..DeadLetterRecord::default() };
+        rig.run([acknowledge("a", &[0])]);
+        rig.run_in("dead", [publish(1), TopicOp::Label(Box::new(letter))]);
+    };
+    let mut rig = SeekRig::new();
+    rig.run(bind("a", 1));
+    fail(&mut rig);
+    rig.run([seek(0, true)]);
+    fail(&mut rig);
+    for (position, copies) in [(0, 0), (1, 1)] {
+        rig.run_in("dead", [TopicOp::SendBack { position }]);
+        assert_eq!(rig.head().next, EVENTS + copies);
+    }
+    fail(&mut rig);
+    rig.run([seek(0, true)]);
+    rig.run([seek(1, false)]);
+    rig.run_in("dead", [TopicOp::SendBack { position: 2 }]);
+    assert_eq!(rig.head().next, EVENTS + 2);
+}
+
+#[test]
+fn a_group_keeps_its_marks_and_acknowledgements_under_another_method_and_after_the_rollback() {
+    let mut rig = SeekRig::new();
+    for (target, position) in [(1, 0), (2, 2), (1, 4)] {
+        rig.run(bind("a", target));
+        rig.run([acknowledge("a", &[position])]);
+        assert_eq!(rig.history("a").marks_at(1).as_deref(), Some("a"));
+    }
+    assert_eq!(rig.waiting("a"), [1, 3, 5]);
+    rig.run(bind("b", 2));
+    assert_eq!(rig.waiting("b"), [1, 3, 4, 5]);
+    assert_ne!(rig.history("b").marks_at(1), rig.history("a").marks_at(1));
+}
