@@ -459,12 +459,11 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
 
     fn leave(&mut self, group: &str) -> Result<(), T::Error> {
         self.discard_all(group)?;
-        let has_other_name = self.names_of(group)?.len() > 1;
-        self.unbind(group)?;
-        if let Some(left) = self.writes.groups.remove(group) {
-            if !has_other_name && !left.terms.is_ephemeral {
-                self.count_dropped(left.lag(self.writes.head.next));
-            }
+        let next = self.writes.head.next;
+        if let Some(lost) = self.progress(group)?.map(|left| left.lost_by_leaving(next)) {
+            self.count_dropped(lost);
+            self.unbind(group)?;
+            self.writes.groups.remove(group);
             let mut joined = self.joined()?;
             joined.retain(|one| one != group);
             self.put(JOINED_KEY.to_owned(), &joined);

@@ -126,7 +126,7 @@ impl RetentionFacts<'_> {
             debug_assert!(!self.running.contains(group), "a running group keeps its cursor");
             ops.push(TopicOp::Leave { group: group.clone() });
             if !left.terms.is_ephemeral {
-                lost.push((group.clone(), left.lag(head.next) + left.parked));
+                lost.push((group.clone(), left.lost_by_leaving(head.next) + left.parked));
             }
         }
 

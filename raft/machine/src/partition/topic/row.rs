@@ -21,7 +21,7 @@ use bytes::Bytes;
 use callboard_types::{ShardKey, Timestamp, covers};
 
 use super::delayed::DelayedSummary;
-use super::history::{DeadLetterRecord, GroupHistory, StoredOrigin};
+use super::history::{ActorBinding, DeadLetterRecord, GroupHistory, StoredOrigin};
 use super::op::EventRecord;
 use super::terms::{CursorTerms, GroupTerms, RetainedEvents};
 
@@ -261,6 +261,12 @@ impl GroupProgress {
     pub fn lag(&self, next: u64) -> u64 {
         let above = self.acknowledged.iter().map(|(start, end)| end.saturating_sub(*start));
         above.fold(next.saturating_sub(self.cursor), u64::saturating_sub)
+    }
+
+    /// How many of them are lost if the group leaves. An ephemeral group loses none, nor does one with another name.
+    pub fn lost_by_leaving(&self, next: u64) -> u64 {
+        let has_other_name = self.history.actors.as_ref().is_some_and(ActorBinding::is_shared);
+        if has_other_name || self.terms.is_ephemeral { 0 } else { self.lag(next) }
     }
 
     /// Marks one event as done. The cursor moves only over acknowledged events.

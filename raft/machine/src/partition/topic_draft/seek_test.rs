@@ -128,7 +128,10 @@ fn a_renamed_group_of_actors_continues_and_another_target_gets_everything() {
     rig.run(bind("b", 1));
     rig.run([acknowledge("b", &[4])]);
     assert_eq!(["a", "b"].map(|group| rig.waiting(group)), [[2, 5]; 2]);
-    rig.run(["a", "b"].map(|group| TopicOp::Leave { group: group.into() }));
+    for (group, dropped) in [("a", 0), ("b", 2)] {
+        rig.run([TopicOp::Leave { group: group.into() }]);
+        assert_eq!(rig.head().dropped, dropped);
+    }
     rig.run(bind("c", 1));
     assert_eq!(rig.waiting("c"), [2, 5]);
     assert_eq!(rig.history("c").marks_at(2).as_deref(), Some("a"));
