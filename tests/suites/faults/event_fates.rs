@@ -15,7 +15,7 @@ use crate::power::Shim;
 
 pub const EAT: &str = "/actors/Cat/felix/method/eat";
 
-fn with_settings(app: &App, settings: &[(&str, &str)]) -> Setup {
+pub fn with_settings(app: &App, settings: &[(&str, &str)]) -> Setup {
     let settings: Vec<_> = settings.iter().map(|(name, value)| json!({"name": name, "value": value})).collect();
     let spec = json!({"type": "pubsub.callboard", "version": "v1", "metadata": settings});
     Setup::new("zoo").app(app).resource("bus.yaml", &document("Component", "pubsub", spec))

@@ -8,7 +8,7 @@ use callboard_tests::node::{Node, Setup, document};
 use callboard_tests::wait::{Gate, TIMEOUT};
 use serde_json::json;
 
-use crate::event_fates::{EAT, group_with, to_cats};
+use crate::event_fates::{EAT, group_with, to_cats, with_settings};
 
 /// What `callboard topics` prints.
 fn topics(node: &Node, words: &str) -> String {
@@ -24,7 +24,7 @@ async fn publish(node: &Node, key: &str, data: &str) {
 
 /// Waits for this many calls of the path, and checks that they are all that the group makes.
 async fn ends_with(node: &Node, app: &App, group: &str, path: &str, count: usize) {
-    app.wait_answered(count, path, TIMEOUT).await;
+    app.wait_for(count, path, TIMEOUT).await;
     group_with(node, ("meals", group), "lag", 0).await;
     assert_eq!(app.count(path), count);
 }
@@ -103,4 +103,56 @@ async fn a_dead_letter_has_its_reason_and_goes_back_once_and_a_forged_one_does_n
     assert_eq!(topics(&node, "send-back dead --all"), "Sent 0 events back.\n");
     ends_with(&node, &app, "zoo", "/meals", 2).await;
     assert_eq!(app.calls_to("/meals")[1].json()["data"], "fish");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replay_for_actors_continues_after_a_crash_and_after_a_restore() {
+    let app = App::hosting(&["Cat"]).await;
+    let gate = Arc::new(Gate::closed());
+    gate.let_through(4);
+    app.hold_at(EAT, &gate);
+    let mut node = Setup::new("zoo").app(&app).resource("meals.yaml", &to_cats("zoo")).ready().await;
+    for _ in 0..3 {
+        publish(&node, "a", "felix").await;
+    }
+    ends_with(&node, &app, "zoo", EAT, 3).await;
+    topics(&node, "seek meals --group=zoo --to=oldest --apply-again");
+    // The replay has applied the first event, and the second one is at the gate.
+    app.wait_for(5, EAT, TIMEOUT).await;
+    let url = node.setup().home().join("backups").display().to_string();
+    assert!(node.run_command(&["backup", &url]).status.success());
+    node.kill();
+    gate.open();
+    node.restart_ready().await;
+    ends_with(&node, &app, "zoo", EAT, 7).await;
+
+    let other = App::hosting(&["Cat"]).await;
+    let restored = Setup::new("zoo").app(&other).arg("--partitions=3").ready().await;
+    assert!(restored.run_command(&["restore", &url]).status.success());
+    restored.write_resource("meals.yaml", &to_cats("renamed"));
+    ends_with(&restored, &other, "renamed", EAT, 2).await;
+    let ids = |app: &App| app.calls_to(EAT).iter().map(|call| call.json()["id"].clone()).collect::<Vec<_>>();
+    assert_eq!(ids(&other), ids(&app)[1..3]);
+    assert_eq!(ids(&other), ids(&app)[5..]);
+
+    topics(&restored, "seek meals --group=renamed --to=oldest --apply-again");
+    ends_with(&restored, &other, "renamed", EAT, 5).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dead_letter_goes_back_to_an_actor_that_has_had_later_events() {
+    let app = App::hosting(&["Cat"]).await;
+    let metadata = json!({"actorType": "Cat", "actorMethod": "eat", "actorId": "event.data"});
+    let spec = json!({"pubsubname": "pubsub", "topic": "meals", "deadLetterTopic": "dead", "metadata": metadata});
+    let setup = with_settings(&app, &[("maxDeliveryCount", "1")]);
+    let node = setup.resource("meals.yaml", &document("Subscription", "meals", spec)).ready().await;
+    for (status, calls) in [(500, 1), (200, 2)] {
+        app.answers(EAT, status, "");
+        publish(&node, "a", "felix").await;
+        ends_with(&node, &app, "zoo", EAT, calls).await;
+    }
+    assert_eq!(topics(&node, "send-back dead --all"), "Sent 1 event back.\n");
+    ends_with(&node, &app, "zoo", EAT, 3).await;
+    let calls = app.calls_to(EAT);
+    assert_eq!(calls[2].json()["id"], calls[0].json()["id"]);
 }
