@@ -33,6 +33,9 @@ use crate::limits::MAX_GROUPS;
 
 /// A full shard removes one in this many of its retained events beyond its need, so that few publishes must delete.
 const SPARE_ROOM: u64 = 16;
+/// Retained events leave one in this many parts of the limit free. A new group or a seek makes them wait again, and
+/// publishers need room until that group has caught up.
+const CATCH_UP_ROOM: u64 = 8;
 
 /// Whether an operation is accepted, or the error of the disk.
 type OpVerdict<T> = Result<Result<(), TopicRejection>, <T as PartitionRows>::Error>;
@@ -98,8 +101,7 @@ impl TopicDraft {
             TopicOp::Publish { events, limit } => return edit.publish(&shard.topic.name, events, *limit),
             TopicOp::Release { until } => edit.release(*until)?,
             TopicOp::PurgeDelayed => edit.purge_delayed(),
-            TopicOp::Join { group } => return edit.join(group, 0, CursorTerms::default()),
-            TopicOp::JoinAt { group, position, terms } => return edit.join(group, *position, *terms),
+            TopicOp::Join { group, position, terms } => return edit.join(group, *position, *terms),
             TopicOp::Leave { group } => edit.leave(group)?,
             TopicOp::Acknowledge { group, positions } => edit.acknowledge(group, positions)?,
             TopicOp::Drop { group, positions } => edit.drop_events(group, positions)?,
@@ -239,28 +241,59 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
 
     /// The rule "a shard keeps no more than its limit".
     fn publish(&mut self, topic: &str, events: &[EventRecord], limit: BacklogLimit) -> OpVerdict<T> {
-        let full = || Ok(Err(TopicRejection::BacklogFull { topic: topic.to_owned() }));
         let head = self.writes.head;
-        let size: u64 = events.iter().map(size_of_event).sum();
+        let count = head.pinned().saturating_add(events.len() as u64);
+        let size = head.pinned_bytes().saturating_add(events.iter().map(size_of_event).sum());
         // What remains for the events that the shard has.
-        let room = limit.events.checked_sub(head.pinned().saturating_add(events.len() as u64));
-        let room_bytes = limit.bytes.checked_sub(head.pinned_bytes().saturating_add(size));
-        let Some((room, room_bytes)) = room.zip(room_bytes) else { return full() };
-        if head.events() > room || head.bytes() > room_bytes {
-            let has_backlog = head.waiting() > room || head.waiting_bytes() > room_bytes;
-            if has_backlog && limit.overflow == BacklogOverflow::Refuse {
-                return full();
-            }
-            let by_count = head.first.max(head.next.saturating_sub(room));
-            let before = self.first_at_offset(by_count, head.next_offset.saturating_sub(room_bytes))?;
-            self.purge(before + head.first_waiting().saturating_sub(before) / SPARE_ROOM)?;
+        let room = limit.events.saturating_sub(count);
+        let room_bytes = limit.bytes.saturating_sub(size);
+        let has_backlog = |head: ShardHead| head.waiting() > room || head.waiting_bytes() > room_bytes;
+        if has_backlog(head) {
+            // The owner marks delivered events only once in a second.
+            let delivered = self.slowest_cursor()?;
+            self.set_first_waiting(delivered)?;
         }
+        let can_fit = count <= limit.events && size <= limit.bytes;
+        if !can_fit || has_backlog(self.writes.head) {
+            match limit.overflow {
+                BacklogOverflow::Admit => {}
+                BacklogOverflow::DropOldest if can_fit => {
+                    let before = self.first_within(room, room_bytes)?;
+                    self.purge(before)?;
+                }
+                BacklogOverflow::Refuse | BacklogOverflow::DropOldest => {
+                    return Ok(Err(TopicRejection::BacklogFull { topic: topic.to_owned() }));
+                }
+            }
+        }
+        self.evict(
+            room.saturating_sub(limit.events / CATCH_UP_ROOM),
+            room_bytes.saturating_sub(limit.bytes / CATCH_UP_ROOM),
+        )?;
         self.append_or_delay(events);
         debug_assert!(
-            self.writes.head.events().saturating_add(self.writes.head.pinned()) <= limit.events,
+            limit.overflow == BacklogOverflow::Admit
+                || self.writes.head.events().saturating_add(self.writes.head.pinned()) <= limit.events,
             "a publish leaves the shard within its limit"
         );
         Ok(Ok(()))
+    }
+
+    /// Deletes retained events until the kept ones fit into this room, or until none is retained.
+    fn evict(&mut self, room: u64, room_bytes: u64) -> Result<(), T::Error> {
+        let head = self.writes.head;
+        if head.retained.events == 0 || (head.events() <= room && head.bytes() <= room_bytes) {
+            return Ok(());
+        }
+        let before = self.first_within(room, room_bytes)?.min(head.first_waiting());
+        self.trim(before + (head.first_waiting() - before) / SPARE_ROOM)
+    }
+
+    /// The first position from which the kept events fit into this room.
+    fn first_within(&self, room: u64, room_bytes: u64) -> Result<u64, T::Error> {
+        let head = self.writes.head;
+        let by_count = head.first.max(head.next.saturating_sub(room));
+        self.first_at_offset(by_count, head.next_offset.saturating_sub(room_bytes))
     }
 
     /// Gives the events their positions, and stores them in as few rows as [`EventBatch`] allows.
@@ -426,12 +459,11 @@ impl<'a, T: PartitionRows> ShardEdit<'a, T> {
 
     fn leave(&mut self, group: &str) -> Result<(), T::Error> {
         self.discard_all(group)?;
-        let has_other_name = self.names_of(group)?.len() > 1;
-        self.unbind(group)?;
-        if let Some(left) = self.writes.groups.remove(group) {
-            if !has_other_name && !left.terms.is_ephemeral {
-                self.count_dropped(left.lag(self.writes.head.next));
-            }
+        let next = self.writes.head.next;
+        if let Some(lost) = self.progress(group)?.map(|left| left.lost_by_leaving(next)) {
+            self.count_dropped(lost);
+            self.unbind(group)?;
+            self.writes.groups.remove(group);
             let mut joined = self.joined()?;
             joined.retain(|one| one != group);
             self.put(JOINED_KEY.to_owned(), &joined);

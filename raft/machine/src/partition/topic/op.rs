@@ -43,11 +43,13 @@ pub struct BacklogLimit {
     pub overflow: BacklogOverflow,
 }
 
-/// What a publish does when its shard is full.
+/// What a publish does when its shard is full, even without the events that all groups have passed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BacklogOverflow {
     /// The command is rejected.
     Refuse,
+    /// The shard exceeds its limit. The owner has checked it before, and the command of a turn must not fail by it.
+    Admit,
     /// The oldest events are removed and counted. Parked and delayed events stay: if they leave no room, the command is
     /// rejected.
     DropOldest,
@@ -73,13 +75,8 @@ pub enum TopicOp {
     },
     /// Deletes all delayed events, and counts them as dropped.
     PurgeDelayed,
-    /// Gives a group a cursor at the oldest kept event, unless it has one.
-    Join {
-        /// The name of the consumer group.
-        group: String,
-    },
     /// Gives a group a cursor at the kept position that is nearest to `position`, unless it has one.
-    JoinAt {
+    Join {
         /// The name of the consumer group.
         group: String,
         /// The first event that it wants.
@@ -228,6 +225,13 @@ pub enum TopicOp {
         /// The name of the consumer group.
         group: String,
     },
+}
+
+impl TopicOp {
+    /// The `Join` of a durable group that wants all kept events.
+    pub fn join_at_oldest(group: String) -> Self {
+        Self::Join { group, position: 0, terms: CursorTerms::default() }
+    }
 }
 
 /// Why an operation on a shard rejects its command.
