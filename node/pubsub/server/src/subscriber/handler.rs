@@ -36,7 +36,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::asking::{ASK_AGAIN_AFTER, ListRequests};
 use super::calls::{EventCall, PendingEvent, RoutedEvent};
-use super::isolation::IsolationGate;
+use super::isolation::{CrashRole, IsolationGate};
 use super::metrics::DeliveryCounts;
 use super::streams::TopicStream;
 use crate::dropped;
@@ -191,6 +191,10 @@ impl TopicHandler {
             // Boxed, because it is rare.
             return Box::pin(self.attempt_each_alone(events)).await;
         }
+        self.attempt_among_others(events).await
+    }
+
+    async fn attempt_among_others(&self, events: &[PendingEvent]) -> Vec<DeliveryOutcome> {
         match self.closed.run_until_cancelled(self.isolation.enter()).await {
             Some(_at_work) => self.attempt_now(events).await,
             None => vec![DeliveryOutcome::GivenBack; events.len()],
@@ -200,15 +204,32 @@ impl TopicHandler {
     async fn attempt_each_alone(&self, events: &[PendingEvent]) -> Vec<DeliveryOutcome> {
         let mut outcomes = Vec::new();
         for event in events {
-            let attempt = Box::pin(async {
-                let broken_at = *self.parts.app.broken_at().borrow();
-                if let Some(broken_at) = broken_at {
-                    tokio::time::sleep_until(broken_at + CRASH_ENDS_WITHIN).await;
-                }
-                self.attempt_now(std::slice::from_ref(event)).await.pop()
-            });
-            let outcome = self.isolation.alone(&self.closed, attempt).await;
-            outcomes.push(outcome.flatten().unwrap_or(DeliveryOutcome::GivenBack));
+            let role = self.isolation.role_of(&event.shard, event.position);
+            let attempt = Box::pin(self.attempt_after_crash(event));
+            if let Some(alone) = self.isolation.alone(&self.closed, role, attempt).await {
+                outcomes.extend(alone);
+                continue;
+            }
+            let event = [PendingEvent { is_isolated: role == CrashRole::Cause, ..event.clone() }];
+            outcomes.extend(Box::pin(self.attempt_among_others(&event)).await);
+            if outcomes.last() == Some(&DeliveryOutcome::Interrupted) {
+                self.isolation.lift_budget();
+            }
+        }
+        debug_assert_eq!(outcomes.len(), events.len(), "each event has one outcome");
+        outcomes
+    }
+
+    /// The caller keeps all other events away from the app.
+    async fn attempt_after_crash(&self, event: &PendingEvent) -> Vec<DeliveryOutcome> {
+        let broken_at = *self.parts.app.broken_at().borrow();
+        if let Some(broken_at) = broken_at {
+            tokio::time::sleep_until(broken_at + CRASH_ENDS_WITHIN).await;
+        }
+        let outcomes = self.attempt_now(std::slice::from_ref(event)).await;
+        let has_broken = *self.parts.app.broken_at().borrow() != broken_at;
+        if has_broken && matches!(outcomes.as_slice(), [DeliveryOutcome::Retry { .. }]) {
+            self.isolation.note_cause(&event.shard, event.position);
         }
         outcomes
     }

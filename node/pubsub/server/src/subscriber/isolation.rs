@@ -2,11 +2,19 @@
 //!
 //! The owners of the shards remember which events these are. Only the subscriber's node sees the events of all shards
 //! and topics, so it keeps them apart. Both waits have a limit, so that a handler that hangs does not stop all others.
+//!
+//! A plain restart may interrupt thousands of events, and none of them is the cause. So isolation has a time budget.
+//! The events beyond it go together, and a crash takes none of their attempts. Such a crash lifts the budget.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_base::clock;
+use callboard_engine::Instant;
 use callboard_http::server::{OpenCount, OpenCounter};
+use callboard_types::ShardKey;
+use parking_lot::Mutex;
 use tokio::sync::RwLock;
 use tokio_util::sync::CancellationToken;
 
@@ -14,34 +22,108 @@ use tokio_util::sync::CancellationToken;
 const OTHERS_END_WITHIN: Duration = Duration::from_secs(10);
 /// How long the other events wait for an isolated one.
 const ALONE_FOR: Duration = Duration::from_secs(60);
+/// No further isolated attempt begins when they have taken this long together.
+const BUDGET: Duration = Duration::from_secs(10);
+/// The budget is full again after this time without an isolated attempt.
+const REFILLED_AFTER: Duration = Duration::from_secs(60);
+/// How long a second crash lifts the budget.
+const LIFTED_FOR: Duration = Duration::from_secs(600);
+/// How many causes of crashes a gate remembers.
+const KEPT_CAUSES: usize = 4_096;
 
-/// Lets attempts begin, first in, first out. It counts those that have begun since the last isolated one.
-pub struct IsolationGate(RwLock<Arc<OpenCounter>>);
+/// What the node knows about an event that was at work in a crash.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CrashRole {
+    /// Another event may be the cause.
+    Suspect,
+    /// It has broken the connection alone, so each further crash counts for it.
+    Cause,
+}
+
+/// How long isolated attempts have kept the others waiting.
+#[derive(Default)]
+struct IsolationBudget {
+    spent: Duration,
+    spent_at: Instant,
+    lifted_until: Instant,
+}
+
+impl IsolationBudget {
+    fn allows(&self, role: CrashRole, now: Instant) -> bool {
+        self.spent_by(now) < BUDGET || (role == CrashRole::Suspect && now < self.lifted_until)
+    }
+
+    fn spend(&mut self, began: Instant, now: Instant) {
+        self.spent = self.spent_by(began).saturating_add(now.saturating_since(began));
+        self.spent_at = now;
+    }
+
+    fn spent_by(&self, now: Instant) -> Duration {
+        if now.saturating_since(self.spent_at) < REFILLED_AFTER { self.spent } else { Duration::ZERO }
+    }
+}
+
+/// Lets attempts begin, first in, first out.
+pub struct IsolationGate {
+    /// The attempts that have begun since the last isolated one.
+    at_work: RwLock<Arc<OpenCounter>>,
+    budget: Mutex<IsolationBudget>,
+    /// The shard and the position of the last events that are a [`CrashRole::Cause`].
+    causes: Mutex<VecDeque<(ShardKey, u64)>>,
+}
 
 impl Default for IsolationGate {
     fn default() -> Self {
-        Self(RwLock::new(OpenCounter::new(usize::MAX)))
+        Self { at_work: RwLock::new(OpenCounter::new(usize::MAX)), budget: Mutex::default(), causes: Mutex::default() }
     }
 }
 
 impl IsolationGate {
     /// Waits until no isolated attempt is ahead. The caller holds the result during its own attempt.
     pub async fn enter(&self) -> Option<OpenCount> {
-        self.0.read().await.take()
+        self.at_work.read().await.take()
     }
 
-    /// Runs an attempt while no other one runs. `None`: it has not begun, because `closed` was cancelled.
-    pub async fn alone<T>(&self, closed: &CancellationToken, attempt: impl Future<Output = T>) -> Option<T> {
-        let mut at_work = closed.run_until_cancelled(self.0.write()).await?;
+    /// Runs an attempt while no other one runs. `None`: it has not begun, because the budget is spent or `closed` was
+    /// cancelled.
+    pub async fn alone<T>(
+        &self,
+        closed: &CancellationToken,
+        role: CrashRole,
+        attempt: impl Future<Output = T>,
+    ) -> Option<T> {
+        let mut at_work = closed.run_until_cancelled(self.at_work.write()).await?;
+        let began = clock::monotonic();
+        if !self.budget.lock().allows(role, began) {
+            return None;
+        }
         let _ = closed.run_until_cancelled(tokio::time::timeout(OTHERS_END_WITHIN, at_work.ended())).await?;
         // The next isolated attempt does not wait for the same slow handlers again.
         *at_work = OpenCounter::new(usize::MAX);
         let mut attempt = std::pin::pin!(attempt);
-        if let Ok(outcome) = tokio::time::timeout(ALONE_FOR, &mut attempt).await {
+        let in_time = tokio::time::timeout(ALONE_FOR, &mut attempt).await;
+        self.budget.lock().spend(began, clock::monotonic());
+        drop(at_work);
+        if let Ok(outcome) = in_time {
             return Some(outcome);
         }
-        drop(at_work);
         Some(attempt.await)
+    }
+
+    /// The app has crashed again while suspects went together.
+    pub fn lift_budget(&self) {
+        self.budget.lock().lifted_until = clock::monotonic().saturating_add(LIFTED_FOR);
+    }
+
+    pub fn role_of(&self, shard: &ShardKey, position: u64) -> CrashRole {
+        let is_cause = self.causes.lock().iter().any(|(known, at)| *at == position && known == shard);
+        if is_cause { CrashRole::Cause } else { CrashRole::Suspect }
+    }
+
+    pub fn note_cause(&self, shard: &ShardKey, position: u64) {
+        let mut causes = self.causes.lock();
+        causes.truncate(KEPT_CAUSES - 1);
+        causes.push_front((shard.clone(), position));
     }
 }
 
@@ -56,10 +138,24 @@ mod tests {
         let gate = IsolationGate::default();
         let closed = CancellationToken::new();
         let earlier = gate.enter().await;
-        let mut isolated = gate.alone(&closed, async { gate.enter().now_or_never().is_none() }).boxed();
+        let mut isolated =
+            gate.alone(&closed, CrashRole::Suspect, async { gate.enter().now_or_never().is_none() }).boxed();
         assert_eq!((&mut isolated).now_or_never(), None);
         drop(earlier);
         assert_eq!(isolated.await, Some(true));
         assert!(gate.enter().now_or_never().is_some());
+    }
+
+    #[tokio::test]
+    async fn beyond_the_budget_only_a_second_crash_isolates_and_only_suspects() {
+        let gate = IsolationGate::default();
+        let closed = CancellationToken::new();
+        let now = clock::monotonic();
+        gate.budget.lock().spend(now, now.saturating_add(BUDGET));
+        assert_eq!(gate.alone(&closed, CrashRole::Suspect, async {}).await, None);
+        gate.lift_budget();
+        assert_eq!(gate.alone(&closed, CrashRole::Cause, async {}).await, None);
+        assert!(gate.budget.lock().allows(CrashRole::Cause, now.saturating_add(BUDGET + REFILLED_AFTER)));
+        assert_eq!(gate.alone(&closed, CrashRole::Suspect, async {}).await, Some(()));
     }
 }
