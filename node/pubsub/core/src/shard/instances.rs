@@ -24,6 +24,9 @@ const PAUSE: Duration = Duration::from_millis(200);
 const MAX_WINDOW: u32 = 1_024;
 /// A retry stops waiting for an instance that has handled no event of the shard for this long.
 const RETRY_WAITS_FOR: Duration = Duration::from_secs(60);
+/// The same, if that instance is busy and the retry would go to a failing one. All shards queue at a slow instance, so
+/// one of them may see no answer for minutes.
+const RETRY_WAITS_FOR_BUSY: Duration = Duration::from_secs(1_800);
 
 /// What decides which instances may get an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -100,7 +103,8 @@ impl GroupInstances {
                 let risk = |node: NodeId| (self.is_failing(node), Some(node) == failed_at);
                 let is_awaited = |other: NodeId| {
                     let since = self.succeeded_at.get(&other).map_or(due, |at| due.max(*at));
-                    now.saturating_since(since) < RETRY_WAITS_FOR
+                    let is_only_slow = self.is_failing(node) && self.load(other) > 0;
+                    now.saturating_since(since) < if is_only_slow { RETRY_WAITS_FOR_BUSY } else { RETRY_WAITS_FOR }
                 };
                 !all.any(|other| risk(other) < risk(node) && is_awaited(other))
             }
@@ -235,5 +239,16 @@ mod tests {
         });
         assert_eq!(chosen, [1, 3, 1, 2, 3]);
         assert!(instances.is_idle());
+    }
+
+    #[test]
+    fn a_retry_does_not_go_back_to_a_broken_instance_because_the_others_are_slow() {
+        let mut instances = three(1);
+        instances.set_outliers(|_| Arc::default());
+        eject(&mut instances, 1);
+        assert_eq!(std::iter::from_fn(|| begin(&mut instances, Instant::ZERO)).count(), 4);
+        let retry = NextAttempt::Retry { due: Instant::ZERO, failed_at: Some(NodeId(1)) };
+        let chosen = |wait| instances.choose(retry, Instant::ZERO.saturating_add(wait)).map(|(node, _)| node);
+        assert_eq!([RETRY_WAITS_FOR, RETRY_WAITS_FOR_BUSY].map(chosen), [None, Some(NodeId(1))]);
     }
 }
