@@ -11,6 +11,9 @@ use serde::{Deserialize, Serialize};
 use crate::broker_rules::{BindingKey, ROUTING_KEY};
 use crate::group_start::GroupSettings;
 
+/// The most binding keys that a group keeps of its former instances. Each event is compared with them.
+const MAX_KEPT_BINDINGS: usize = 1_024;
+
 /// What a node says about one subscription whose app or stream takes events.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -115,27 +118,74 @@ fn share_bindings(offers: &mut GroupOffers) {
     offers.values_mut().for_each(|offer| offer.bindings.clone_from(&all.bindings));
 }
 
+/// The namespace, the component, the topic and the group of an offer.
+type QueueName = [String; 4];
+/// The node and the binding keys of each instance of a group.
+type BoundInstances<'a> = BTreeSet<(NodeId, &'a BTreeSet<BindingKey>)>;
+
+fn queue_of(offer: &SubscriberOffer) -> QueueName {
+    [&offer.namespace, &offer.pubsub, &offer.topic, &offer.group].map(String::clone)
+}
+
 /// The offers of all nodes at one moment.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct SubscriberDirectory(Vec<(NodeId, SubscriberOffer)>);
+pub struct SubscriberDirectory {
+    offers: Vec<(NodeId, SubscriberOffer)>,
+    /// The binding keys of instances that have left a group while others stayed.
+    kept_bindings: BTreeMap<QueueName, BTreeSet<BindingKey>>,
+}
 
 impl SubscriberDirectory {
     /// The directory of these offers, which may be in any order.
     pub fn new(offers: impl IntoIterator<Item = (NodeId, SubscriberOffer)>) -> Self {
         let mut offers: Vec<_> = offers.into_iter().collect();
         offers.sort_by_key(|(node, _)| *node);
-        Self(offers)
+        Self { offers, kept_bindings: BTreeMap::new() }
+    }
+
+    /// The rule "a queue keeps its bindings until its last consumer leaves", as in `RabbitMQ`. Otherwise a group would
+    /// skip the events of an instance that restarts.
+    pub fn keep_bindings_of(&mut self, before: &Self) {
+        let queues = self.bindings();
+        for (queue, former) in before.bindings() {
+            let Some(current) = queues.get(&queue) else { continue };
+            if former.iter().any(|instance| current.contains(instance)) {
+                let earlier = before.kept_bindings.get(&queue).into_iter().flatten();
+                let left = former.difference(current).flat_map(|(_, keys)| keys.iter());
+                let kept = left.chain(earlier).take(MAX_KEPT_BINDINGS).cloned().collect();
+                self.kept_bindings.insert(queue, kept);
+            }
+        }
+        self.kept_bindings.retain(|_, kept| !kept.is_empty());
+    }
+
+    fn bindings(&self) -> BTreeMap<QueueName, BoundInstances<'_>> {
+        let mut queues = BTreeMap::<QueueName, BoundInstances<'_>>::new();
+        for (node, offer) in self.offers.iter().filter(|(_, offer)| !offer.bindings.is_empty()) {
+            queues.entry(queue_of(offer)).or_default().insert((*node, &offer.bindings));
+        }
+        queues
+    }
+
+    fn with_kept_bindings(&self, offer: &SubscriberOffer) -> SubscriberOffer {
+        let mut offer = offer.clone();
+        if !offer.bindings.is_empty()
+            && let Some(kept) = self.kept_bindings.get(&queue_of(&offer))
+        {
+            offer.bindings.extend(kept.iter().cloned());
+        }
+        offer
     }
 
     /// The groups that have a subscriber of the topic. If a node has several offers for a group, the one with the exact
     /// name counts.
     pub fn groups_of(&self, topic: &TopicKey) -> BTreeMap<String, GroupOffers> {
         let mut groups: BTreeMap<String, GroupOffers> = BTreeMap::new();
-        for (node, offer) in &self.0 {
+        for (node, offer) in &self.offers {
             if *offer.namespace == *topic.namespace && *offer.pubsub == *topic.pubsub && offer.covers(&topic.name) {
                 let offers = groups.entry(offer.group.clone()).or_default();
                 if offers.get(node).is_none_or(|known| *known.topic != *topic.name) {
-                    offers.insert(*node, offer.clone());
+                    offers.insert(*node, self.with_kept_bindings(offer));
                 }
             }
         }
@@ -184,5 +234,24 @@ mod tests {
         let groups = directory.groups_of(&TopicKey::new("prod", "p", "orders"));
         assert_eq!(groups.keys().collect::<Vec<_>>(), ["a"]);
         assert_eq!(groups["a"].values().map(|offer| offer.topic.as_str()).collect::<Vec<_>>(), ["orders", "ord*"]);
+    }
+
+    #[test]
+    fn a_group_keeps_the_keys_of_a_stopped_instance_while_another_one_stays() {
+        let mut before = SubscriberDirectory::default();
+        // Each letter is an instance with that key.
+        for (running, bound) in [("ab", "ab"), ("a", "ab"), ("a", "ab"), ("ac", "abc"), ("d", "d")] {
+            let key = |letter: char| BindingKey::Exact(letter.to_string());
+            let offer = |letter| SubscriberOffer {
+                topic: "t".to_owned(),
+                bindings: [key(letter)].into(),
+                ..SubscriberOffer::default()
+            };
+            let mut directory = SubscriberDirectory::new((1..).map(NodeId).zip(running.chars().map(offer)));
+            directory.keep_bindings_of(&before);
+            let groups = directory.groups_of(&TopicKey::new("", "", "t"));
+            assert_eq!(groups[""][&NodeId(1)].bindings, bound.chars().map(key).collect::<BTreeSet<_>>());
+            before = directory;
+        }
     }
 }

@@ -94,8 +94,9 @@ impl Broker {
     }
 
     /// Replaces what this node knows of the subscribers of all nodes.
-    pub fn set_directory(&self, directory: SubscriberDirectory) {
+    pub fn set_directory(&self, mut directory: SubscriberDirectory) {
         self.0.directory.send_if_modified(|known| {
+            directory.keep_bindings_of(known);
             let is_other = **known != directory;
             if is_other {
                 *known = Arc::new(directory);
