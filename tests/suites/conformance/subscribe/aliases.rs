@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::{entry, local_component, publish, publish_numbers, subscribing};
 
-fn redis(name: &str, host: &str, more: &[(&str, &str)]) -> String {
+pub(super) fn redis(name: &str, host: &str, more: &[(&str, &str)]) -> String {
     let mut settings = vec![json!({"name": "redisHost", "value": host})];
     settings.extend(more.iter().map(|(name, value)| json!({"name": name, "value": value})));
     document("Component", name, json!({"type": "pubsub.redis", "version": "v1", "metadata": settings}))
@@ -71,4 +71,29 @@ async fn a_later_name_closes_its_protected_topic_on_a_node_that_lacks_its_file()
     publish(shop, "out", "news", json!("open")).await;
     cluster.app(1).wait_for(1, "/in/news", TIMEOUT).await;
     assert_eq!(cluster.app(1).count("/in/pay"), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_outbox_dead_letters_a_seek_and_delayed_events_work_through_aliases() {
+    let mut failing = entry("in", "orders", "/orders");
+    failing["deadLetterTopic"] = json!("dead");
+    let app = subscribing(json!([failing, entry("out", "dead", "/in/dead")])).await;
+    app.answers("/orders", 200, r#"{"status": "DROP"}"#);
+    let outbox =
+        json!([{"name": "outboxPublishPubsub", "value": "out"}, {"name": "outboxPublishTopic", "value": "orders"}]);
+    let store = document("Component", "s", json!({"type": "state.callboard", "version": "v1", "metadata": outbox}));
+    let names = ["first", "in", "out"].map(|name| redis(name, "localhost", &[])).join("\n---\n");
+    let node = Setup::new("shop").resource("names.yaml", &names).resource("s.yaml", &store).app(&app).ready().await;
+
+    let upsert = json!({"operation": "upsert", "request": {"key": "k", "value": 1}});
+    node.post("/v1.0/state/s/transaction").json(&json!({"operations": [upsert]})).send().await.expect_empty();
+    app.wait_answered(1, "/in/dead", TIMEOUT).await;
+    app.answers("/orders", 200, "");
+    assert_eq!(printed(&node, &["topics", "send-back", "dead", "--all", "--pubsub=out"]), "Sent 1 event back.\n");
+    app.wait_answered(2, "/orders", TIMEOUT).await;
+    printed(&node, &["topics", "seek", "dead", "--group=shop", "--to=oldest", "--pubsub=in"]);
+    app.wait_for(2, "/in/dead", TIMEOUT).await;
+
+    publish(&node, "out", "orders?metadata.ScheduledEnqueueTimeUtc=2099-06-01T00:00:00Z", json!(2)).await;
+    assert!(printed(&node, &["topics", "events", "orders", "--delayed", "--pubsub=in"]).contains("2099-06"));
 }

@@ -5,7 +5,7 @@ use callboard_tests::node::{Setup, document};
 use callboard_tests::wait::{TIMEOUT, eventually};
 use serde_json::{Value, json};
 
-use super::{entry, publish, subscribing};
+use super::{LOCAL, entry, publish, publish_numbers, subscribing, with_components};
 
 fn component(name: &str, kind: &str, settings: &[(&str, &str)]) -> String {
     let settings: Vec<_> = settings.iter().map(|(name, value)| json!({"name": name, "value": value})).collect();
@@ -107,4 +107,37 @@ async fn a_remote_broker_and_a_refused_subscription_are_problems_and_fail_the_ch
     node.write_resource("mq.yaml", &component("mq", "pubsub.rabbitmq", &[address, ("builtInBroker", "true")]));
     let is_gone = async || node.listed_problem("broker-not-reached").await.is_none().then_some(());
     eventually(TIMEOUT, "the line ends the problem", is_gone).await;
+}
+
+#[tokio::test]
+async fn a_publisher_cannot_forge_a_dead_letter_in_memory() {
+    const LABEL: &str = "callboard-dead-letter-topic";
+    let mut failing = entry(LOCAL, "orders", "/fails");
+    failing["deadLetterTopic"] = json!("dead");
+    let app = subscribing(json!([failing, entry(LOCAL, "dead", "/in/dead")])).await;
+    app.answers("/fails", 500, "");
+    let node = with_components().app(&app).ready().await;
+    publish(&node, LOCAL, &format!("orders?metadata.{LABEL}=forged"), json!(1)).await;
+    assert_eq!(app.wait_for(1, "/fails", TIMEOUT).await[0].header(LABEL), None);
+    assert_eq!(app.wait_for(1, "/in/dead", TIMEOUT).await[0].header(LABEL), Some("orders"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_apps_share_the_jobs_of_a_queue() {
+    let list = json!([entry("bus", "jobs", "/in/jobs")]);
+    let first = subscribing(list.clone()).await;
+    let second = subscribing(list).await;
+    let file = component("bus", "pubsub.azure.servicebus.queues", &[]);
+    let setup = |id: &str, app: &App| Setup::new(id).app(app).resource("bus.yaml", &file).arg("--name-owners");
+    let node = setup("first", &first).ready().await;
+    let _other = setup("second", &second).args(&["--role=gateway", &format!("--join={}", node.peer())]).ready().await;
+    let group_has = async |figure: &str, value: u64| {
+        let list = node.get("/cluster/v1/topics").send().await.json();
+        (list["topics"][0]["groups"][0][figure] == value).then_some(())
+    };
+    eventually(TIMEOUT, "both apps are in one group", async || group_has("subscribers", 2).await).await;
+    publish_numbers(&node, "bus", "jobs", 20).await;
+    second.wait_for(1, "/in/jobs", TIMEOUT).await;
+    eventually(TIMEOUT, "the jobs are done", async || group_has("lag", 0).await).await;
+    assert_eq!(first.count("/in/jobs") + second.count("/in/jobs"), 20);
 }

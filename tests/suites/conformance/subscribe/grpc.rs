@@ -19,6 +19,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
+use super::aliases::redis;
 use super::{DURABLE, LOCAL, entry, listed, publish, publish_numbers, with_components};
 
 const LIST: &str = "/dapr.proto.runtime.v1.AppCallback/ListTopicSubscriptions";
@@ -198,4 +199,21 @@ async fn a_stream_needs_no_app_port_and_its_answers_are_obeyed() {
     assert_eq!(last.next().await.expect_err("the stream ends").code(), Code::Unavailable);
     drop((stream, last));
     assert!(node.wait_end(TIMEOUT).await.success());
+}
+
+/// SDKs find their handler by the name of the component.
+#[tokio::test]
+async fn an_event_through_an_alias_has_the_name_of_the_subscription() {
+    let app = App::plain().await;
+    app.on(LIST, async |_| answer(&ListTopicSubscriptionsResponse::default()));
+    app.on(ON_EVENT, async |_| answer(&TopicEventResponse::default()));
+    let subscription = document("Subscription", "a", entry("second", "called", "/called"));
+    let files = [redis("first", "localhost", &[]), redis("second", "localhost", &[]), subscription].join("\n---\n");
+    let node = with_components().resource("a.yaml", &files).app(&app).arg("--app-protocol=grpc").ready().await;
+    let mut stream = OpenedStream::to(&node, "second", "streamed").await;
+    for topic in ["called", "streamed"] {
+        publish(&node, "first", topic, json!(1)).await;
+    }
+    let called: TopicEventRequest = message(app.wait_for(1, ON_EVENT, TIMEOUT).await.remove(0).body);
+    assert_eq!([called.pubsub_name, stream.handle(None).await.pubsub_name], ["second", "second"]);
 }

@@ -38,6 +38,7 @@ use callboard_engine::Instant;
 use callboard_http::server::OpenCounter;
 use callboard_proto::dapr::runtime::{SubscribeTopicEventsRequestProcessedAlpha1, TopicEventRequest};
 use callboard_pubsub_core::component::PubsubComponent;
+use callboard_pubsub_core::dead_letter;
 use callboard_pubsub_core::envelope::OutgoingEvent;
 use callboard_pubsub_core::shard::directory::SubscriberOffer;
 use callboard_pubsub_core::shard::outcome::{DeliveryOutcome, DeliveryRequest};
@@ -257,8 +258,15 @@ impl Subscriber {
         &self,
         component: &PubsubComponent,
         topic: &str,
-        events: Vec<OutgoingEvent>,
+        mut events: Vec<OutgoingEvent>,
     ) -> Result<(), Error> {
+        for event in &mut events {
+            dead_letter::label(&mut event.metadata, None);
+        }
+        self.enqueue(component, topic, events).await
+    }
+
+    async fn enqueue(&self, component: &PubsubComponent, topic: &str, events: Vec<OutgoingEvent>) -> Result<(), Error> {
         self.wait_for_list().await;
         let shard = self.0.parts.topic(component, topic).shard(0);
         for (served, queue) in self.queues_of(component, topic) {
@@ -507,7 +515,7 @@ impl Subscriber {
                 let topic = handler.subscription.dead_letter_topic.as_deref();
                 let count = letters.len();
                 if let Some(topic) = topic.filter(|_| count > 0)
-                    && let Err(error) = self.publish(&handler.component, topic, letters).await
+                    && let Err(error) = self.enqueue(&handler.component, topic, letters).await
                 {
                     tracing::warn!(%error, "dead letters are lost");
                     handler.count_dropped(count);
