@@ -30,6 +30,8 @@ const EXCHANGES: &[(&str, ExchangeKind)] = &[
 pub struct PubsubRules {
     /// `builtInBroker: true`.
     pub is_confirmed: bool,
+    /// Unless a setting gives a number, each instance gets one call at a time. That is Dapr's default for `JetStream`.
+    pub is_serial: bool,
     pub(crate) group: Option<String>,
     pub(crate) dead_letter_topic: Option<String>,
     pub(crate) concurrency: Option<u32>,
@@ -68,6 +70,7 @@ impl PubsubRules {
     /// The rules of the built-in broker without any setting.
     pub const BUILT_IN: Self = Self {
         is_confirmed: false,
+        is_serial: false,
         group: None,
         dead_letter_topic: None,
         concurrency: None,
@@ -93,7 +96,8 @@ impl PubsubRules {
     ) -> Result<Self, RuleError> {
         let group = (kind == BrokerKind::ServiceBusQueues).then(|| QUEUE_GROUP.to_owned());
         let common_key = (kind == BrokerKind::SnsSqs).then(|| app_id.to_owned());
-        let mut rules = Self { kind, group, common_key, ..Self::BUILT_IN };
+        let is_serial = kind == BrokerKind::JetStream;
+        let mut rules = Self { kind, is_serial, group, common_key, ..Self::BUILT_IN };
         for (effect, value) in given(SETTINGS, kind, find) {
             rules.take(effect, value)?;
         }
@@ -113,9 +117,14 @@ impl PubsubRules {
                 self.limit_calls(self.concurrency);
             }
             SettingEffect::ConcurrencyMode => {
+                self.is_serial = false;
                 self.limit_calls(value.choice(&[("single", Some(1)), ("parallel", None)], "single or parallel")?);
             }
             SettingEffect::MostCalls => self.limit_calls(value.limit()?),
+            SettingEffect::RateLimit => {
+                let expected = "left out: the built-in broker limits no rate, so limit the calls at once";
+                value.require(value.count::<u64>()?.is_none(), expected)?;
+            }
             SettingEffect::Attempts => self.max_attempts = value.limit()?,
             SettingEffect::Retries => self.attempt_once_if(!value.is_true()?),
             SettingEffect::AutoAck => self.attempt_once_if(value.is_true()?),

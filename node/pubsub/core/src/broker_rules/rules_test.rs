@@ -159,7 +159,9 @@ fn a_subscription_has_the_topics_the_group_and_the_order_of_its_broker() {
 
 #[test]
 fn what_cannot_be_obeyed_is_refused() {
-    for file in ["mqtt?retain=true", "rabbitmq?exchangeKind=x-delayed-message", "snssqs?fifo=maybe"] {
+    for file in
+        ["mqtt?retain=true", "rabbitmq?exchangeKind=x-delayed-message", "snssqs?fifo=maybe", "jetstream?rateLimit=1024"]
+    {
         assert!(matches!(read(file), Err(component::Error::Rule(_))), "{file}");
     }
     for (file, metadata) in [
@@ -203,4 +205,10 @@ fn no_filter_opens_a_protected_topic() {
         assert!(component.may_subscribe(allowed), "{file}");
         assert!(!refused.split(' ').any(|topic| component.may_subscribe(topic)), "{file}");
     }
+}
+
+#[test]
+fn jetstream_makes_one_call_at_a_time_unless_its_file_says_otherwise() {
+    let files = ["jetstream", "jetstream?concurrencyMode=parallel", "redis"];
+    assert_eq!(files.map(|file| read(file).unwrap().rules.is_serial), [true, false, false]);
 }

@@ -109,6 +109,10 @@ impl TopicHandler {
         let settings = &component.settings;
         let usual = if subscription.actor.is_some() { CONCURRENCY_OF_ACTORS } else { CONCURRENCY };
         let window = settings.concurrency.unwrap_or(usual).min(terms.most_calls).clamp(1, MAX_CONCURRENCY);
+        // Other instances work at the same time, and a failed event holds no others back.
+        let is_serial = component.rules.is_serial && settings.concurrency.is_none() && subscription.actor.is_none();
+        let is_ordered = window == 1 || terms.is_ordered;
+        let window = if is_serial { 1 } else { window };
         let own_group = terms.group.as_ref();
         let is_ephemeral = own_group.map_or(component.is_group_ephemeral, |group| group.contains(UUID_PLACEHOLDER));
         let start = settings.start.unwrap_or(GroupStart::usual(BrokerKind::of(&component.kind), is_ephemeral));
@@ -122,7 +126,7 @@ impl TopicHandler {
             window,
             batch: subscription.bulk.map_or(1, |bulk| u32::try_from(bulk.max_events).unwrap_or(u32::MAX)),
             linger: subscription.bulk.map_or(Duration::ZERO, |bulk| bulk.max_wait),
-            is_ordered: window == 1 || terms.is_ordered,
+            is_ordered,
             is_single_active: terms.is_single_active,
             bindings: terms.bindings,
             actor_id: subscription.actor.as_ref().map(|target| target.id.as_str().to_owned()),
