@@ -147,16 +147,18 @@ impl SubscriberDirectory {
     /// skip the events of an instance that restarts.
     pub fn keep_bindings_of(&mut self, before: &Self) {
         let queues = self.bindings();
+        let mut kept_bindings = BTreeMap::<QueueName, BTreeSet<BindingKey>>::new();
         for (queue, former) in before.bindings() {
             let Some(current) = queues.get(&queue) else { continue };
             if former.iter().any(|instance| current.contains(instance)) {
                 let earlier = before.kept_bindings.get(&queue).into_iter().flatten();
                 let left = former.difference(current).flat_map(|(_, keys)| keys.iter());
                 let kept = left.chain(earlier).take(MAX_KEPT_BINDINGS).cloned().collect();
-                self.kept_bindings.insert(queue, kept);
+                kept_bindings.insert(queue, kept);
             }
         }
-        self.kept_bindings.retain(|_, kept| !kept.is_empty());
+        kept_bindings.retain(|_, kept| !kept.is_empty());
+        self.kept_bindings = kept_bindings;
     }
 
     fn bindings(&self) -> BTreeMap<QueueName, BoundInstances<'_>> {
