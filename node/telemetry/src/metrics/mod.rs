@@ -9,6 +9,7 @@
 pub mod calls;
 mod label_rules;
 mod path_labels;
+mod path_patterns;
 
 use std::collections::HashMap;
 use std::sync::Arc;

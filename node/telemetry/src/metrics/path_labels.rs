@@ -8,11 +8,11 @@ use std::borrow::Cow;
 use std::collections::HashSet;
 
 use callboard_config::metrics::MetricsSpec;
-use matchit::Router;
 use parking_lot::RwLock;
 use smallvec::SmallVec;
 
 use super::label_rules::{LabelRewrite, rewritten, rules_for};
+use super::path_patterns::PathPatterns;
 
 /// The most values of one label.
 const MAX_VALUES: usize = 500;
@@ -24,11 +24,9 @@ const MAX_LENGTH: usize = 512;
 pub(super) const OTHER: &str = "_";
 /// The only path with a label if paths that callers choose have none.
 const OF_THE_NODE: &str = "/dapr/config";
-/// The pattern for what an invocation has before the path of the app.
-const INVOCATION: &str = "/v1.0/invoke/{app_id}/method";
 
 pub(super) struct PathLabels {
-    patterns: Option<Router<String>>,
+    patterns: Option<PathPatterns>,
     /// Whether a path that matches no pattern has a label of its own.
     shows_others: bool,
     values: BoundedLabel,
@@ -41,7 +39,7 @@ impl PathLabels {
     pub fn new(spec: &MetricsSpec, metric: &str) -> Self {
         let http = spec.http.clone().unwrap_or_default();
         Self {
-            patterns: patterns(&http.path_matching.unwrap_or_default()),
+            patterns: http.path_matching.as_deref().map(PathPatterns::new),
             shows_others: http.increased_cardinality.unwrap_or(true),
             values: BoundedLabel::new(spec, metric, "path"),
             without_ids: BoundedLabel::new(spec, metric, "path"),
@@ -49,15 +47,11 @@ impl PathLabels {
     }
 
     pub fn of<'a>(&'a self, path: &'a str, evidence: LabelEvidence) -> Cow<'a, str> {
-        if let Some(found) = self.patterns.as_ref().and_then(|patterns| patterns.at(path).ok()) {
-            return Cow::Borrowed(found.value);
+        if let Some(found) = self.patterns.as_ref().and_then(|patterns| patterns.find(path)) {
+            return Cow::Borrowed(found);
         }
         if !self.shows_others {
-            return Cow::Borrowed(match path {
-                OF_THE_NODE => OF_THE_NODE,
-                _ if self.patterns.is_some() => OTHER,
-                _ => "",
-            });
+            return Cow::Borrowed(if path == OF_THE_NODE { OF_THE_NODE } else { "" });
         }
         match without_ids(path) {
             whole @ Cow::Borrowed(_) => self.values.bound(whole, evidence),
@@ -135,32 +129,6 @@ impl LabelValues {
     }
 }
 
-/// Reads patterns in the form of Go's `ServeMux`: one that ends with a slash matches everything below it.
-///
-/// As in Dapr, a pattern for a path of an app also matches the invocations of that path.
-fn patterns(texts: &[String]) -> Option<Router<String>> {
-    let mut router = Router::new();
-    for text in texts {
-        if let Err(error) = add_pattern(&mut router, text) {
-            tracing::warn!(%error, "spec.metrics.http.pathMatching: {text:?} is ignored");
-        }
-    }
-    for text in texts.iter().filter(|text| *text != "/" && text.starts_with('/') && !text.starts_with("/v1.0/invoke/"))
-    {
-        // If the user has written such a pattern, too, that one counts.
-        let _conflict = add_pattern(&mut router, &format!("{INVOCATION}{text}"));
-    }
-    (!texts.is_empty()).then_some(router)
-}
-
-fn add_pattern(router: &mut Router<String>, text: &str) -> Result<(), matchit::InsertError> {
-    router.insert(text, text.to_owned())?;
-    if text.ends_with('/') {
-        router.insert(format!("{text}{{*below}}"), text.to_owned())?;
-    }
-    Ok(())
-}
-
 fn without_ids(path: &str) -> Cow<'_, str> {
     let names = path.strip_prefix('/').unwrap_or(path);
     let parts: SmallVec<[&str; 6]> = names.splitn(6, ['/']).collect();
@@ -229,8 +197,8 @@ mod tests {
             ("/orders/1234", "/orders/1234", "/orders/1234"),
             ("/files/a/b", "/files/", "/files/"),
             ("/v1.0/invoke/shop/method/orders/1", invoked, invoked),
-            ("/v1.0/invoke/shop/method/items/1", "_", "/v1.0/invoke/shop/method/items/1"),
-            ("/items/1", "_", "/items/1"),
+            ("/v1.0/invoke/shop/method/items/1", "", "/v1.0/invoke/shop/method/items/1"),
+            ("/items/1", "", "/items/1"),
         ] {
             assert_eq!(labels(&http(few.clone()))(path), by_few, "{path}");
             assert_eq!(labels(&http(many.clone()))(path), by_many, "{path}");

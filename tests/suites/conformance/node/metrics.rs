@@ -104,7 +104,7 @@ async fn a_configuration_says_which_paths_and_verbs_are_labels() {
     let matched = node(&app, matched).await;
     ask(&matched).await;
     assert_eq!(requests(&matched, "", order).await, 1);
-    assert!(requests(&matched, "", "_").await >= 3);
+    assert!(requests(&matched, "", "").await >= 3);
 }
 
 /// pkg/diagnostics/metrics_regex_test.go
