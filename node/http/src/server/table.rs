@@ -8,14 +8,14 @@
 //! 4. Otherwise the new client is refused.
 //!
 //! A port has room within its own share, and beyond it while the other ports of its [`PortGroup`] do not use theirs. When
-//! one of them needs its share, a port that has borrowed loses a connection: an idle one, or else its newest one.
+//! one of them needs its share, a port that has borrowed makes room by the same steps. In step 3, its largest client
+//! always loses a connection.
 //!
 //! The table is locked when a connection begins and ends. Requests do not touch it.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -26,6 +26,7 @@ use callboard_base::shares::{SHARE, client_network};
 use callboard_engine::Instant;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tokio::sync::futures::Notified;
 
 use super::activity::{ConnectionActivity, ConnectionState};
 
@@ -54,8 +55,8 @@ pub struct PortGroup {
 enum PlaceShortage {
     /// The port uses its share, and cannot borrow more.
     Full,
-    /// Another port has borrowed the place, and must close this connection.
-    Lent(Arc<ConnectionTable>, Arc<ConnectionActivity>),
+    /// Another port has borrowed the place, and must make room.
+    Lent(Arc<ConnectionTable>, RoomPlan),
 }
 
 /// The connections that one or several listeners have accepted.
@@ -106,13 +107,18 @@ impl ConnectionTable {
             let freed = self.freed.notified();
             match self.try_admit(client) {
                 Ok(place) => return Some(place),
-                Err(PlaceShortage::Lent(borrower, connection)) => borrower.give_back(&connection).await,
+                Err(PlaceShortage::Lent(borrower, plan)) => borrower.make_room(plan, borrower.freed.notified()).await,
                 Err(PlaceShortage::Full) => {
-                    if self.make_room(client).is_break() {
+                    if !self.has_warned.swap(true, Ordering::Relaxed) {
+                        let most = self.count();
+                        tracing::warn!(%client, most, "a port is full: idle connections are closed to make room");
+                    }
+                    let plan = self.plan(Some(client));
+                    if plan == RoomPlan::Refuse {
                         // A connection may have ended since the last try.
                         return self.try_admit(client).ok();
                     }
-                    let _elapsed = tokio::time::timeout(TRY_TIME, freed).await;
+                    self.make_room(plan, freed).await;
                 }
             }
         }
@@ -152,9 +158,9 @@ impl ConnectionTable {
         }
         // Websockets cannot be taken back. They have their own limit, and the port gets its share beside them.
         if free == 0
-            && let Some((borrower, connection)) = cheapest_loan(tables())
+            && let Some((borrower, plan)) = cheapest_loan(tables())
         {
-            return Err(PlaceShortage::Lent(borrower, connection));
+            return Err(PlaceShortage::Lent(borrower, plan));
         }
         if count < self.share / 2 {
             self.has_warned.store(false, Ordering::Relaxed);
@@ -165,24 +171,9 @@ impl ConnectionTable {
         Ok(ConnectionPlace { table: self.clone(), id, activity })
     }
 
-    /// Closes a connection of this table for another port, and waits a moment for its end.
-    async fn give_back(&self, connection: &ConnectionActivity) {
-        let freed = self.freed.notified();
-        if matches!(connection.state(), ConnectionState::Idle(_)) {
-            connection.close_if_idle();
-        } else {
-            connection.cut();
-        }
-        let _elapsed = tokio::time::timeout(TRY_TIME, freed).await;
-    }
-
-    /// Tells connections of this table to make room for `client`. Breaks if none has to.
-    fn make_room(&self, client: IpAddr) -> ControlFlow<()> {
-        let now = clock::monotonic();
+    /// See [`plan_room`].
+    fn plan(&self, newcomer: Option<IpAddr>) -> RoomPlan {
         let open = self.open.lock();
-        if !self.has_warned.swap(true, Ordering::Relaxed) {
-            tracing::warn!(%client, most = open.len(), "a port is full: idle connections are closed to make room");
-        }
         let seen: Vec<_> = open
             .iter()
             .map(|(id, (client, activity))| SeenConnection {
@@ -192,41 +183,29 @@ impl ConnectionTable {
                 state: activity.state(),
             })
             .collect();
-        match plan_room(&seen, client, now) {
-            RoomPlan::Close(ids) => ids.iter().filter_map(|id| open.get(id)).for_each(|(_, idle)| idle.close_if_idle()),
-            RoomPlan::Cut(id) => open.get(&id).into_iter().for_each(|(_, busy)| busy.cut()),
-            RoomPlan::Wait => {}
-            RoomPlan::Refuse => return ControlFlow::Break(()),
+        plan_room(&seen, newcomer, clock::monotonic())
+    }
+
+    /// Tells the connections of `plan` to close, and waits a moment for a free place.
+    async fn make_room(&self, plan: RoomPlan, freed: Notified<'_>) {
+        let connection = |id: u64| self.open.lock().get(&id).map(|(_, activity)| activity.clone());
+        match plan {
+            RoomPlan::Close(ids) => ids.into_iter().filter_map(connection).for_each(|idle| idle.close_if_idle()),
+            RoomPlan::Cut(id) => connection(id).into_iter().for_each(|busy| busy.cut()),
+            RoomPlan::Wait | RoomPlan::Refuse => {}
         }
-        ControlFlow::Continue(())
+        let _elapsed = tokio::time::timeout(TRY_TIME, freed).await;
     }
 }
 
-/// The connection that the tables above their share miss least: the one that is idle longest, or else the newest.
-fn cheapest_loan(
-    tables: impl Iterator<Item = Arc<ConnectionTable>>,
-) -> Option<(Arc<ConnectionTable>, Arc<ConnectionActivity>)> {
-    let cost = |connection: &ConnectionActivity| match connection.state() {
-        ConnectionState::Idle(since) => Some(ClosingCost::Idle(since)),
-        ConnectionState::Unread(_) | ConnectionState::Busy => Some(ClosingCost::Busy(Reverse(connection.opened))),
-        ConnectionState::Kept => None,
-    };
-    let loans = tables.filter(|table| table.count() > table.share).filter_map(|table| {
-        let open = table.open.lock();
-        let costs = open.values().filter_map(|(_, connection)| Some((cost(connection)?, connection)));
-        let (least, connection) = costs.min_by_key(|(cost, _)| *cost)?;
-        Some((least, table.clone(), connection.clone()))
+/// The table that gives a place back, and how: one with an idle connection, or else the one that has borrowed most.
+fn cheapest_loan(tables: impl Iterator<Item = Arc<ConnectionTable>>) -> Option<(Arc<ConnectionTable>, RoomPlan)> {
+    let borrowed = |table: &ConnectionTable| table.count().saturating_sub(table.share);
+    let plans = tables.filter(|table| borrowed(table) > 0).filter_map(|table| {
+        let plan = table.plan(None);
+        (plan != RoomPlan::Refuse).then_some((table, plan))
     });
-    loans.min_by_key(|(cost, ..)| *cost).map(|(_, table, connection)| (table, connection))
-}
-
-/// Orders connections by what their clients lose when they close.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum ClosingCost {
-    /// Idle since then.
-    Idle(Instant),
-    /// Opened then.
-    Busy(Reverse<Instant>),
+    plans.min_by_key(|(table, plan)| (matches!(plan, RoomPlan::Cut(_)), Reverse(borrowed(table))))
 }
 
 impl ConnectionPlace {
@@ -266,8 +245,8 @@ enum RoomPlan {
     Refuse,
 }
 
-/// Decides how a full table makes room for a connection of `newcomer`.
-fn plan_room(open: &[SeenConnection], newcomer: IpAddr, now: Instant) -> RoomPlan {
+/// Decides how a full table makes room for a connection of `newcomer`. `None`: another port needs its place back.
+fn plan_room(open: &[SeenConnection], newcomer: Option<IpAddr>, now: Instant) -> RoomPlan {
     let mut counts: HashMap<IpAddr, usize> = HashMap::new();
     for connection in open {
         *counts.entry(connection.client).or_default() += 1;
@@ -298,8 +277,9 @@ fn plan_room(open: &[SeenConnection], newcomer: IpAddr, now: Instant) -> RoomPla
         let more = more.take_while(|(_, _, since, ..)| now.saturating_since(*since) >= FIRST_REQUEST);
         return RoomPlan::Close(std::iter::once(first).chain(more.map(|&(.., id)| id)).collect());
     }
+    let may_keep = newcomer.map_or(0, |newcomer| SHARE * (count(newcomer) + 1));
     // The newest connection of the largest client: it has done the least work.
-    let largest = busy.into_iter().max().filter(|(has, ..)| *has > SHARE * (count(newcomer) + 1));
+    let largest = busy.into_iter().max().filter(|(has, ..)| *has > may_keep);
     let cut = unread.into_iter().min().map(|(_, id)| id).or(largest.map(|(.., id)| id));
     cut.map_or(RoomPlan::Refuse, RoomPlan::Cut)
 }
@@ -322,7 +302,7 @@ mod tests {
         for (id, &(number, age, state)) in (0..).zip(open) {
             seen.push(SeenConnection { id, client: client(number), opened: before(age), state });
         }
-        plan_room(&seen, client(9), NOW)
+        plan_room(&seen, Some(client(9)), NOW)
     }
 
     #[test]
@@ -357,6 +337,24 @@ mod tests {
         assert_eq!(plan(&of(1)), RoomPlan::Cut(1));
         assert_eq!(plan(&of(9)), RoomPlan::Refuse);
         assert_eq!(plan(&of(1)[..3]), RoomPlan::Refuse);
+    }
+
+    #[test]
+    fn a_flood_gives_a_place_back_before_a_newer_client_of_any_port() {
+        let group = PortGroup::default();
+        let [modest, flooded, lender] = [1, 1, 20].map(|share| ConnectionTable::in_group(share, &group));
+        let mut open = Vec::new();
+        for (table, client, connections) in [(&flooded, 1, 6), (&flooded, 2, 1), (&modest, 3, 2), (&lender, 4, 13)] {
+            for _ in 0..connections {
+                let Ok(place) = table.try_admit(IpAddr::from([192, 0, 2, client])) else { panic!("there is room") };
+                open.push((place.activity.on_request(), place));
+            }
+        }
+        let Err(PlaceShortage::Lent(borrower, plan)) = lender.try_admit(IpAddr::from([192, 0, 2, 4])) else {
+            panic!("the group is full")
+        };
+        assert!(Arc::ptr_eq(&borrower, &flooded));
+        assert_eq!((plan, open.len()), (RoomPlan::Cut(5), 22));
     }
 
     #[tokio::test]
