@@ -52,6 +52,9 @@ pub enum InvalidBody {
     /// It is not text.
     #[error("the value is not text in UTF-8")]
     NotText,
+    /// The route takes no body.
+    #[error("this request takes no body: its parameters go into the query")]
+    Unexpected,
 }
 
 /// No body. The value is `()`, and the status 204.

@@ -120,11 +120,6 @@ bounded! {
     StatsSeconds(u64): 10..=300, 60;
 }
 
-/// Reads a flag that only adds to an answer. Every text but `true` is false.
-pub(crate) fn only_true<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
-    Ok(String::deserialize(deserializer)? == "true")
-}
-
 /// The name in a segment such as `{name}`.
 pub(crate) fn placeholder(segment: &str) -> Option<&str> {
     segment.strip_prefix('{')?.strip_suffix('}')

@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::parameters::{AcceptedLoss, NodeParameter, NotableKind, PageLimit, StatsSeconds, WaitSeconds, only_true};
+use crate::parameters::{AcceptedLoss, NodeParameter, NotableKind, PageLimit, StatsSeconds, WaitSeconds};
 
 /// Gives each type what all requests need. `#[serde(flatten)]` does not work in them.
 macro_rules! requests {
@@ -24,7 +24,7 @@ requests! {
     #[derive(Default)]
     pub struct ListNodes {
         /// The nodes also measure their disks.
-        #[serde(default, deserialize_with = "only_true", skip_serializing_if = "std::ops::Not::not")]
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         pub sizes: bool,
     }
 
@@ -101,7 +101,7 @@ requests! {
     #[derive(Default)]
     pub struct GetConsole {
         /// The answer has a ticket for one login.
-        #[serde(default, deserialize_with = "only_true", skip_serializing_if = "std::ops::Not::not")]
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         pub login: bool,
     }
 
@@ -218,7 +218,7 @@ requests! {
         /// Lists the rows whose whole key begins with this text, which may be empty.
         pub prefix: Option<String>,
         /// The list goes on with reminders and jobs.
-        #[serde(default, deserialize_with = "only_true", skip_serializing_if = "std::ops::Not::not")]
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         pub reminders: bool,
         /// The most rows of the answer.
         #[serde(default)]
@@ -487,7 +487,7 @@ requests! {
         /// The name of the topic.
         pub topic: String,
         /// The list has the delayed events instead.
-        #[serde(default, deserialize_with = "only_true", skip_serializing_if = "std::ops::Not::not")]
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         pub delayed: bool,
         /// The most rows of the answer.
         #[serde(default)]

@@ -44,11 +44,6 @@ macro_rules! routes {
                 match self { $($(Self::$name => AdminRight::$right,)*)* }
             }
 
-            /// Whether its requests have a body.
-            pub const fn has_body(self) -> bool {
-                match self { $($(Self::$name => <$body as BodyFormat>::HAS_BODY,)*)* }
-            }
-
             /// How a node treats its requests.
             pub fn rules(self) -> AdminRules {
                 let usual = AdminRules { audited: self.method() != Method::GET, ..AdminRules::default() };
@@ -303,6 +298,10 @@ pub trait AdminRequest: Serialize + DeserializeOwned + Send + Sync + 'static {
     ///
     /// It does not have the format of the route. The status for that is 400.
     fn decode_body(body: Bytes) -> Result<Self::Body, InvalidBody> {
+        // If `drain` ignored a body that names another node, it would drain this one.
+        if !Self::BodyFormat::HAS_BODY && !matches!(body.trim_ascii(), b"" | b"{}" | b"null") {
+            return Err(InvalidBody::Unexpected);
+        }
         Self::BodyFormat::decode(body)
     }
 

@@ -35,6 +35,7 @@ fn a_refusal_names_the_parameter() {
         (read::<GetActor>("type=Cat&id=").err(), "missing field `id`"),
         (read::<ImportActor>("run=").err(), "run: "),
         (read::<ImportActor>("overwrite=1").err(), "overwrite: "),
+        (read::<ListNodes>("sizes=1").err(), "sizes: "),
         (read::<RecoverCluster>("accept=yes").err(), "accept: "),
         (read::<ListActors>("type=%ff").err(), "type=%ff has an invalid escape"),
         (read::<ListActors>("type=%4").err(), "type=%4 has an invalid escape"),
@@ -46,13 +47,21 @@ fn a_refusal_names_the_parameter() {
 }
 
 #[test]
+fn a_route_without_a_body_takes_only_an_empty_one() {
+    for empty in ["", "{}\n", "null"] {
+        DrainNode::decode_body(empty.into()).unwrap();
+    }
+    assert!(matches!(DrainNode::decode_body(r#"{"node":"b"}"#.into()), Err(InvalidBody::Unexpected)));
+}
+
+#[test]
 fn an_empty_filter_is_none_and_a_name_has_one_value() {
     assert_eq!(read("type=&limit=&&after"), Ok(ListActors::default()));
     assert_eq!(read::<DrainNode>("node=&node=a"), Err(InvalidParameter::Repeated("node".into())));
     assert_eq!(read::<SetActorValue>("type=a&id=b&key=c&etag="), Err(InvalidParameter::Empty("etag".into())));
     assert_eq!(read::<ListActors>("type=a+b%2B").unwrap().actor_type.as_deref(), Some("a b+"));
     assert_eq!(read("prefix=&namespace="), Ok(GetState { prefix: Some(String::new()), ..GetState::default() }));
-    assert_eq!(read("sizes=1"), Ok(ListNodes { sizes: false }));
+    assert_eq!(read("sizes=false"), Ok(ListNodes { sizes: false }));
     assert_eq!(read("sizes=true"), Ok(ListNodes { sizes: true }));
 }
 

@@ -72,10 +72,6 @@ async fn serve(
     let (head, body) = request.into_parts();
     let limit = rules.max_body.unwrap_or(node.config.http.max_body);
     let body = body.collect(limit).await.map_err(|error| ApiError::unread(error, ApiError::body_read))?;
-    // If `drain` ignored a body that names another node, it would drain this one.
-    if !route.has_body() && !matches!(body.trim_ascii(), b"" | b"{}" | b"null") {
-        return Err(ApiError::bad_request("this request takes no body: its parameters go into the query"));
-    }
     let segments = segments.iter().map(String::as_str).collect();
     let answer = dispatch(RoutedAdminCall { node, route, segments, head: &head, body })?;
     Ok(answer.await)
