@@ -1,8 +1,8 @@
 //! TLS for the client of the commands: which authorities it trusts, and what a failed handshake tells the user.
 
-use std::io;
+use std::io::{self, Write};
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -46,11 +46,23 @@ pub async fn handshake(authority: &str, stream: TcpStream) -> anyhow::Result<Tls
 }
 
 /// A user who names an authority wants TLS. If he forgets `https://`, the node's refusal would come too late: the token
-/// has then crossed the network.
+/// has then crossed the network. Other users get one warning, because a cluster need not have TLS.
 pub fn check_clear_text(stream: &TcpStream) -> anyhow::Result<()> {
-    if ca_file().is_some() && !stays_on_machine(stream.local_addr()?.ip(), stream.peer_addr()?.ip()) {
+    static WARNED: Once = Once::new();
+    let peer = stream.peer_addr()?;
+    if stays_on_machine(stream.local_addr()?.ip(), peer.ip()) {
+        return Ok(());
+    }
+    if ca_file().is_some() {
         bail!("{CA_FILE} is set, so nothing goes to another machine in clear text; write https:// in the address");
     }
+    WARNED.call_once(|| {
+        // The line may be lost if stderr is closed.
+        let _ = writeln!(
+            io::stderr(),
+            "warning: tokens and data go to {peer} in clear text; see `callboard help security`"
+        );
+    });
     Ok(())
 }
 

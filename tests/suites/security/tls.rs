@@ -136,6 +136,7 @@ async fn another_machine_gets_only_readiness_and_the_dapr_api_in_clear_text() {
 
     printed(&mut command(&node, &["status"], &format!("https://{}", node.http())));
     assert_fails(&mut command(&node, &["status"], &node.http().to_string()), "CALLBOARD_CA_FILE is set");
+    assert_fails(command(&node, &["status"], &node.http().to_string()).env_remove(CA_FILE), "warning: tokens and data");
     assert!(node.log().contains("only over https"), "{}", node.log());
 }
 
