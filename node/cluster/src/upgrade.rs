@@ -1,36 +1,29 @@
 //! Switches the protocol of a later version on, when all nodes have that version.
 //!
 //! Until then the nodes write nothing that the earlier version cannot read, so the operator can go back. A request that
-//! needs more calls [`require`] first. Only the node that takes the request checks this: its copy of the meta state may
-//! be ahead of the copies of other nodes, but all of them have the program.
+//! needs more asks [`MetaState::uses`] first. Only the node that takes the request checks this: its copy of the meta
+//! state may be ahead of the copies of other nodes, but all of them have the program.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::problems::{Problem, ProblemKind};
-use callboard_machine::meta::{MetaCommand, MetaRejection, MetaResponse, MetaState, StoredRole};
+use callboard_machine::meta::{MetaCommand, MetaRejection, MetaResponse, MetaState};
 use callboard_network::meta::{self, MetaClient};
 use callboard_network::protocol::latest_protocol;
 use callboard_types::NodeId;
 
 use crate::joined_node::JoinedNode;
-use crate::shared_folder::SHARED_STORE;
 
 /// A committed change reaches this node within this time.
 const ARRIVES_WITHIN: Duration = Duration::from_secs(10);
 /// How many nodes a message names.
 const NAMED: usize = 10;
 
-/// Why the cluster does not use a protocol.
+/// Why an upgrade is not finished.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
-    /// The operator has not finished the upgrade.
-    #[error(
-        "this needs protocol {0}, and the upgrade of the cluster is not finished: when all nodes have this version, \
-         run `callboard upgrade --finish`. See `callboard help upgrades`"
-    )]
-    Unfinished(u32),
     /// These nodes had an earlier version at their last start.
     #[error("these nodes have an earlier version: {0}. Start them with the later one, or remove them from the cluster")]
     Older(String),
@@ -48,29 +41,12 @@ pub enum Error {
     Late,
 }
 
-/// Succeeds if the cluster uses `protocol`. A shared store has no operator, so its upgrade is finished here, at the
-/// first request that needs it.
-///
-/// # Errors
-///
-/// [`Error::Unfinished`]. With a shared store: as [`finish`].
-pub async fn require(meta: &MetaClient, protocol: u32) -> Result<(), Error> {
-    let state = meta.state();
-    if state.uses(protocol) {
-        Ok(())
-    } else if is_shared_store(&state) {
-        Box::pin(finish(meta, &state.nodes.keys().copied().collect())).await
-    } else {
-        Err(Error::Unfinished(protocol))
-    }
-}
-
 /// Has the cluster use the latest protocol of its nodes, and waits until this node knows it. This cannot be taken
 /// back. Repeating it is harmless. `answered`: the nodes that have just answered a question.
 ///
 /// # Errors
 ///
-/// Any [`Error`] but `Unfinished`.
+/// See [`Error`].
 pub async fn finish(meta: &MetaClient, answered: &BTreeSet<NodeId>) -> Result<(), Error> {
     let state = meta.state();
     let protocol = target(&state);
@@ -109,7 +85,6 @@ pub(crate) fn problem(state: &MetaState) -> Option<Problem> {
             let what = format!("an upgrade is under way. These nodes have the earlier version: {older}");
             Some(Problem::new(ProblemKind::UpgradeUnfinished, what, "restart them one by one with the later version"))
         }
-        None if is_shared_store(state) => None,
         None => Some(Problem::new(
             ProblemKind::UpgradeUnfinished,
             "all nodes have the later version",
@@ -127,12 +102,6 @@ fn names(state: &MetaState, nodes: impl Iterator<Item = NodeId>) -> Option<Strin
         0 => (!named.is_empty()).then_some(named),
         more => Some(format!("{named} and {more} more")),
     }
-}
-
-/// Whether the store that the nodes of one machine share has all data of the cluster.
-fn is_shared_store(state: &MetaState) -> bool {
-    let mut storage = state.nodes.values().filter(|record| record.role == StoredRole::Storage);
-    storage.next().is_some_and(|record| record.name == SHARED_STORE) && storage.next().is_none()
 }
 
 /// Has the links refuse older nodes as soon as an upgrade is finished. Runs until the node's tasks stop.
@@ -188,16 +157,6 @@ mod tests {
         let mut state = upgraded(&[1, 2, 3]);
         assert!(problem(&state).unwrap().advice.contains("callboard upgrade --finish"));
         state.protocol = LATEST_PROTOCOL;
-        assert_eq!(problem(&state), None);
-    }
-
-    #[test]
-    fn only_a_shared_store_that_has_all_data_needs_no_command() {
-        let mut state = upgraded(&[1, 2, 3]);
-        state.nodes.get_mut(&NodeId(1)).unwrap().name = SHARED_STORE.to_owned();
-        assert!(!is_shared_store(&state));
-        state.nodes.get_mut(&NodeId(2)).unwrap().role = StoredRole::Gateway;
-        assert!(is_shared_store(&state));
         assert_eq!(problem(&state), None);
     }
 }

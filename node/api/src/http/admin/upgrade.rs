@@ -17,7 +17,7 @@ pub async fn finish(node: &NodeContext, _: FinishUpgrade) -> Result<UpgradeProgr
     let answered = survey.reports.keys().copied().collect();
     upgrade::finish(&node.cluster.joined.meta, &answered).await.map_err(|error| {
         let code = match error {
-            Error::Unfinished(_) | Error::Older(_) | Error::Silent(_) | Error::Rejected(_) => ApiCode::Conflict,
+            Error::Older(_) | Error::Silent(_) | Error::Rejected(_) => ApiCode::Conflict,
             Error::NoLeader(_) | Error::Late => ApiCode::Unavailable,
         };
         ApiError::new(code, error.to_string())
