@@ -18,7 +18,9 @@ fn run(words: &[&str]) -> Output {
     let home = tempfile::tempdir().expect("a folder");
     let mut command = Command::new(callboard());
     live_in(&mut command, home.path());
-    command.args(words).output().expect("run the binary")
+    // The pub/sub page makes this folder.
+    std::fs::create_dir(home.path().join("resources")).expect("make a folder");
+    command.current_dir(home.path()).args(words).output().expect("run the binary")
 }
 
 fn printed(words: &[&str]) -> String {

@@ -4,6 +4,7 @@
 
 mod grpc;
 mod lifecycle;
+mod page;
 mod routes;
 
 use callboard_tests::app::App;
