@@ -8,6 +8,7 @@
 //! Source: flags that Dapr also has follow its page "Dapr arguments and annotations for daprd, CLI, and Kubernetes".
 
 pub mod metrics;
+pub mod secrets;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -18,6 +19,7 @@ use callboard_machine::meta::ClusterSecret;
 use callboard_types::RegistryQuotas;
 use ipnet::IpNet;
 use metrics::MetricsSpec;
+use secrets::SecretsConfig;
 
 /// All settings of a node.
 #[derive(Debug, Clone)]
@@ -32,8 +34,10 @@ pub struct Config {
     pub node_name: String,
     /// `--zone`: nodes of one zone may fail together. Empty: none.
     pub zone: String,
-    /// The folder with the token by which the node has asked Kubernetes for its zone.
+    /// The folder with the token by which the node asks Kubernetes, if a flag makes it ask.
     pub kubernetes_credentials: Option<PathBuf>,
+    /// Where the secrets of stores that are not local come from.
+    pub secrets: SecretsConfig,
     /// `--weight`: the node's share of the data, compared with other nodes.
     pub weight: u32,
     /// Where the node keeps its data.
@@ -168,6 +172,7 @@ impl Config {
             node_name: app_id.to_owned(),
             zone: String::new(),
             kubernetes_credentials: None,
+            secrets: SecretsConfig::default(),
             weight: 1,
             data: DataDir::Ephemeral,
             app: None,

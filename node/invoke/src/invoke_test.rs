@@ -35,6 +35,7 @@ impl InvokeRig {
             app_id: "own",
             namespace: None,
             env: |_| None,
+            secrets: &Default::default(),
             app_speaks_grpc: false,
             own_files: &Default::default(),
             ignored_middleware: &[],

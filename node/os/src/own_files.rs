@@ -64,6 +64,7 @@ impl OwnFiles {
             secrets.extend(values.map(PathBuf::from).filter(|path| path.is_absolute() || path.is_file()));
         }
         secrets.extend(config.kubernetes_credentials.clone());
+        secrets.extend(config.secrets.kubernetes.iter().map(|access| access.credentials.clone()));
         secrets.extend(config.ingress.environment.clone());
         settings.extend(config.ingress.proxies.clone());
         settings.extend(std::env::current_exe().ok());

@@ -117,8 +117,12 @@ impl Configuration {
 
     /// Whether `spec.components.deny` names the type of this Component.
     pub(super) fn denies(&self, document: &ResourceDocument) -> bool {
-        let Some(kind) = document.spec_type() else { return false };
-        let with_version = format!("{kind}/{}", document.spec_version());
+        document.spec_type().is_some_and(|kind| self.denies_type(kind, document.spec_version()))
+    }
+
+    /// Whether `spec.components.deny` names this type, alone or with this version.
+    pub(super) fn denies_type(&self, kind: &str, version: &str) -> bool {
+        let with_version = format!("{kind}/{version}");
         let mut denied = self.denied_components.iter().map(|denied| denied.trim());
         denied.any(|denied| denied.eq_ignore_ascii_case(kind) || denied.eq_ignore_ascii_case(&with_version))
     }

@@ -4,6 +4,7 @@
 //! limits. That one would change what users' files mean, with any of its options: it reads `12e45678` as infinity, adds a
 //! line break to a block at the end of a file, and refuses `'x'#comment`. The tests below hold these cases.
 
+use callboard_config::secrets::SecretsConfig;
 use callboard_os::env::is_node_secret;
 use callboard_os::own_files::OwnFiles;
 use serde::Deserialize;
@@ -447,6 +448,8 @@ pub struct ResourceReader<'a> {
     pub namespace: Option<&'a str>,
     /// The environment variables, for `envRef` and for Configuration files.
     pub env: EnvVars,
+    /// Where the secrets of stores that are not local come from.
+    pub secrets: &'a SecretsConfig,
     /// No resource reaches these files.
     pub own_files: &'a OwnFiles,
     /// `--ignore-middleware`.

@@ -10,7 +10,8 @@
 //!   encryption       encryption of state values
 //!   pubsub           names for the built-in broker, and Subscriptions
 //!   resiliency       Resiliency: timeouts, retries and circuit breakers
-//!   secrets          local secret stores
+//!   secrets          secret stores: local ones, that of Kubernetes, and stand-ins
+//!   kubernetes_api   reads objects with the rights of the pod
 //!   configuration    features, access control, the parts of the API
 //!   telemetry_parts  logs, traces and metrics
 //!   startup_config   the settings that the node needs before it reads the resources
@@ -23,15 +24,13 @@
 //! ```
 //!
 //! A Resiliency defines policies for calls ([`executor::PolicyExecutors`]). A state store of any type becomes a name for the
-//! built-in store. A local secret store provides secrets for the other resources. Middleware runs if a pipeline names
+//! built-in store. A secret store provides secrets for the other resources. Middleware runs if a pipeline names
 //! it. A pub/sub component of any type becomes a name for the built-in broker. Components without a module above and
 //! unknown kinds are ignored, and the log names them.
 //!
 //! A resource is skipped if its scopes name only other apps, or if its namespace is not the node's. It is an error if
 //! two resources that are used have the same kind and name, or if a folder or a whole Configuration file cannot be
 //! read. A broken document or file in a resource folder is reported and skipped, as in Dapr.
-//!
-//! Secret stores that need the network are not supported.
 //!
 //! Sources: Dapr's reference pages "Component spec", "Resiliency spec", "HTTPEndpoint spec" and "Configuration spec".
 
@@ -44,6 +43,7 @@ mod endpoint;
 mod error;
 pub mod executor;
 mod files;
+pub mod kubernetes_api;
 pub mod middleware;
 mod misspelling;
 mod pubsub;
@@ -65,6 +65,7 @@ pub use files::{ResourceFiles, read_text};
 pub use misspelling::{may_have_rules, resembles};
 pub use resources::current::{LiveResources, ResourcePart};
 pub use resources::{ResourceCheck, Resources, reload};
-pub use secrets::{SecretLookupError, SecretStores, SecretTexts};
+pub use secrets::SecretStores;
+pub use secrets::lookup::{SecretLookupError, SecretTexts};
 pub use startup_config::{TracingSpecError, has_access_list, metrics, tracing, trust_domain, wants_mtls};
 pub use store::{StateComponent, StateOutbox};

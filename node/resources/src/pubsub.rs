@@ -108,6 +108,7 @@ mod tests {
             app_id: "app",
             namespace: None,
             env: |_| None,
+            secrets: &Default::default(),
             app_speaks_grpc: false,
             own_files: &Default::default(),
             ignored_middleware: &[],

@@ -18,6 +18,7 @@ pub(crate) fn source(config: &Config) -> ResourceSource {
         app_id: config.app_id.clone(),
         namespace: std::env::var("NAMESPACE").ok().filter(|name| !name.is_empty()),
         env: |name| std::env::var(name).ok(),
+        secrets: config.secrets.clone(),
         own_files: OwnFiles::of(config),
     }
 }

@@ -7,8 +7,10 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
+use callboard_config::secrets::KubernetesAccess;
 use callboard_config::{CertificateFiles, Config, MtlsConfig, NodeRole, PortConfig, PortPurpose};
 use callboard_network::mtls::token;
+use callboard_os::env::ProcessEnv;
 
 use super::flag_reader::FlagReader;
 use super::flags::GivenFlags;
@@ -23,6 +25,15 @@ const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 /// `--kubernetes-credentials`, or its default.
 pub fn kubernetes_credentials(given: &GivenFlags) -> &Path {
     Path::new(given.text("kubernetes-credentials").unwrap_or(SERVICE_ACCOUNT))
+}
+
+/// The way to the API server. `None` outside a pod.
+pub fn kubernetes_access(given: &GivenFlags, env: &ProcessEnv) -> Option<KubernetesAccess> {
+    Some(KubernetesAccess {
+        host: env.get("KUBERNETES_SERVICE_HOST")?.to_owned(),
+        port: env.get("KUBERNETES_SERVICE_PORT")?.parse().ok()?,
+        credentials: kubernetes_credentials(given).to_owned(),
+    })
 }
 
 /// `--join`: adds the default port to addresses without one.

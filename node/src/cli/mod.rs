@@ -46,6 +46,7 @@ mod registry_flags;
 mod report;
 mod resolve;
 pub(crate) mod run_file;
+mod secret_flags;
 mod usage_errors;
 mod wait;
 

@@ -27,7 +27,7 @@ use super::flag_reader::FlagReader;
 use super::flags::{FLAGS, FlagGroup, GivenFlags};
 use super::logs::{self, LogDestination};
 use super::usage_errors::UsageErrors;
-use super::{app_id, backup_flags, cluster_flags, ingress_flags, logging, port_flags, registry_flags};
+use super::{app_id, backup_flags, cluster_flags, ingress_flags, logging, port_flags, registry_flags, secret_flags};
 
 /// Most partitions of a cluster.
 const MAX_PARTITIONS: u32 = 128;
@@ -161,6 +161,7 @@ fn launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppCommand>) -
             .into_iter()
             .any(|flag| reader.given.has(flag))
             .then(|| cluster_flags::kubernetes_credentials(reader.given).to_owned()),
+        secrets: secret_flags::read(reader),
         mtls: cluster_flags::mtls(reader),
         backup: backup_flags::read(reader),
         registry,

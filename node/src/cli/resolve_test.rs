@@ -276,7 +276,7 @@ fn flags_without_effect_are_named_in_one_notice() {
     ]);
     let NodeLaunch { notices, remarks, .. } = launch;
     assert_eq!((notices.len(), remarks.len()), (1, 1));
-    assert!(remarks[0].contains("--placement-host-address") && remarks[0].contains("--mode"));
+    assert!(remarks[0].contains("--placement-host-address") && remarks[0].contains("--sentry-request-jwt-audiences"));
     // In a compose file the sidecars find each other by it.
     assert!(notices[0].contains("--join"), "{notices:?}");
     for address in ["localhost:50005", "127.0.0.1:50005,[::1]:50005"] {

@@ -437,6 +437,7 @@ pub fn resources(data: &[u8]) {
         app_id: "app",
         namespace: Some("default"),
         env: |name| Some(format!("<{name}>")),
+        secrets: &Default::default(),
         app_speaks_grpc: false,
         own_files: &Default::default(),
         ignored_middleware: &[],

@@ -15,8 +15,10 @@ use base64::prelude::BASE64_STANDARD;
 use callboard_tests::app::App;
 use callboard_tests::binary::callboard;
 use callboard_tests::docs::root;
+use callboard_tests::grpc::client;
+use callboard_tests::grpc::runtime::GetSecretRequest;
 use callboard_tests::http::request;
-use callboard_tests::node::{document, live_in};
+use callboard_tests::node::{Setup, document, live_in};
 use callboard_tests::ports;
 use callboard_tests::process::Process;
 use callboard_tests::wait::{TIMEOUT, eventually};
@@ -234,7 +236,7 @@ impl ControlPlane {
             command.arg(
                 word.split_once('=').map_or_else(|| word.clone(), |(flag, value)| format!("{flag}={}", path(value))),
             );
-            if word.starts_with("--zone-of-kubernetes-node") {
+            if word.starts_with("--zone-of-kubernetes-node") || word == "--mode=kubernetes" {
                 command
                     .arg(format!("--kubernetes-credentials={}", path("/var/run/secrets/kubernetes.io/serviceaccount")));
             }
@@ -269,6 +271,14 @@ impl ControlPlane {
         }
         self.run("kubectl wait --for=condition=Established crd --all");
         self.run(&format!("kubectl -n board create secret generic backup-key --from-literal=key={}", "5a".repeat(32)));
+    }
+
+    /// Lets a service account, `NAMESPACE:NAME`, read all Secrets of a namespace.
+    async fn grant_secrets(&self, namespace: &str, account: &str) {
+        self.run(&format!("kubectl -n {namespace} create role reader --verb=get,list --resource=secrets"));
+        self.run(&format!("kubectl -n {namespace} create rolebinding reader --role=reader --serviceaccount={account}"));
+        let question = format!("kubectl -n {namespace} auth can-i list secrets --as=system:serviceaccount:{account}");
+        eventually(TIMEOUT, "the role counts", async || self.attempt(&question).ok()).await;
     }
 
     /// Starts the injector, and leads its service to this machine. The certificates stay those of the chart.
@@ -536,6 +546,17 @@ async fn the_api_server_injects_a_sidecar_and_the_command_lines_form_a_cluster()
     assert_eq!(calls[0].header("dapr-api-token"), Some(of_app["APP_API_TOKEN"].as_str()));
     assert!(request(local(metrics), "GET", "/metrics").send().await.text().contains("dapr_http_server_"));
 
+    // The chart grants no Secret. With a role for all of them, the store still leaves out those of the cluster.
+    plane.run("kubectl -n shop create secret generic db --from-literal=password=tea");
+    ask("GET", "/v1.0/secrets/kubernetes/db").send().await.expect_error(500, "ERR_SECRET_GET", "403");
+    for (namespace, names) in [("shop", ["db"]), ("board", ["backup-key"])] {
+        plane.grant_secrets(namespace, "shop:default").await;
+        let path = format!("/v1.0/secrets/kubernetes/bulk?metadata.namespace={namespace}");
+        let all = ask("GET", &path).send().await.expect(200).json();
+        assert_eq!(all.as_object().expect("secrets").keys().map(String::as_str).collect::<Vec<_>>(), names);
+    }
+    ask("GET", "/v1.0/secrets/kubernetes/callboard").send().await.expect_error(500, "ERR_SECRET_GET", "no store reads");
+
     // `kubectl exec` needs no flag and no token at a storage node. The other pods have no token of operators.
     for gateway in [&command, &of_gateway] {
         let why = exec(gateway, &["nodes"]).expect_err("a gateway has no token");
@@ -554,4 +575,72 @@ async fn the_api_server_injects_a_sidecar_and_the_command_lines_form_a_cluster()
     exec(&command, &hook[1..]).expect("the hook works without a token");
     assert!(node.wait_end(TIMEOUT).await.success());
     assert!(app.count_of("DELETE", "/actors/Cart/tom") > 0, "the actor ends while its app runs");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the API server of Kubernetes: `make sdk-all`"]
+async fn apps_and_resources_read_secrets_with_the_rights_of_their_pod() {
+    let plane = ControlPlane::start().await;
+    plane.prepare();
+    plane.run("kubectl -n shop create secret generic db --from-literal=password=tea");
+    plane.run("kubectl -n shop create secret generic root --from-literal=password=milk");
+    plane.grant_secrets("shop", "shop:default").await;
+    let pod =
+        json!({ "metadata": { "name": "shop-1", "namespace": "shop" }, "spec": { "serviceAccountName": "default" } });
+    let credentials = plane.volume(&pod, &json!({ "name": "account", "projected": {} }));
+
+    let server = App::plain().await;
+    server.answers("/feed", 200, "");
+    let endpoint = |secret: &str| {
+        let header = json!({ "name": "x-key", "secretKeyRef": { "name": secret, "key": "password" } });
+        document(
+            "HTTPEndpoint",
+            secret,
+            json!({ "baseUrl": format!("http://{}", server.address), "headers": [header] }),
+        )
+    };
+    let scope = json!({ "storeName": "vault", "deniedSecrets": ["root"] });
+    let node = Setup::default()
+        .args(&["--mode=kubernetes", "--disable-builtin-k8s-secret-store"])
+        .arg(format!("--kubernetes-credentials={}", credentials.display()))
+        .env("KUBERNETES_SERVICE_HOST", "127.0.0.1")
+        .env("KUBERNETES_SERVICE_PORT", plane.port.to_string())
+        .env("NAMESPACE", "shop")
+        .resource("vault.yaml", &document("Component", "vault", json!({ "type": "secretstores.kubernetes" })))
+        .resource("db.yaml", &endpoint("db"))
+        .resource("late.yaml", &endpoint("late"))
+        .configuration("rules", json!({ "secrets": { "scopes": [scope] } }))
+        .ready()
+        .await;
+
+    let get = |path: &str| node.get(&format!("/v1.0/secrets/{path}")).send();
+    assert_eq!(get("vault/db").await.expect(200).json(), json!({ "password": "tea" }));
+    assert_eq!(get("vault/bulk").await.expect(200).json(), json!({ "db": { "password": "tea" } }));
+    get("vault/root").await.expect_error(403, "ERR_PERMISSION_DENIED", "");
+    get("vault/root%3F").await.expect_error(500, "ERR_SECRET_GET", "a name in Kubernetes");
+    get("vault/none").await.expect_error(500, "ERR_SECRET_GET", "not found");
+    get("vault/backup-key?metadata.namespace=board").await.expect_error(500, "ERR_SECRET_GET", "403");
+    get("kubernetes/db").await.expect_error(401, "ERR_SECRET_STORE_NOT_FOUND", "");
+    let mut api = client(&node).await;
+    let mut asked = GetSecretRequest { store_name: "vault".into(), key: "db".into(), ..GetSecretRequest::default() };
+    assert_eq!(api.get_secret(asked.clone()).await.expect("a secret").into_inner().data["password"], "tea");
+    asked.metadata.insert("namespace".into(), "board".into());
+    assert!(api.get_secret(asked).await.expect_err("no role there").message().contains("403"));
+
+    // A reference needs no `auth.secretStore`, and its Secret may come after the start.
+    node.get("/v1.0/invoke/db/method/feed").send().await.expect(200);
+    plane.run("kubectl -n shop create secret generic late --from-literal=password=honey");
+    eventually(STARTS_WITHIN, "the node finds the new Secret", async || {
+        (node.get("/v1.0/invoke/late/method/feed").send().await.status == 200).then_some(())
+    })
+    .await;
+    let calls = server.calls_to("/feed");
+    assert_eq!(calls.iter().map(|call| call.header("x-key")).collect::<Vec<_>>(), [Some("tea"), Some("honey")]);
+
+    // Each request uses the token and the authority that the folder has at that moment.
+    fs::write(credentials.join("token"), plane.run("kubectl -n board create token default")).expect("write the token");
+    get("vault/db").await.expect_error(500, "ERR_SECRET_GET", "403");
+    let stranger = rcgen::generate_simple_self_signed(["stranger".to_owned()]).expect("a certificate");
+    fs::write(credentials.join("ca.crt"), stranger.cert.pem()).expect("write the authority");
+    get("vault/db").await.expect_error(500, "ERR_SECRET_GET", "certificate");
 }

@@ -9,7 +9,7 @@
 //!   metadata     the node's metadata
 //!   stores       unary calls of stores, with their spans
 //!   state        the state API
-//!   secrets      secrets of the local secret stores
+//!   secrets      secrets of the secret stores
 //!   configuration  items of configuration stores, and their changes
 //!   locks        distributed locks
 //!   jobs         jobs of this node's app

@@ -202,7 +202,9 @@ impl HttpApiInner {
                 actors::handle(node, self.invoker.calls(), route, request).await.unwrap_or_else(ApiError::into_response)
             }
             Ok(ApiRoute::State(route)) => Box::pin(state::handle(node, route, request)).await,
-            Ok(ApiRoute::Secret(route)) => secrets::handle(node, &route),
+            Ok(ApiRoute::Secret(route)) => Box::pin(secrets::handle(node, &route, request.uri().query()))
+                .await
+                .unwrap_or_else(ApiError::into_response),
             Ok(ApiRoute::Configuration(route)) => {
                 Box::pin(configuration::handle(node, route, request.uri().query())).await
             }

@@ -7,16 +7,18 @@ use callboard_http::error::{ApiError, json};
 use http::Response;
 use serde::Serialize;
 
+use super::query::QueryParameters;
 use super::route::SecretRoute;
 use crate::context::NodeContext;
 use crate::operations::secrets;
 
-pub fn handle(node: &NodeContext, route: &SecretRoute) -> Response<Body> {
-    let answer = match &route.name {
-        Some(name) => secrets::get(node, &route.store, name).map(|secret| shown(&secret)),
-        None => secrets::get_all(node, &route.store).map(|all| shown(&BTreeMap::from_iter(all))),
-    };
-    answer.unwrap_or_else(ApiError::into_response)
+pub async fn handle(node: &NodeContext, route: &SecretRoute, query: Option<&str>) -> Result<Response<Body>, ApiError> {
+    let query = QueryParameters::parse(query.unwrap_or_default())?;
+    let namespace = query.get("metadata.namespace");
+    match &route.name {
+        Some(name) => secrets::get(node, &route.store, name, namespace).await.map(|secret| shown(&secret)),
+        None => secrets::get_all(node, &route.store, namespace).await.map(|all| shown(&BTreeMap::from_iter(all))),
+    }
 }
 
 fn shown(secrets: &impl Serialize) -> Response<Body> {

@@ -1,4 +1,4 @@
-//! Secrets of the local secret stores, for apps.
+//! Secrets of the secret stores, for apps.
 
 use callboard_base::clock;
 use callboard_http::error::{ApiCode, ApiError};
@@ -7,25 +7,35 @@ use callboard_resources::{Resources, SecretTexts};
 use crate::context::NodeContext;
 use crate::metrics::components::ComponentKind;
 
-/// The values of one secret, by key.
+/// The values of one secret, by key. `namespace`: that metadata of the request, for Kubernetes.
 ///
 /// # Errors
 ///
 /// There is no such store or secret, or a Configuration does not allow it.
-pub fn get(node: &NodeContext, store: &str, name: &str) -> Result<SecretTexts, ApiError> {
+pub async fn get(
+    node: &NodeContext,
+    store: &str,
+    name: &str,
+    namespace: Option<&str>,
+) -> Result<SecretTexts, ApiError> {
     let (resources, begun) = (node.resources.now(), clock::monotonic());
     check_store(&resources, store)?;
-    let found = read(&resources, store, name);
+    let found = read(&resources, store, name, namespace).await;
     node.components.record(ComponentKind::Secret, (store, "get"), begun, &found);
     found
 }
 
-fn read(resources: &Resources, store: &str, name: &str) -> Result<SecretTexts, ApiError> {
-    if !resources.configuration.secrets.allow(store, name) {
+async fn read(
+    resources: &Resources,
+    store: &str,
+    name: &str,
+    namespace: Option<&str>,
+) -> Result<SecretTexts, ApiError> {
+    if !resources.secrets.allow(&resources.configuration.secrets, store, name) {
         let why = format!("access denied by policy to get {name:?} from {store:?}");
         return Err(ApiError::new(ApiCode::PermissionDenied, why));
     }
-    resources.secrets.get(store, name, |variable| std::env::var(variable).ok()).map_err(|why| {
+    resources.secrets.get(store, name, namespace, |variable| std::env::var(variable).ok()).await.map_err(|why| {
         let why = format!("failed getting secret with key {name} from secret store {store}: {why}");
         ApiError::new(ApiCode::SecretGet, why)
     })
@@ -35,27 +45,36 @@ fn read(resources: &Resources, store: &str, name: &str) -> Result<SecretTexts, A
 ///
 /// # Errors
 ///
-/// There is no such store.
-pub fn get_all(node: &NodeContext, store: &str) -> Result<Vec<(String, SecretTexts)>, ApiError> {
+/// There is no such store, or it gives no list.
+pub async fn get_all(
+    node: &NodeContext,
+    store: &str,
+    namespace: Option<&str>,
+) -> Result<Vec<(String, SecretTexts)>, ApiError> {
     let (resources, begun) = (node.resources.now(), clock::monotonic());
     check_store(&resources, store)?;
-    let variables =
-        std::env::vars_os().filter_map(|(name, text)| Some((name.into_string().ok()?, text.into_string().ok()?)));
-    let all = resources.secrets.all(store, variables).map_err(|why| {
+    let variables = std::env::vars_os()
+        .filter_map(|(name, text)| Some((name.into_string().ok()?, text.into_string().ok()?)))
+        .collect();
+    let all = resources.secrets.all(store, namespace, variables).await.map_err(|why| {
         ApiError::new(ApiCode::SecretGet, format!("failed getting secrets from secret store {store}: {why}"))
     });
     node.components.record(ComponentKind::Secret, (store, "bulk_get"), begun, &all);
-    Ok(all?.into_iter().filter(|(name, _)| resources.configuration.secrets.allow(store, name)).collect())
+    Ok(all?
+        .into_iter()
+        .filter(|(name, _)| resources.secrets.allow(&resources.configuration.secrets, store, name))
+        .collect())
 }
 
 fn check_store(resources: &Resources, store: &str) -> Result<(), ApiError> {
     if resources.secrets.names().next().is_none() {
-        return Err(ApiError::new(ApiCode::SecretStoreNotConfigured, "secret store is not configured"));
+        let why = resources.secrets.with_hint(store, "secret store is not configured");
+        return Err(ApiError::new(ApiCode::SecretStoreNotConfigured, why));
     }
     match resources.secrets.names().any(|(name, _)| name == store) {
         true => Ok(()),
         false => {
-            let why = format!("failed finding secret store with key {store}");
+            let why = resources.secrets.with_hint(store, &format!("failed finding secret store with key {store}"));
             Err(ApiError::new(ApiCode::SecretStoreNotFound, why))
         }
     }

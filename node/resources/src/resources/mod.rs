@@ -258,16 +258,20 @@ impl Resources {
             complaints.extend(taken.err().map(|why| IgnoredResource { path, kind, name, why }));
         };
         let mut secrets = SecretStores::default();
+        let former_secrets = before.map(|before| &before.secrets);
         for (path, document) in stores {
-            let (key, is_known) = (document.key(), secrets::is_known(&document));
-            let why = if is_known { IgnoreReason::Broken } else { IgnoreReason::Unsupported };
-            complain(secrets.take(document, reader.env, read).map_err(why), path, key);
+            let key = document.key();
+            complain(secrets.take(document, reader, read, former_secrets), path, key);
         }
+        let denies_builtin =
+            secret_stores.contains(secrets::BUILTIN) || resources.configuration.denies_type(secrets::KUBERNETES, "v1");
+        let broken_builtin = secrets.add_builtin(denies_builtin, reader, read, former_secrets);
         let mut policies = Vec::new();
         for (path, document) in others {
             let key = document.key();
             complain(resources.take(document, reader, &secrets, &mut policies, before), path, key);
         }
+        complaints.extend(broken_builtin);
         resources.notes =
             resources.configuration.secrets.check_names(&secret_stores, &secrets).map_err(Error::WithoutEffect)?;
         resources.notes.extend(without_component(&resources));

@@ -18,6 +18,7 @@ use std::time::Duration;
 use callboard_base::clock;
 use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 use callboard_base::tasks::Tasks;
+use callboard_config::secrets::SecretsConfig;
 use callboard_os::own_files::OwnFiles;
 use tokio::sync::Notify;
 
@@ -53,6 +54,8 @@ pub struct ResourceSource {
     pub namespace: Option<String>,
     /// The environment variables, for `envRef` and for Configuration files.
     pub env: EnvVars,
+    /// Where the secrets of stores that are not local come from.
+    pub secrets: SecretsConfig,
     /// No resource reaches these files.
     pub own_files: OwnFiles,
 }
@@ -75,6 +78,7 @@ impl ResourceSource {
             app_id: &self.app_id,
             namespace,
             env: self.env,
+            secrets: &self.secrets,
             own_files: &self.own_files,
             ignored_middleware,
             app_speaks_grpc: self.app_speaks_grpc,
@@ -182,6 +186,7 @@ impl ResourceSource {
     pub async fn follow(self, live: Arc<LiveResources>, reload: Arc<Notify>, tasks: Tasks) {
         let source = Arc::new(self);
         let (mut known, mut last) = (None, None);
+        let mut refreshed = clock::monotonic();
         report(tasks.problems(), &live.now(), Vec::new());
         let read_again = || {
             let source = source.clone();
@@ -205,9 +210,12 @@ impl ResourceSource {
             let look = blocking(move || looking.state(&now)).await;
             let is_at_rest = look == last;
             last.clone_from(&look);
-            if look.is_some() && look != known && is_at_rest {
+            let age = clock::monotonic().duration_since(refreshed);
+            let has_stale_secrets = live.now().secrets.refresh_interval().is_some_and(|interval| age >= interval);
+            if look.is_some() && (look != known || has_stale_secrets) && is_at_rest {
                 known = look;
                 let _ = read_again().await;
+                refreshed = clock::monotonic();
             }
         }
     }
@@ -245,9 +253,10 @@ impl ResourceSource {
         };
         complaints.iter().filter(is_news).for_each(IgnoredResource::tell);
         // What cannot be read at the moment does not replace what could.
-        let has_other_secrets = resources.secrets != now.secrets && resources.faults.is_subset(&now.faults);
+        let breaks_nothing = resources.faulty.keys().all(|resource| now.faulty.contains_key(resource));
+        let has_other_secrets = resources.secrets != now.secrets && breaks_nothing;
         if has_other_secrets {
-            tracing::info!("the secrets of a local store have changed");
+            tracing::info!("the secrets of a store have changed");
         }
         // Also if a file only has another name: when it breaks, its old content is looked up by that name.
         let has_other_files = resources.files != now.files;

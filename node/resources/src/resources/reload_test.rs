@@ -34,6 +34,7 @@ impl ReloadScene {
             app_id: "app".into(),
             namespace: None,
             env: |_| None,
+            secrets: SecretsConfig::default(),
         };
         let live = LiveResources::new(source.load().unwrap());
         Self { home, source, live, problems: NodeProblems::default() }
@@ -180,7 +181,8 @@ fn changed_secrets_take_effect_without_a_change_of_the_resources() {
         file.display()
     );
     let scene = ReloadScene::of(&[("secrets.yaml", &store)]);
-    let secret = |now: Arc<Resources>| now.secrets.get("file", "key", |_| None).unwrap()["key"].clone();
+    let reference: document::SecretKeyRef = serde_yaml_ng::from_str("name: key").unwrap();
+    let secret = |now: Arc<Resources>| now.secrets.find(Some("file"), &reference, |_| None).unwrap();
     let state = || scene.source.state(&scene.live.now());
     let before = state();
     std::fs::write(&file, "{\"key\": \"newer\"}").unwrap();

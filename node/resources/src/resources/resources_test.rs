@@ -1,5 +1,6 @@
 //! Tests of resource files: which resources are read, skipped, reported or refused.
 
+use callboard_config::secrets::{SecretsConfig, SecretsStandIn};
 use callboard_engine::policy::access::CalledOperation;
 use callboard_os::own_files::OwnFiles;
 
@@ -11,6 +12,7 @@ const READER: ResourceReader<'static> = ResourceReader {
     app_id: "app",
     namespace: None,
     env,
+    secrets: &SecretsConfig { kubernetes: None, is_kubernetes_mode: false, hides_builtin_store: false, stand_in: None },
     app_speaks_grpc: false,
     ignored_middleware: &[],
     own_files: &OwnFiles { secrets: Vec::new(), settings: Vec::new(), resource_folders: Vec::new() },
@@ -164,6 +166,31 @@ fn a_secret_of_a_file_is_found_by_its_path_in_the_file() {
         let endpoint = header_of(reference, store);
         assert_eq!(accept(&endpoint), expected, "{reference} of {store}");
         assert_eq!(endpoint.lacks.is_none(), expected.is_some(), "{reference} of {store}");
+    }
+}
+
+#[test]
+fn the_builtin_secret_store_can_be_closed_to_the_app_and_still_serves_resources() {
+    let of_others = secret_store("kubernetes", "kubernetes", "[]") + "scopes: [another]";
+    let denial = "spec: {components: {deny: [secretstores.kubernetes]}}";
+    for (hides_builtin_store, resource, configuration, is_open) in [
+        (false, "", "", true),
+        (true, "", "", false),
+        (false, of_others.as_str(), "", false),
+        (false, "", denial, false),
+    ] {
+        let stand_in = Some(SecretsStandIn::File("secrets.json".into()));
+        let config = SecretsConfig { hides_builtin_store, stand_in, ..SecretsConfig::default() };
+        let files = ResourceFiles {
+            resources: vec![("store.yaml".into(), resource.to_owned())],
+            configurations: vec![("config.yaml".into(), configuration.to_owned())],
+            ..ResourceFiles::default()
+        };
+        let reader = ResourceReader { secrets: &config, ..READER };
+        let (read, _) = Resources::of(files, reader, &|_| Ok(r#"{"db": {"key": "tea"}}"#.to_owned()), None).unwrap();
+        assert_eq!(read.secrets.names().any(|(name, _)| name == "kubernetes"), is_open, "{resource}{configuration}");
+        let reference: document::SecretKeyRef = serde_yaml_ng::from_str("{name: db, key: key}").unwrap();
+        assert_eq!(read.secrets.find(None, &reference, |_| None).unwrap(), "tea");
     }
 }
 

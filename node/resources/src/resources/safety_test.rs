@@ -16,6 +16,7 @@ fn read_ignoring(ignored: &[&str], resources: &str, configuration: &str) -> Resu
         app_id: "app",
         namespace: None,
         env: |_| None,
+        secrets: &Default::default(),
         app_speaks_grpc: false,
         own_files: &Default::default(),
         ignored_middleware: &ignored,

@@ -1,8 +1,11 @@
 //! Secret stores. They resolve a `secretKeyRef`, and apps read them by the secrets API.
 //!
-//! Two local kinds are supported: `secretstores.local.env`, the node's environment variables, and
-//! `secretstores.local.file`, a JSON file that is read together with the resources. All other kinds are reported and
-//! ignored. A resource names its store in `auth.secretStore`; there is no default.
+//! Three kinds are supported: `secretstores.local.env`, the node's environment variables; `secretstores.local.file`, a
+//! JSON file that is read together with the resources; and in a pod `secretstores.kubernetes`. For all others,
+//! `--secrets-from` names a stand-in. Without it they are reported and ignored.
+//!
+//! A resource names its store in `auth.secretStore`. The default is the built-in store `kubernetes`, which exists in
+//! a sidecar of Kubernetes, and with a stand-in.
 //!
 //! The name of a secret in a file is its path, joined by `nestedSeparator` (`:`), as in `redis:password`. With
 //! `multiValued`, a secret is a top-level entry of the file, and the key is the path below it.
@@ -10,29 +13,44 @@
 //! A secret that is not found is an error, because the resource must not be used without it. The error names the
 //! reference, and never contains a secret.
 
+mod kubernetes;
+pub(crate) mod lookup;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use callboard_config::secrets::{SecretsConfig, SecretsStandIn};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::document::{ComponentSpec, EnvVars, ResourceDocument, SecretKeyRef, is_truthy, may_be_read};
+use self::kubernetes::KubernetesSecrets;
+use self::lookup::{SecretLookupError, SecretTexts};
+use super::document::{ComponentSpec, EnvVars, ResourceDocument, ResourceReader, SecretKeyRef, is_truthy, may_be_read};
+use super::error::{IgnoreReason, IgnoredResource};
 use super::misspelling::resembles;
 
 const ENV: &str = "secretstores.local.env";
 const FILE: &str = "secretstores.local.file";
+pub(super) const KUBERNETES: &str = "secretstores.kubernetes";
+/// The name of the store that needs no file.
+pub(super) const BUILTIN: &str = "kubernetes";
+const STAND_IN_HINT: &str = "--secrets-from lets a JSON file or the environment stand in";
+const DEFAULT_SEPARATOR: &str = ":";
 
 /// Returns the content of a file.
 pub(super) type ReadFile<'a> = &'a dyn Fn(&Path) -> std::io::Result<String>;
 
-/// The values of one secret, by key.
-pub type SecretTexts = BTreeMap<String, String>;
-
 #[derive(PartialEq)]
 enum SecretStore {
-    Env { prefix: String },
+    Env {
+        prefix: String,
+        /// A variable that is not set is an error, as a missing secret is in a vault.
+        is_strict: bool,
+    },
     File(BTreeMap<String, SecretTexts>),
+    Kubernetes(Box<KubernetesSecrets>),
 }
 
 /// The secret stores by name. A store that cannot be used has an error instead.
@@ -41,6 +59,12 @@ pub struct SecretStores {
     stores: BTreeMap<String, Result<SecretStore, String>>,
     /// The files with secrets, also those that cannot be read.
     files: BTreeSet<PathBuf>,
+    /// The names of the stores that lack a stand-in.
+    unsupported: BTreeSet<String>,
+    /// The names of the stores that have the stand-in, and so the same secrets.
+    stood_in: BTreeSet<String>,
+    /// The app cannot read the store [`BUILTIN`]. Resources can, as in Dapr.
+    hides_builtin: bool,
 }
 
 /// Only names, never secrets.
@@ -92,16 +116,20 @@ impl SecretRules {
     /// Warnings about scopes of stores that are not `defined`. Several apps may share one Configuration, so this is an
     /// error only if one of the `usable` stores has a similar name and no scope.
     pub(super) fn check_names(&self, defined: &BTreeSet<String>, usable: &SecretStores) -> Result<Vec<String>, String> {
-        let has_scope = |store: &str| self.scopes.iter().any(|scope| scope.store_name == store);
-        let unknown = self.scopes.iter().map(|scope| &scope.store_name).filter(|name| !defined.contains(*name));
+        let exists = |store: &str| defined.contains(store) || usable.stores.contains_key(store);
+        let unknown = self.scopes.iter().map(|scope| &scope.store_name).filter(|name| !exists(name));
         let check = |name: &String| {
             let text = format!("spec.secrets: a scope names the store {name:?}, which no resource defines");
-            match usable.names().find(|(store, _)| !has_scope(store) && resembles(name, store)) {
+            match usable.names().find(|(store, _)| !self.has_scope(store) && resembles(name, store)) {
                 Some((store, _)) => Err(format!("{text}; the store {store:?} would have no scope")),
                 None => Ok(text),
             }
         };
         unknown.map(check).collect()
+    }
+
+    fn has_scope(&self, store: &str) -> bool {
+        self.scopes.iter().any(|scope| scope.store_name == store)
     }
 
     /// A list of allowed secrets excludes all others. Without such a list, the denied secrets are excluded, and the
@@ -124,67 +152,179 @@ pub(super) fn is_store(document: &ResourceDocument) -> bool {
     document.kind == "Component" && document.spec_type().is_some_and(|kind| kind.starts_with("secretstores."))
 }
 
-/// Whether the secret store is of a kind that is supported.
-pub(super) fn is_known(document: &ResourceDocument) -> bool {
-    document.spec_type().is_some_and(|kind| [ENV, FILE].contains(&kind))
-}
-
-/// Why a store gives no secret. The message contains no secret.
-#[derive(Debug, thiserror::Error)]
-pub enum SecretLookupError {
-    /// No store has this name.
-    #[error("there is no such store")]
-    UnknownStore,
-    /// The store could not be loaded, for this reason.
-    #[error("{0}")]
-    UnusableStore(String),
-    /// The store has no secret of this name.
-    #[error("secret {0} not found")]
-    NotFound(String),
+/// Whether the node has a store of this type itself.
+fn is_supported(kind: &str, config: &SecretsConfig) -> bool {
+    [ENV, FILE].contains(&kind) || (kind == KUBERNETES && config.kubernetes.is_some())
 }
 
 impl SecretStores {
-    pub(crate) fn take(&mut self, document: ResourceDocument, env: EnvVars, read: ReadFile<'_>) -> Result<(), String> {
+    /// Adds the store of a document. `before`: the stores that these replace.
+    pub(crate) fn take(
+        &mut self,
+        document: ResourceDocument,
+        reader: ResourceReader<'_>,
+        read: ReadFile<'_>,
+        before: Option<&Self>,
+    ) -> Result<(), IgnoreReason> {
         let name = document.metadata.name.clone();
-        let Self { stores, files } = self;
-        let store = document.spec().and_then(|spec: ComponentSpec| match spec.kind.as_str() {
-            ENV => Ok(SecretStore::Env { prefix: spec.setting("prefix", env)?.unwrap_or_default() }),
-            FILE => file(&spec, env, read, files).map(SecretStore::File),
-            kind => Err(format!("secret stores of type {kind} are not supported, only {ENV} and {FILE} are")),
-        });
+        let kind = document.spec_type().unwrap_or_default().to_owned();
+        let store = if is_supported(&kind, reader.secrets) {
+            let before = before.and_then(|before| before.of_kubernetes(&name));
+            document.spec().and_then(|spec: ComponentSpec| self.open(&spec, reader, read, before))
+        } else if let Some(stand_in) = &reader.secrets.stand_in {
+            self.open_stand_in(&name, stand_in, read)
+        } else {
+            let place = if kind == KUBERNETES { " outside a pod" } else { "" };
+            let why = format!("secret stores of type {kind} are not supported{place}; {STAND_IN_HINT}");
+            self.unsupported.insert(name.clone());
+            return self.insert(name, Err(why)).map_err(IgnoreReason::Unsupported);
+        };
+        self.insert(name, store).map_err(IgnoreReason::Broken)
+    }
+
+    /// Adds the store [`BUILTIN`], if this node has it and no file has defined it. `is_denied`: the files close it to
+    /// this app. Returns the error of its stand-in.
+    pub(crate) fn add_builtin(
+        &mut self,
+        is_denied: bool,
+        reader: ResourceReader<'_>,
+        read: ReadFile<'_>,
+        before: Option<&Self>,
+    ) -> Option<IgnoredResource> {
+        if self.stores.contains_key(BUILTIN) {
+            return None;
+        }
+        let config = reader.secrets;
+        self.hides_builtin = is_denied || config.hides_builtin_store;
+        let store = match config.kubernetes.clone().filter(|_| config.is_kubernetes_mode) {
+            Some(access) => {
+                let before = before.and_then(|before| before.of_kubernetes(BUILTIN));
+                let namespace = reader.namespace.map(str::to_owned);
+                Ok(SecretStore::Kubernetes(Box::new(KubernetesSecrets::new(access, namespace, before))))
+            }
+            None => self.open_stand_in(BUILTIN, config.stand_in.as_ref()?, read),
+        };
+        let why = IgnoreReason::Broken(self.insert(BUILTIN.to_owned(), store).err()?);
+        let Some(SecretsStandIn::File(path)) = config.stand_in.clone() else { return None };
+        Some(IgnoredResource { path, kind: "Component".to_owned(), name: BUILTIN.to_owned(), why })
+    }
+
+    /// Keeps the store or its error, and returns the error.
+    fn insert(&mut self, name: String, store: Result<SecretStore, String>) -> Result<(), String> {
         let taken = store.as_ref().map(|_| ()).map_err(Clone::clone);
-        stores.insert(name, store);
+        self.stores.insert(name, store);
         taken
+    }
+
+    fn open(
+        &mut self,
+        spec: &ComponentSpec,
+        reader: ResourceReader<'_>,
+        read: ReadFile<'_>,
+        before: Option<&KubernetesSecrets>,
+    ) -> Result<SecretStore, String> {
+        let setting = |name: &str| spec.setting(name, reader.env);
+        match (spec.kind.as_str(), &reader.secrets.kubernetes) {
+            (ENV, _) => Ok(SecretStore::Env { prefix: setting("prefix")?.unwrap_or_default(), is_strict: false }),
+            (FILE, _) => {
+                let path = setting("secretsFile")?.ok_or("secretsFile is missing")?;
+                self.files.insert(PathBuf::from(&path));
+                let separator = setting("nestedSeparator")?.unwrap_or_else(|| DEFAULT_SEPARATOR.to_owned());
+                let multi_valued = setting("multiValued")?.is_some_and(|text| is_truthy(&text));
+                file(Path::new(&path), &separator, multi_valued, read).map(SecretStore::File)
+            }
+            (KUBERNETES, Some(access)) => {
+                if setting("kubeconfigPath")?.is_some_and(|path| !path.is_empty()) {
+                    return Err("kubeconfigPath is not supported: the store has the rights of its pod".to_owned());
+                }
+                let namespace = reader.namespace.map(str::to_owned).or(setting("defaultNamespace")?);
+                Ok(SecretStore::Kubernetes(Box::new(KubernetesSecrets::new(access.clone(), namespace, before))))
+            }
+            (kind, _) => Err(format!("secret stores of type {kind} are not supported")),
+        }
+    }
+
+    fn open_stand_in(
+        &mut self,
+        name: &str,
+        stand_in: &SecretsStandIn,
+        read: ReadFile<'_>,
+    ) -> Result<SecretStore, String> {
+        self.stood_in.insert(name.to_owned());
+        match stand_in {
+            SecretsStandIn::Env { prefix } => Ok(SecretStore::Env { prefix: prefix.clone(), is_strict: true }),
+            SecretsStandIn::File(path) => {
+                self.files.insert(path.clone());
+                let secrets = file(path, DEFAULT_SEPARATOR, true, read);
+                secrets.map(SecretStore::File).map_err(|why| format!("--secrets-from: {why}"))
+            }
+        }
+    }
+
+    fn of_kubernetes(&self, store: &str) -> Option<&KubernetesSecrets> {
+        let Ok(SecretStore::Kubernetes(secrets)) = self.stores.get(store)? else { return None };
+        Some(secrets.as_ref())
+    }
+
+    /// After this time the resources must be read again, because they refer to secrets that are in no file.
+    pub(super) fn refresh_interval(&self) -> Option<Duration> {
+        self.stores.keys().filter_map(|store| self.of_kubernetes(store)?.refresh_interval()).min()
+    }
+
+    /// Whether the app may read a secret. The stores of the stand-in share their secrets, so one of them without a scope
+    /// obeys the scopes of all the others.
+    pub fn allow(&self, rules: &SecretRules, store: &str, name: &str) -> bool {
+        if self.stood_in.contains(store) && !rules.has_scope(store) {
+            return self.stood_in.iter().all(|other| rules.allow(other, name));
+        }
+        rules.allow(store, name)
+    }
+
+    /// Adds the name of the flag to the message about a missing store, if a stand-in would provide that store.
+    pub fn with_hint(&self, store: &str, message: &str) -> String {
+        let lacks_builtin = store == BUILTIN && !self.hides_builtin && !self.stores.contains_key(BUILTIN);
+        if lacks_builtin || self.unsupported.contains(store) {
+            format!("{message}; {STAND_IN_HINT}")
+        } else {
+            message.to_owned()
+        }
     }
 
     pub(super) fn files(&self) -> &BTreeSet<PathBuf> {
         &self.files
     }
 
-    /// The names and types of the stores that can be used.
+    /// The names and types of the stores that the app can use. A stand-in shows its own type.
     pub fn names(&self) -> impl Iterator<Item = (&str, &'static str)> {
-        self.stores.iter().filter_map(|(name, store)| match store {
+        self.stores.keys().filter_map(|name| match self.usable(name) {
             Ok(SecretStore::Env { .. }) => Some((name.as_str(), ENV)),
             Ok(SecretStore::File(_)) => Some((name.as_str(), FILE)),
+            Ok(SecretStore::Kubernetes(_)) => Some((name.as_str(), KUBERNETES)),
             Err(_) => None,
         })
     }
 
-    /// A secret for an app. As in Dapr, a variable that is not set has an empty text.
+    /// A secret for an app. As in Dapr, a variable that is not set has an empty text in `local.env`.
+    /// `namespace`: that metadata of the request, for Kubernetes.
     ///
     /// # Errors
     ///
-    /// The store does not exist or cannot be used, or its file has no such secret.
-    pub fn get(
+    /// The store does not exist or cannot be used, or it does not give this secret.
+    pub async fn get(
         &self,
         store: &str,
         name: &str,
-        env: impl Fn(&str) -> Option<String>,
+        namespace: Option<&str>,
+        env: EnvVars,
     ) -> Result<SecretTexts, SecretLookupError> {
         match self.usable(store)? {
-            SecretStore::Env { prefix } => {
+            SecretStore::Kubernetes(secrets) => secrets.get(name, namespace).await,
+            SecretStore::Env { prefix, is_strict } => {
                 let variable = format!("{prefix}{name}");
                 let text = if may_be_read(&variable) { env(&variable) } else { None };
+                if *is_strict && text.is_none() {
+                    return Err(SecretLookupError::NotFound(name.to_owned()));
+                }
                 Ok(SecretTexts::from([(name.to_owned(), text.unwrap_or_default())]))
             }
             SecretStore::File(secrets) => {
@@ -197,25 +337,30 @@ impl SecretStores {
     ///
     /// # Errors
     ///
-    /// The store does not exist or cannot be used.
-    pub fn all(
+    /// The store does not exist or cannot be used, or Kubernetes gives no list.
+    pub async fn all(
         &self,
         store: &str,
-        variables: impl Iterator<Item = (String, String)>,
+        namespace: Option<&str>,
+        variables: Vec<(String, String)>,
     ) -> Result<BTreeMap<String, SecretTexts>, SecretLookupError> {
         match self.usable(store)? {
-            SecretStore::Env { prefix } => {
+            SecretStore::Kubernetes(secrets) => secrets.all(namespace).await,
+            SecretStore::Env { prefix, .. } => {
                 let secret = |(variable, text): (String, String)| {
                     let name = variable.strip_prefix(prefix).filter(|_| may_be_read(&variable))?.to_owned();
                     Some((name.clone(), SecretTexts::from([(name, text)])))
                 };
-                Ok(variables.filter_map(secret).collect())
+                Ok(variables.into_iter().filter_map(secret).collect())
             }
             SecretStore::File(secrets) => Ok(secrets.clone()),
         }
     }
 
     fn usable(&self, store: &str) -> Result<&SecretStore, SecretLookupError> {
+        if self.hides_builtin && store == BUILTIN {
+            return Err(SecretLookupError::UnknownStore);
+        }
         let store = self.stores.get(store).ok_or(SecretLookupError::UnknownStore)?;
         store.as_ref().map_err(|why| SecretLookupError::UnusableStore(why.clone()))
     }
@@ -223,15 +368,21 @@ impl SecretStores {
     /// The value of a secret for another resource. It is never empty.
     pub(crate) fn find(&self, store: Option<&str>, reference: &SecretKeyRef, env: EnvVars) -> Result<String, String> {
         let (name, key) = (&reference.name, reference.key());
-        let store = store.ok_or_else(|| format!("secret {name:?}: the resource names no auth.secretStore"))?;
+        let store = store.or(self.stores.contains_key(BUILTIN).then_some(BUILTIN));
+        let store = store.ok_or_else(|| {
+            self.with_hint(BUILTIN, &format!("secret {name:?}: the resource names no auth.secretStore"))
+        })?;
         let text = match self.stores.get(store) {
-            Some(Ok(SecretStore::Env { prefix })) if key == name => Some(format!("{prefix}{name}"))
+            Some(Ok(SecretStore::Env { prefix, .. })) if key == name => Some(format!("{prefix}{name}"))
                 .filter(|variable| may_be_read(variable))
                 .and_then(|variable| env(&variable)),
             Some(Ok(SecretStore::Env { .. })) => None,
             Some(Ok(SecretStore::File(secrets))) => secrets.get(name).and_then(|texts| texts.get(key)).cloned(),
+            Some(Ok(SecretStore::Kubernetes(secrets))) => {
+                secrets.resolve(name).map_err(|why| format!("secret {name:?}: {why}"))?.remove(key)
+            }
             Some(Err(why)) => return Err(format!("secret {name:?}: store {store:?} cannot be used: {why}")),
-            None => return Err(format!("secret {name:?}: there is no secret store {store:?}")),
+            None => return Err(self.with_hint(store, &format!("secret {name:?}: there is no secret store {store:?}"))),
         };
         let text = text.filter(|text| !text.is_empty());
         text.ok_or_else(|| format!("secret {name:?}: store {store:?} has no text under the key {key:?}"))
@@ -239,24 +390,21 @@ impl SecretStores {
 }
 
 fn file(
-    spec: &ComponentSpec,
-    env: EnvVars,
+    path: &Path,
+    separator: &str,
+    multi_valued: bool,
     read: ReadFile<'_>,
-    files: &mut BTreeSet<PathBuf>,
 ) -> Result<BTreeMap<String, SecretTexts>, String> {
-    let path = spec.setting("secretsFile", env)?.ok_or("secretsFile is missing")?;
-    files.insert(PathBuf::from(&path));
-    let separator = spec.setting("nestedSeparator", env)?.unwrap_or_else(|| ":".to_owned());
-    let multi_valued = spec.setting("multiValued", env)?.is_some_and(|text| is_truthy(&text));
-    let text = read(Path::new(&path)).map_err(|why| format!("read {path}: {why}"))?;
-    let root: BTreeMap<String, Value> = serde_json::from_str(&text).map_err(|why| format!("{path}: {why}"))?;
+    let text = read(path).map_err(|why| format!("read {}: {why}", path.display()))?;
+    let root: BTreeMap<String, Value> =
+        serde_json::from_str(&text).map_err(|why| format!("{}: {why}", path.display()))?;
     let mut secrets = BTreeMap::<String, SecretTexts>::new();
     for (name, value) in &root {
         let mut texts = SecretTexts::new();
         // In an entry with several values, the path of each begins below the entry. A single value has the name of the
         // entry.
         let is_nested = value.is_object() || value.is_array();
-        flatten(if multi_valued && is_nested { "" } else { name }, value, &separator, &mut texts);
+        flatten(if multi_valued && is_nested { "" } else { name }, value, separator, &mut texts);
         if multi_valued {
             secrets.insert(name.clone(), texts);
         } else {

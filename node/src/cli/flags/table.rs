@@ -122,6 +122,16 @@ pub static FLAGS: &[FlagSpec] = &[
     FlagSpec::new("resources-path", Values, Api, "DIR", "Folder with YAML resources; repeatable")
         .short('d')
         .alias(&["components-path"]),
+    FlagSpec::new(
+        "secrets-from",
+        Value,
+        Api,
+        "SOURCE",
+        "Stand-in for remote secret stores: a JSON file, env or env:PREFIX",
+    )
+    .env("CALLBOARD_SECRETS_FROM"),
+    FlagSpec::new("mode", Value, Api, "MODE", "`kubernetes`: a pod has the secret store of that name"),
+    FlagSpec::new("disable-builtin-k8s-secret-store", Switch, Api, "", "Close the store `kubernetes` to the app"),
     FlagSpec::new("config", Values, Api, "FILE", "Configuration file; repeatable, later ones win").short('c'),
     FlagSpec::new("ignore-middleware", Values, Api, "NAME,...", "Handlers of HTTP pipelines that the node leaves out")
         .env("CALLBOARD_IGNORE_MIDDLEWARE"),
@@ -136,7 +146,7 @@ pub static FLAGS: &[FlagSpec] = &[
         Value,
         Cluster,
         "DIR",
-        "Folder with `token` and `ca.crt` for that question [default: the pod's service account]",
+        "Folder with `token` and `ca.crt` for Kubernetes [default: the pod's service account]",
     ),
     FlagSpec::new(
         "weight",
@@ -484,11 +494,9 @@ pub static FLAGS: &[FlagSpec] = &[
     FlagSpec::ignored("hot-reload-reconcile-interval", Value),
     FlagSpec::ignored("sentry-address", Value),
     FlagSpec::ignored("sentry-request-jwt-audiences", Value),
-    FlagSpec::ignored("disable-builtin-k8s-secret-store", Switch),
     FlagSpec::ignored("control-plane-address", Value),
     FlagSpec::ignored("control-plane-trust-domain", Value),
     FlagSpec::ignored("control-plane-namespace", Value),
-    FlagSpec::ignored("mode", Value),
     FlagSpec::ignored("profile-port", Value),
     FlagSpec::ignored("enable-profiling", Switch),
     FlagSpec::ignored("app-binding-options-timeout", Value),

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::cli::usage_errors::UsageErrors;
 
 /// Annotations after `dapr.io/`, and the flags that get their values.
-pub const AS_FLAGS: [(&str, &str); 28] = [
+pub const AS_FLAGS: [(&str, &str); 29] = [
     ("app-id", "app-id"),
     ("app-port", "app-port"),
     ("app-protocol", "app-protocol"),
@@ -34,6 +34,7 @@ pub const AS_FLAGS: [(&str, &str); 28] = [
     ("log-level", "log-level"),
     ("log-as-json", "log-as-json"),
     ("enable-api-logging", "enable-api-logging"),
+    ("disable-builtin-k8s-secret-store", "disable-builtin-k8s-secret-store"),
     ("max-body-size", "max-body-size"),
     ("read-buffer-size", "read-buffer-size"),
     ("http-max-request-size", "dapr-http-max-request-size"),

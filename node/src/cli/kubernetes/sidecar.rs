@@ -216,6 +216,7 @@ fn arguments(flags: &BTreeMap<&str, String>, asked: &mut PodAnnotations, setting
     let fixed = [
         "run",
         "--role=gateway",
+        "--mode=kubernetes",
         "--node-name=$(POD_NAME)",
         "--advertise=$(POD_IP)",
         "--enable-mtls",

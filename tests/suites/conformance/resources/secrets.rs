@@ -11,6 +11,7 @@ use crate::stage::node_without_app;
 
 const ENV: &str = "kind: Component\nmetadata: {name: env}\nspec:\n  type: secretstores.local.env\n  version: v1\n  \
                    metadata: [{name: prefix, value: SHOP_}]\n";
+const CLOUD: &str = "kind: Component\nmetadata: {name: cloud}\nspec: {type: secretstores.azure.keyvault}\n";
 
 #[tokio::test]
 async fn an_app_reads_its_allowed_secrets_over_http_and_grpc() {
@@ -78,4 +79,30 @@ async fn field_names_ignore_case_and_secret_references_may_be_empty() {
                     - {name: x, value: y, secretKeyRef: {name: '', key: ''}}\n";
     let node = Setup::default().resource("shop.yaml", endpoint).ready().await;
     assert_eq!(node.metadata().await["httpEndpoints"], json!([{"name": "shop"}]));
+}
+
+#[tokio::test]
+async fn a_file_or_the_environment_stands_in_for_remote_stores() {
+    let folder = tempfile::tempdir().expect("make a folder");
+    let file = folder.path().join("secrets.json");
+    std::fs::write(&file, r#"{"token": "t", "root": "r", "db": {"user": "u"}}"#).expect("write the secrets");
+    let rules = json!({"secrets": {"scopes": [{"storeName": "cloud", "deniedSecrets": ["root"]}]}});
+    let setup = || Setup::default().resource("cloud.yaml", CLOUD).configuration("secrets", rules.clone());
+    let (without, of_file, of_env) = tokio::join!(
+        setup().ready(),
+        setup().arg(format!("--secrets-from={}", file.display())).ready(),
+        setup().arg("--secrets-from=env:SHOP_").env("SHOP_token", "t").ready(),
+    );
+    assert!(without.log().contains("--secrets-from"), "{}", without.log());
+    for path in ["/v1.0/secrets/cloud/token", "/v1.0/secrets/kubernetes/token"] {
+        without.get(path).send().await.expect_error(500, "ERR_SECRET_STORES_NOT_CONFIGURED", "--secrets-from");
+    }
+    for node in [&of_file, &of_env] {
+        assert_eq!(node.get("/v1.0/secrets/cloud/token").send().await.expect(200).json(), json!({"token": "t"}));
+        node.get("/v1.0/secrets/cloud/none").send().await.expect_error(500, "ERR_SECRET_GET", "not found");
+        node.get("/v1.0/secrets/cloud/root").send().await.expect(403);
+        // The built-in store has the same secrets, and must not be a way around the scope.
+        node.get("/v1.0/secrets/kubernetes/root").send().await.expect(403);
+    }
+    assert_eq!(of_file.get("/v1.0/secrets/kubernetes/db").send().await.expect(200).json(), json!({"user": "u"}));
 }

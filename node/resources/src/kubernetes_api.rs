@@ -1,0 +1,86 @@
+//! Reads objects from the API server of Kubernetes, with the rights of the pod's service account.
+//!
+//! Each request reads the token and the certificate authority again, because the kubelet rotates them. It also has a
+//! connection of its own, so any runtime can send it.
+//!
+//! Source: "Accessing the Kubernetes API from a Pod" in the documentation of Kubernetes.
+
+use std::time::Duration;
+
+use anyhow::Context;
+use bytes::Bytes;
+use callboard_config::secrets::KubernetesAccess;
+use callboard_http::body::Body;
+use callboard_http::client::http1::{Http1Pool, OPEN, PoolLimits};
+use callboard_http::client::net::{ServerAddress, TlsTarget};
+use callboard_http::client::tls::{self, ClientTls};
+use http::header::{AUTHORIZATION, HOST};
+use http::{Request, StatusCode};
+use serde::de::DeserializeOwned;
+use tokio::sync::Semaphore;
+
+/// The largest answer in bytes.
+const MAX_ANSWER: u64 = 8 << 20;
+const CONNECTION: PoolLimits = PoolLimits { connections: 1, idle: 0, idle_for: Duration::ZERO, head: 16 << 10 };
+
+/// Limits the connections of this process to the API server, and the memory for their answers.
+static REQUESTS: Semaphore = Semaphore::const_new(4);
+
+/// Why the API server gives no object. The message quotes no answer, because that may have secrets.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum KubernetesError {
+    /// The status 404.
+    #[error("not found in Kubernetes")]
+    NotFound,
+    /// The status 403.
+    #[error("the API server of Kubernetes answers 403 Forbidden: the pod's service account needs a role for this")]
+    Forbidden,
+    /// There is no usable answer, for this reason. A later request may get one.
+    #[error("cannot read from the API server of Kubernetes: {0}")]
+    Unavailable(String),
+}
+
+/// The object at `path`, which must be escaped. `timeout` includes the wait for other requests.
+///
+/// # Errors
+///
+/// The credentials cannot be read, the server refuses or does not answer, or its answer is too large or no `T`.
+pub async fn get<T: DeserializeOwned>(
+    access: &KubernetesAccess,
+    path: &str,
+    timeout: Duration,
+) -> Result<T, KubernetesError> {
+    let (status, body) = tokio::time::timeout(timeout, exchange(access, path, timeout))
+        .await
+        .map_err(|_| KubernetesError::Unavailable(format!("no answer within {timeout:?}")))?
+        .map_err(|why| KubernetesError::Unavailable(format!("{why:#}")))?;
+    match status {
+        StatusCode::OK => serde_json::from_slice(&body)
+            .map_err(|_| KubernetesError::Unavailable("its answer is malformed".to_owned())),
+        StatusCode::NOT_FOUND => Err(KubernetesError::NotFound),
+        StatusCode::FORBIDDEN => Err(KubernetesError::Forbidden),
+        other => Err(KubernetesError::Unavailable(format!("it answers {other}"))),
+    }
+}
+
+async fn exchange(access: &KubernetesAccess, path: &str, timeout: Duration) -> anyhow::Result<(StatusCode, Bytes)> {
+    let _permit = REQUESTS.acquire().await?;
+    let token = credential(access, "token").await?;
+    let root_ca = Some(credential(access, "ca.crt").await?);
+    let config = tls::endpoint(&ClientTls { root_ca, ..ClientTls::default() })?;
+    let tls = Some(TlsTarget { config, name: access.host.clone().try_into()? });
+    let address = ServerAddress { host: access.host.clone(), port: access.port, tls, timeout, is_external: false };
+    let request = Request::get(path)
+        .header(HOST, address.authority())
+        .header(AUTHORIZATION, format!("Bearer {}", token.trim()))
+        .body(Body::empty())?;
+    let pool = Http1Pool::new(address, CONNECTION);
+    let (head, body) = pool.send(request, OPEN).await?.into_parts();
+    let body = body.collect(MAX_ANSWER).await?;
+    Ok((head.status, body.with_context(|| format!("its answer has more than {MAX_ANSWER} bytes"))?))
+}
+
+async fn credential(access: &KubernetesAccess, name: &str) -> anyhow::Result<String> {
+    let path = access.credentials.join(name);
+    tokio::fs::read_to_string(&path).await.with_context(|| format!("read {}", path.display()))
+}

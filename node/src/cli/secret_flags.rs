@@ -1,0 +1,23 @@
+//! Flags about secret stores: that of Kubernetes, and the stand-in for those of other services.
+
+use callboard_config::secrets::{SecretsConfig, SecretsStandIn};
+
+use super::cluster_flags::kubernetes_access;
+use super::flag_reader::FlagReader;
+
+pub fn read(reader: &mut FlagReader<'_>) -> SecretsConfig {
+    SecretsConfig {
+        kubernetes: kubernetes_access(reader.given, reader.env),
+        is_kubernetes_mode: reader.given.text("mode") == Some("kubernetes"),
+        hides_builtin_store: reader.switch("disable-builtin-k8s-secret-store", false),
+        stand_in: reader.given.text("secrets-from").map(stand_in),
+    }
+}
+
+/// Reads `env`, `env:PREFIX`, or the path of a file.
+fn stand_in(text: &str) -> SecretsStandIn {
+    match text.split_once(':').unwrap_or((text, "")) {
+        ("env", prefix) => SecretsStandIn::Env { prefix: prefix.to_owned() },
+        _ => SecretsStandIn::File(text.into()),
+    }
+}
