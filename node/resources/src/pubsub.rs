@@ -116,6 +116,7 @@ pub(crate) mod tests {
             app_id: "app",
             namespace: None,
             env: |_| None,
+            secrets: &Default::default(),
             app_speaks_grpc: false,
             own_files: &Default::default(),
             ignored_middleware: &[],

@@ -6,6 +6,7 @@ mod aliases;
 mod brokers;
 mod grpc;
 mod lifecycle;
+mod page;
 mod routes;
 
 use callboard_tests::app::App;
