@@ -268,11 +268,12 @@ pub(super) fn split(text: &str) -> Vec<&str> {
 }
 
 impl ResourceDocument {
-    /// Reads a document of a resource folder. Returns `None` if it has only comments.
+    /// Reads a document of a resource folder. Returns `None` if it has only comments, or is a file of Docker Compose.
     pub(crate) fn parse(text: &str) -> Result<Option<Self>, String> {
         let Some(document) = Self::parse_configuration(text)? else { return Ok(None) };
         if document.kind.is_empty() {
-            return Err("a resource without a kind".to_owned());
+            let is_of_compose = document.whole.get("services").is_some();
+            return if is_of_compose { Ok(None) } else { Err("a resource without a kind".to_owned()) };
         }
         if document.metadata.name.is_empty() {
             return Err(format!("a {} without metadata.name", document.kind));
@@ -499,6 +500,12 @@ mod tests {
     fn a_template_in_an_unused_setting_does_not_break_the_others() {
         let rest = "value: x\n  - name: redisHost\n    value: {{ .Values.host }}";
         assert_eq!(setting(rest), Ok(Some("x".to_owned())));
+    }
+
+    #[test]
+    fn a_file_of_compose_is_no_broken_resource() {
+        assert!(matches!(ResourceDocument::parse("version: '2'\nservices: {kafka: {}}"), Ok(None)));
+        assert!(ResourceDocument::parse("scopes: [shop]").is_err());
     }
 
     #[test]

@@ -225,7 +225,7 @@ impl ResourceSource {
             let look = blocking(move || looking.state(&now)).await;
             let is_at_rest = look == last;
             last.clone_from(&look);
-            let age = clock::monotonic().duration_since(refreshed);
+            let age = clock::monotonic().saturating_since(refreshed);
             let has_stale_secrets = live.now().secrets.refresh_interval().is_some_and(|interval| age >= interval);
             if look.is_some() && (look != known || has_stale_secrets) && is_at_rest {
                 known = look;

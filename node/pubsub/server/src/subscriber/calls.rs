@@ -9,6 +9,7 @@ use callboard_actors::{Actors, EventMark};
 use callboard_app::AppChannel;
 use callboard_app::topics::{TOPICS_USER, struct_of};
 use callboard_base::compute::ComputePool;
+use callboard_engine::human;
 use callboard_engine::policy::resiliency::breaker::BreakerRefusal;
 use callboard_engine::policy::resiliency::retry::FailureKind;
 use callboard_engine::work::INLINE_STEPS;
@@ -45,6 +46,8 @@ const ON_EVENT: &str = "/dapr.proto.runtime.v1.AppCallback/OnTopicEvent";
 const ON_BULK: &str = "/dapr.proto.runtime.v1.AppCallback/OnBulkTopicEvent";
 /// Older SDKs have only this method.
 const ON_BULK_ALPHA: &str = "/dapr.proto.runtime.v1.AppCallbackAlpha/OnBulkTopicEventAlpha1";
+/// The most characters of an app's error message in the reason of a failure.
+const MAX_APP_MESSAGE: usize = 200;
 
 /// An event that waits for its next attempt.
 #[derive(Clone)]
@@ -378,7 +381,8 @@ impl EventCall<'_> {
                 .map_err(|error| AppVerdict::failure(error.to_string())),
             Err(status) if status.code == Code::Unimplemented => Err(AppVerdict::Drop(DropReason::NoHandler)),
             Err(status) => {
-                let reason = format!("the app has answered with the gRPC status {:?}", status.code);
+                let message = human::shortened(&status.message, MAX_APP_MESSAGE);
+                let reason = format!("the app has answered with the gRPC status {:?}: {message:?}", status.code);
                 Err(AppVerdict::Failure(FailureKind::Grpc(status.code as i32), reason))
             }
         }
