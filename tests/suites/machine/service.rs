@@ -64,6 +64,7 @@ impl Service {
         self.node.terminate();
         let status = self.node.wait_end(TIMEOUT).await;
         assert_eq!(status.code(), Some(0), "{}: {status}\n{}", self.name(), self.node.log());
+        assert!(!self.node.log().contains("the shared store is still in use"), "{}", self.node.log());
     }
 
     /// Whether its process holds the store that the nodes of this user share.

@@ -5,7 +5,6 @@
 //! nodes then ask for them, also gateways: a node may get partitions later. Without subscriptions, no timer runs here.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::clock;
@@ -79,7 +78,7 @@ pub struct SubscriberSync {
 impl SubscriberSync {
     /// Connects the broker to the subscriber, and runs both loops until the tasks stop.
     pub fn start(self, tasks: &Tasks) {
-        self.broker.set_receiver(Arc::new(self.subscriber.clone()));
+        self.broker.set_receiver(self.subscriber.receiver());
         let stop = tasks.stop_token();
         tasks.spawn(TaskKind::Service, "subscribers", async move {
             tokio::select! {

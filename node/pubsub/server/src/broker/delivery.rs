@@ -1,6 +1,6 @@
 //! The way of a delivery from the owner of a shard to the node of a subscriber, which may be the same node.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use callboard_network::node_client::NodeClient;
@@ -25,10 +25,11 @@ pub trait EventReceiver: Send + Sync {
     /// Gives the events to the app or a stream, and returns one outcome for each, in their order. Requests of one
     /// owner begin in the order in which it has sent them. The call and the first poll must not block. The future is
     /// dropped if the owner leaves.
-    fn receive(&self, request: DeliveryRequest) -> BoxFuture<'static, Vec<DeliveryOutcome>>;
+    fn receive(self: Arc<Self>, request: DeliveryRequest) -> BoxFuture<'static, Vec<DeliveryOutcome>>;
 }
 
-type ReceiverSlot = Arc<OnceLock<Arc<dyn EventReceiver>>>;
+/// The subscriber holds the broker. A strong reference would make a cycle, which keeps the store open after a stop.
+type ReceiverSlot = Arc<OnceLock<Weak<dyn EventReceiver>>>;
 
 /// Both ends of this node's deliveries.
 pub(super) struct DeliveryLinks {
@@ -42,7 +43,7 @@ impl DeliveryLinks {
         Self { links, room: Semaphore::new(MAX_AT_WORK), receiver: Arc::default() }
     }
 
-    pub fn set_receiver(&self, receiver: Arc<dyn EventReceiver>) {
+    pub fn set_receiver(&self, receiver: Weak<dyn EventReceiver>) {
         self.receiver.get_or_init(|| receiver);
     }
 
@@ -73,7 +74,8 @@ impl DeliveryLinks {
 }
 
 async fn answer(receiver: ReceiverSlot, request: wire::DeliverEvents) -> Result<wire::EventOutcomes, PeerFailure> {
-    let receiver = receiver.get().ok_or_else(|| PeerFailure::busy("this node has no subscriber"))?;
+    let receiver =
+        receiver.get().and_then(Weak::upgrade).ok_or_else(|| PeerFailure::busy("this node has no subscriber"))?;
     let outcomes = receiver.receive(decode_request(request)).await;
     Ok(wire::EventOutcomes { outcomes: outcomes.into_iter().map(encode_outcome).collect() })
 }

@@ -1,7 +1,7 @@
 //! The handle of a node's broker.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use callboard_actors::owner::{EpochService, OwnedEpoch, OwnerService};
 use callboard_actors::{Actors, Error};
@@ -85,7 +85,7 @@ impl Broker {
     }
 
     /// Names what takes the deliveries to this node. Until then they are given back. Only the first call counts.
-    pub fn set_receiver(&self, receiver: Arc<dyn EventReceiver>) {
+    pub fn set_receiver(&self, receiver: Weak<dyn EventReceiver>) {
         self.0.deliveries.set_receiver(receiver);
     }
 

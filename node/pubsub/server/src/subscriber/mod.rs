@@ -632,11 +632,16 @@ impl Subscriber {
         };
         self.0.tasks.carry("delivery", work).until_stop().await;
     }
+
+    /// Takes the deliveries of the broker while a clone of this subscriber exists.
+    pub(crate) fn receiver(&self) -> Weak<dyn EventReceiver> {
+        Arc::<SubscriberInner>::downgrade(&self.0)
+    }
 }
 
-impl EventReceiver for Subscriber {
-    fn receive(&self, request: DeliveryRequest) -> BoxFuture<'static, Vec<DeliveryOutcome>> {
-        Box::pin(self.clone().deliver(request))
+impl EventReceiver for SubscriberInner {
+    fn receive(self: Arc<Self>, request: DeliveryRequest) -> BoxFuture<'static, Vec<DeliveryOutcome>> {
+        Box::pin(Subscriber(self).deliver(request))
     }
 }
 
