@@ -77,7 +77,7 @@ async fn a_later_name_closes_its_protected_topic_on_a_node_that_lacks_its_file()
 async fn an_outbox_dead_letters_a_seek_and_delayed_events_work_through_aliases() {
     let mut failing = entry("in", "orders", "/orders");
     failing["deadLetterTopic"] = json!("dead");
-    let app = subscribing(json!([failing, entry("out", "dead", "/in/dead")])).await;
+    let app = subscribing(json!([failing, entry("out", "de*", "/in/dead")])).await;
     app.answers("/orders", 200, r#"{"status": "DROP"}"#);
     let outbox =
         json!([{"name": "outboxPublishPubsub", "value": "out"}, {"name": "outboxPublishTopic", "value": "orders"}]);
@@ -92,7 +92,9 @@ async fn an_outbox_dead_letters_a_seek_and_delayed_events_work_through_aliases()
     assert_eq!(printed(&node, &["topics", "send-back", "dead", "--all", "--pubsub=out"]), "Sent 1 event back.\n");
     app.wait_answered(2, "/orders", TIMEOUT).await;
     printed(&node, &["topics", "seek", "dead", "--group=shop", "--to=oldest", "--pubsub=in"]);
-    app.wait_for(2, "/in/dead", TIMEOUT).await;
+    app.wait_answered(2, "/in/dead", TIMEOUT).await;
+    printed(&node, &["topics", "seek", "de*", "--group=shop", "--to=oldest", "--pubsub=in"]);
+    app.wait_for(3, "/in/dead", TIMEOUT).await;
 
     publish(&node, "out", "orders?metadata.ScheduledEnqueueTimeUtc=2099-06-01T00:00:00Z", json!(2)).await;
     assert!(printed(&node, &["topics", "events", "orders", "--delayed", "--pubsub=in"]).contains("2099-06"));

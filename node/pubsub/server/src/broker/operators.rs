@@ -14,7 +14,7 @@ use callboard_machine::limits::MAX_PARTITIONS;
 use callboard_machine::partition::topic::{EventRecord, ParkedRecord, StoredEvent, TopicOp};
 use callboard_raft::PartitionReader;
 use callboard_storage::Error as StoreError;
-use callboard_types::{PartitionId, ShardKey, TopicKey};
+use callboard_types::{PartitionId, ShardKey, TopicKey, covers};
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -190,8 +190,13 @@ pub(super) async fn change(context: &BrokerContext, topic: &TopicKey, edit: Topi
     Ok(TopicChange { done: done.into_iter().sum() })
 }
 
+/// If `topic` is a pattern, the group moves in each topic that it covers.
 pub(super) async fn seek(context: &BrokerContext, topic: &TopicKey, seek: GroupSeek) -> Result<SeekCounts, Error> {
-    let counts: Vec<Vec<SeekCounts>> = ask_all(context, &OwnerQuestion::Seek { topic: names_of(topic), seek }).await?;
+    let mut counts: Vec<Vec<SeekCounts>> = Vec::new();
+    for topic in covered_topics(context, topic).await? {
+        let question = OwnerQuestion::Seek { topic, seek: seek.clone() };
+        counts.extend(ask_all::<Vec<SeekCounts>>(context, &question).await?);
+    }
     let mut sum = SeekCounts::default();
     for of_shard in counts.into_iter().flatten() {
         sum.replayed += of_shard.replayed;
@@ -199,6 +204,19 @@ pub(super) async fn seek(context: &BrokerContext, topic: &TopicKey, seek: GroupS
         sum.withheld += of_shard.withheld;
     }
     Ok(sum)
+}
+
+/// The names of `pattern` itself, and of all other topics that it covers.
+async fn covered_topics(context: &BrokerContext, pattern: &TopicKey) -> Result<Vec<[String; 3]>, Error> {
+    let [namespace, pubsub, name] = names_of(pattern);
+    let list = topics(context, TopicFilter { namespace: Some(namespace), pubsub: Some(pubsub), topic: None }).await?;
+    let others = list.topics.into_iter().filter(|line| line.topic != name && covers(&name, &line.topic));
+    let mut covered: Vec<[String; 3]> = others.map(|line| [line.namespace, line.pubsub, line.topic]).collect();
+    if list.is_partial && !covered.is_empty() {
+        return Err(Error::Invalid("the component has too many topics for a wildcard: name each topic".to_owned()));
+    }
+    covered.push(names_of(pattern));
+    Ok(covered)
 }
 
 /// Refuses a group that would get its cursors again at once.
