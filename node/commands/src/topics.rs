@@ -275,8 +275,8 @@ fn topic_rows(line: &TopicLine) -> Vec<Vec<String>> {
 /// A second table, if a topic has delayed events.
 fn print_delayed(out: &mut impl Write, topics: &[TopicLine]) -> std::io::Result<()> {
     let row = |line: &TopicLine| {
-        let TopicLine { namespace, pubsub, topic, delayed, next_due_at, .. } = line.clone();
-        Some(vec![namespace, pubsub, topic, delayed.to_string(), next_due_at?])
+        let TopicLine { namespace, topic, delayed, next_due_at, .. } = line.clone();
+        Some(vec![namespace, line.pubsub_names(), topic, delayed.to_string(), next_due_at?])
     };
     let rows: Vec<_> = topics.iter().filter_map(row).collect();
     if rows.is_empty() {

@@ -98,4 +98,5 @@ async fn an_outbox_dead_letters_a_seek_and_delayed_events_work_through_aliases()
 
     publish(&node, "out", "orders?metadata.ScheduledEnqueueTimeUtc=2099-06-01T00:00:00Z", json!(2)).await;
     assert!(printed(&node, &["topics", "events", "orders", "--delayed", "--pubsub=in"]).contains("2099-06"));
+    assert!(printed(&node, &["topics"]).lines().any(|row| row.contains("2099-06") && row.contains("first,in,out")));
 }
