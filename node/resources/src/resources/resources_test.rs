@@ -194,6 +194,35 @@ fn the_builtin_secret_store_can_be_closed_to_the_app_and_still_serves_resources(
     }
 }
 
+/// Each file of secrets has the text `secrets`.
+fn with_stand_in(stand_in: SecretsStandIn, resource: &str, secrets: &str) -> (Resources, Vec<IgnoredResource>) {
+    let config = SecretsConfig { stand_in: Some(stand_in), ..SecretsConfig::default() };
+    let files = ResourceFiles { resources: vec![("a.yaml".into(), resource.to_owned())], ..ResourceFiles::default() };
+    Resources::of(files, ResourceReader { secrets: &config, ..READER }, &|_| Ok(secrets.to_owned()), None).unwrap()
+}
+
+#[test]
+fn a_stand_in_gives_no_secret_that_a_local_store_denies() {
+    let rules: secrets::SecretRules =
+        serde_yaml_ng::from_str("scopes: [{storeName: s, deniedSecrets: [KEY, 'db:key']}]").unwrap();
+    let variables = secret_store("s", "local.env", "[{name: prefix, value: MY_}]");
+    let file = secret_store("s", "local.file", "[{name: secretsFile, value: ./s.json}]");
+    for (stand_in, store, denied, open) in [
+        (SecretsStandIn::Env { prefix: String::new() }, variables, "MY_KEY", "KEY"),
+        (SecretsStandIn::File("s.json".into()), file, "db", "mail"),
+    ] {
+        let (read, _) = with_stand_in(stand_in, &store, r#"{"db": {"key": "tea"}, "mail": "tea"}"#);
+        assert!(!read.secrets.allow(&rules, "kubernetes", denied), "{denied}");
+        assert!(read.secrets.allow(&rules, "kubernetes", open), "{open}");
+    }
+}
+
+#[test]
+fn the_error_of_a_file_of_secrets_quotes_no_value() {
+    let (_, complaints) = with_stand_in(SecretsStandIn::File("s.json".into()), "", r#""hunter2""#);
+    assert_eq!(complaints[0].summary(), "kubernetes (--secrets-from: s.json: expected a JSON object)");
+}
+
 #[test]
 fn an_endpoint_whose_secret_store_cannot_be_used_says_why() {
     for (store, why) in [

@@ -53,6 +53,23 @@ enum SecretStore {
     Kubernetes(Box<KubernetesSecrets>),
 }
 
+impl SecretStore {
+    /// The names under which `other` gives this store's secret `name`, or a part of it.
+    fn names_in(&self, other: &Self, name: &str) -> Vec<String> {
+        if let Self::Env { prefix: own, .. } = self
+            && let Self::Env { prefix, .. } = other
+        {
+            return format!("{own}{name}").strip_prefix(prefix.as_str()).map(str::to_owned).into_iter().collect();
+        }
+        let Self::File(own) = self else { return Vec::new() };
+        let Self::File(secrets) = other else { return Vec::new() };
+        // One file may have several paths, so the values decide.
+        let is_shared = |text: &String| own.get(name).is_some_and(|texts| texts.values().any(|one| one == text));
+        let shared = secrets.iter().filter(|(there, texts)| there.starts_with(name) && texts.values().any(is_shared));
+        shared.map(|(there, _)| there.clone()).collect()
+    }
+}
+
 /// The secret stores by name. A store that cannot be used has an error instead.
 #[derive(Default, PartialEq)]
 pub struct SecretStores {
@@ -272,10 +289,16 @@ impl SecretStores {
     }
 
     /// Whether the app may read a secret. The stores of the stand-in share their secrets, so one of them without a scope
-    /// obeys the scopes of all the others.
+    /// obeys the scopes of all the others. Nor does it give what a local store denies.
     pub fn allow(&self, rules: &SecretRules, store: &str, name: &str) -> bool {
         if self.stood_in.contains(store) && !rules.has_scope(store) {
-            return self.stood_in.iter().all(|other| rules.allow(other, name));
+            let own = self.stores.get(store).and_then(|own| own.as_ref().ok());
+            let is_denied_locally =
+                self.stores.iter().filter(|(other, _)| !self.stood_in.contains(*other)).any(|(other, opened)| {
+                    let mut names = own.into_iter().zip(opened).flat_map(|(own, opened)| own.names_in(opened, name));
+                    names.any(|there| !rules.allow(other, &there))
+                });
+            return !is_denied_locally && self.stood_in.iter().all(|other| rules.allow(other, name));
         }
         rules.allow(store, name)
     }
@@ -396,8 +419,9 @@ fn file(
     read: ReadFile<'_>,
 ) -> Result<BTreeMap<String, SecretTexts>, String> {
     let text = read(path).map_err(|why| format!("read {}: {why}", path.display()))?;
-    let root: BTreeMap<String, Value> =
-        serde_json::from_str(&text).map_err(|why| format!("{}: {why}", path.display()))?;
+    // The parser's error about a wrong type would quote the value.
+    let root: Value = serde_json::from_str(&text).map_err(|why| format!("{}: {why}", path.display()))?;
+    let Value::Object(root) = root else { return Err(format!("{}: expected a JSON object", path.display())) };
     let mut secrets = BTreeMap::<String, SecretTexts>::new();
     for (name, value) in &root {
         let mut texts = SecretTexts::new();
