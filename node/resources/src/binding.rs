@@ -27,6 +27,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_perc
 
 use super::document::{ComponentSpec, EnvVars, ResourceDocument, is_truthy};
 use super::endpoint::HttpEndpoint;
+use super::error::IgnoreReason;
 use super::files::read_named;
 use super::misspelling::resembles;
 use super::secrets::SecretStores;
@@ -149,23 +150,23 @@ impl BindingComponent {
         env: EnvVars,
         secrets: &SecretStores,
         own_files: &OwnFiles,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, IgnoreReason> {
         let name = document.metadata.name.clone();
         let secret_store = document.secret_store().map(str::to_owned);
         let spec: ComponentSpec = document.spec()?;
         let mut settings = UnusedSettings(Vec::new());
         for item in spec.settings() {
             let text = match item.value.secret() {
-                Some(reference) => secrets.find(secret_store.as_deref(), reference, env)?,
+                Some(reference) => secrets.require(secret_store.as_deref(), reference, env)?,
                 None => item.value.text(env)?.unwrap_or_default(),
             };
             // Otherwise the binding would trust the public authorities in place of its own.
             if let Some(meant) = OF_TLS.iter().find(|meant| resembles(&item.name, meant)) {
                 if !OF_TLS.iter().any(|known| known.eq_ignore_ascii_case(&item.name)) {
-                    return Err(format!("{} has no effect: write {meant}", item.name));
+                    return Err(format!("{} has no effect: write {meant}", item.name).into());
                 }
                 if let Some(variable) = item.value.variable().filter(|_| text.trim().is_empty()) {
-                    return Err(format!("{}: {variable} has no text", item.name));
+                    return Err(format!("{}: {variable} has no text", item.name).into());
                 }
             }
             settings.0.push((item.name.clone(), text));
@@ -176,7 +177,7 @@ impl BindingComponent {
             HTTP => (BindingTarget::Http(Box::new(web_server(&name, &mut settings, own_files)?)), "output"),
             SMTP => (BindingTarget::Smtp(mail_server(&mut settings)?), "output"),
             LOCAL_STORAGE => (BindingTarget::LocalStorage(Arc::new(folder(&mut settings, own_files)?)), "output"),
-            kind => return Err(format!("components of type {kind} are not supported")),
+            kind => return Err(format!("components of type {kind} are not supported").into()),
         };
         if !settings.0.is_empty() {
             let unused: Vec<_> = settings.0.iter().map(|(name, _)| name.as_str()).collect();
@@ -307,7 +308,12 @@ mod tests {
         let spec = json!({"type": kind, "metadata": settings});
         let text = json!({"kind": "Component", "metadata": {"name": "b"}, "spec": spec});
         let document = ResourceDocument::parse(&text.to_string())?.unwrap();
-        BindingComponent::from_document(document, |_| None, &SecretStores::default(), &OwnFiles::default())
+        BindingComponent::from_document(document, |_| None, &SecretStores::default(), &OwnFiles::default()).map_err(
+            |reason| {
+                let IgnoreReason::Broken(why) = reason else { panic!("{reason:?}") };
+                why
+            },
+        )
     }
 
     #[test]

@@ -10,6 +10,7 @@
 use ring::aead::{AES_128_GCM, AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 
 use super::document::{ComponentSpec, EnvVars};
+use super::error::IgnoreReason;
 use super::secrets::SecretStores;
 
 pub const PRIMARY: &str = "primaryEncryptionKey";
@@ -33,20 +34,20 @@ impl StateEncryption {
         secret_store: Option<&str>,
         env: EnvVars,
         secrets: &SecretStores,
-    ) -> Result<Option<Self>, String> {
-        let key = |name: &str| -> Result<Option<LessSafeKey>, String> {
+    ) -> Result<Option<Self>, IgnoreReason> {
+        let key = |name: &str| -> Result<Option<LessSafeKey>, IgnoreReason> {
             let Some(item) = spec.settings().find(|item| item.name.eq_ignore_ascii_case(name)) else { return Ok(None) };
             let text = match item.value.secret() {
-                Some(reference) => Some(secrets.find(secret_store, reference, env)?),
+                Some(reference) => Some(secrets.require(secret_store, reference, env)?),
                 None => item.value.text(env)?,
             };
             parse(&text.unwrap_or_default())
                 .map(Some)
-                .ok_or_else(|| format!("{name} is not a key of 32 or 64 hexadecimal digits"))
+                .ok_or_else(|| format!("{name} is not a key of 32 or 64 hexadecimal digits").into())
         };
         match (key(PRIMARY)?, key(SECONDARY)?) {
             (Some(primary), secondary) => Ok(Some(Self { primary, secondary })),
-            (None, Some(_)) => Err(format!("there is a {SECONDARY} but no {PRIMARY}")),
+            (None, Some(_)) => Err(format!("there is a {SECONDARY} but no {PRIMARY}").into()),
             (None, None) => Ok(None),
         }
     }

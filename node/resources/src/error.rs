@@ -47,10 +47,16 @@ pub struct IgnoredResource {
 
 #[derive(Debug)]
 pub(crate) enum IgnoreReason {
-    /// The resource is not supported.
+    /// The resource is not supported. Readers of the cluster API see the text.
     Unsupported(String),
     /// The resource has an error.
     Broken(String),
+    /// The resource needs a secret that cannot be read.
+    NoSecret {
+        why: String,
+        /// For readers of the cluster API. It has only names.
+        public: String,
+    },
     /// A part of the resource has an error. The other parts count.
     BrokenPart(String),
     /// The rules in a part cannot be read, so everything that they guard is denied.
@@ -71,7 +77,10 @@ impl IgnoredResource {
     /// The error, if the resource has one.
     pub(crate) fn fault(&self) -> Option<&String> {
         match &self.why {
-            IgnoreReason::Broken(why) | IgnoreReason::BrokenPart(why) | IgnoreReason::Closed(why) => Some(why),
+            IgnoreReason::Broken(why)
+            | IgnoreReason::NoSecret { why, .. }
+            | IgnoreReason::BrokenPart(why)
+            | IgnoreReason::Closed(why) => Some(why),
             IgnoreReason::Unsupported(_) | IgnoreReason::OtherKind(_) | IgnoreReason::UnsupportedPart(_) => None,
         }
     }
@@ -80,6 +89,7 @@ impl IgnoredResource {
     pub(crate) fn summary(&self) -> String {
         let (IgnoreReason::Unsupported(why)
         | IgnoreReason::Broken(why)
+        | IgnoreReason::NoSecret { why, .. }
         | IgnoreReason::BrokenPart(why)
         | IgnoreReason::Closed(why)
         | IgnoreReason::OtherKind(why)
@@ -91,7 +101,7 @@ impl IgnoredResource {
         let Self { path, kind, name, why } = self;
         let path = path.display();
         match why {
-            IgnoreReason::Unsupported(why) | IgnoreReason::Broken(why) => {
+            IgnoreReason::Unsupported(why) | IgnoreReason::Broken(why) | IgnoreReason::NoSecret { why, .. } => {
                 tracing::warn!(%path, kind, name, "the resource is ignored: {why}");
             }
             IgnoreReason::BrokenPart(why) => {

@@ -13,6 +13,7 @@ use callboard_pubsub_core::subscription::{SubscriptionKind, SubscriptionSpec, To
 
 use super::ResourceReader;
 use super::document::{ComponentSpec, ResourceDocument};
+use super::error::IgnoreReason;
 use super::misspelling::{mentions, resembles};
 use super::same_server;
 use super::secrets::SecretStores;
@@ -43,7 +44,7 @@ pub(super) fn component(
     reader: ResourceReader<'_>,
     secrets: &SecretStores,
     uuid: &str,
-) -> Result<PubsubComponent, String> {
+) -> Result<PubsubComponent, IgnoreReason> {
     let (name, secret_store) = (document.metadata.name.clone(), document.secret_store().map(str::to_owned));
     let mentioned: Vec<_> = SCOPE_SETTINGS.into_iter().filter(|scope| mentions(&document.whole, scope)).collect();
     let spec: ComponentSpec = document.spec()?;
@@ -51,7 +52,7 @@ pub(super) fn component(
         let is_it = |name: &str| name.trim().eq_ignore_ascii_case(scope);
         let is_misspelled = spec.settings().any(|item| resembles(&item.name, scope) && !is_it(&item.name));
         if is_misspelled || !spec.settings().any(|item| is_it(&item.name)) {
-            return Err(format!("topics would have no limit: write {scope} as a name in spec.metadata"));
+            return Err(format!("topics would have no limit: write {scope} as a name in spec.metadata").into());
         }
     }
     let mut settings = Vec::new();
@@ -59,7 +60,7 @@ pub(super) fn component(
         let value = match item.value.secret() {
             // The password of another broker is not needed, so its secret need not exist.
             _ if !is_known_setting(&item.name) => String::new(),
-            Some(secret) => secrets.find(secret_store.as_deref(), secret, reader.env)?,
+            Some(secret) => secrets.require(secret_store.as_deref(), secret, reader.env)?,
             None => item.value.text(reader.env)?.unwrap_or_default(),
         };
         settings.push((item.name.clone(), value));

@@ -17,6 +17,7 @@ use callboard_pubsub_core::server_identity::ServerIdentity;
 use super::ResourceReader;
 use super::document::{ComponentSpec, ResourceDocument, ResourceValue, is_truthy};
 use super::encryption::{self, StateEncryption};
+use super::error::IgnoreReason;
 use super::misspelling::{mentions, resembles};
 use super::same_server;
 use super::secrets::SecretStores;
@@ -128,23 +129,25 @@ impl StateComponent {
         document: ResourceDocument,
         reader: ResourceReader<'_>,
         secrets: &SecretStores,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, IgnoreReason> {
         let name = document.metadata.name.clone();
         let secret_store = document.secret_store().map(str::to_owned);
         let mentions_key = mentions(&document.whole, encryption::PRIMARY);
         let spec: ComponentSpec = document.spec()?;
         if name.len() > MAX_NAME || name.contains('\0') {
-            return Err(format!("its name has more than {MAX_NAME} bytes, or a NUL"));
+            return Err(format!("its name has more than {MAX_NAME} bytes, or a NUL").into());
         }
         if name.starts_with(RESERVED_STORES) {
-            return Err(format!("names that begin with {RESERVED_STORES} are reserved for the node's own stores"));
+            return Err(
+                format!("names that begin with {RESERVED_STORES} are reserved for the node's own stores").into()
+            );
         }
         let prefix = prefix(&spec.setting(PREFIX, reader.env)?.unwrap_or_default(), &name, reader)?;
         let is_of_actors = spec.setting(OF_ACTORS, reader.env)?.is_some_and(|mark| is_truthy(&mark));
         let encryption = StateEncryption::of(&spec, secret_store.as_deref(), reader.env, secrets)?.map(Arc::new);
         let is_encryption_meant = mentions_key || spec.settings().any(|item| encryption::may_be_in(&item.name));
         if encryption.is_none() && is_encryption_meant {
-            return Err(format!("values would not be encrypted: write {} in spec.metadata", encryption::PRIMARY));
+            return Err(format!("values would not be encrypted: write {} in spec.metadata", encryption::PRIMARY).into());
         }
         let names_broker = |value: &ResourceValue| match value.text(reader.env) {
             Ok(text) => text.is_some_and(|text| !text.trim().is_empty()),

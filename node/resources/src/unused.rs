@@ -18,14 +18,14 @@ impl UnusedResource {
     pub(crate) fn of(ignored: &IgnoredResource, spec_type: Option<&String>) -> Option<Self> {
         let kind = spec_type.unwrap_or(&ignored.kind).clone();
         let path = ignored.path.display();
-        // An error may quote a password, so only the log has its text. A secret store of any type may have an error.
-        let reason = if matches!(ignored.why, IgnoreReason::Broken(_)) {
-            format!("{path} has an error, or needs a secret that cannot be read: the node's log has the details")
-        } else if let IgnoreReason::Unsupported(why) = &ignored.why {
-            let why = if kind.starts_with("secretstores.") { "this type is not supported" } else { why.as_str() };
-            format!("{why} ({path})")
-        } else {
-            return None;
+        let reason = match &ignored.why {
+            // An error may quote a password, so only the log has its text.
+            IgnoreReason::Broken(_) => format!("{path} has an error: the node's log has the details"),
+            IgnoreReason::Unsupported(public) | IgnoreReason::NoSecret { public, .. } => format!("{public} ({path})"),
+            IgnoreReason::BrokenPart(_)
+            | IgnoreReason::Closed(_)
+            | IgnoreReason::OtherKind(_)
+            | IgnoreReason::UnsupportedPart(_) => return None,
         };
         Some(Self { name: ignored.name.clone(), kind, reason })
     }
@@ -39,7 +39,7 @@ mod tests {
     fn the_reason_of_an_unused_resource_quotes_no_error() {
         for (kind, why) in [
             ("state.redis", IgnoreReason::Broken("hunter2".into())),
-            ("secretstores.vault", IgnoreReason::Unsupported("hunter2".into())),
+            ("bindings.http", IgnoreReason::NoSecret { why: "hunter2".into(), public: String::new() }),
         ] {
             let ignored = IgnoredResource { path: "db.yaml".into(), kind: "Component".into(), name: "db".into(), why };
             let reason = UnusedResource::of(&ignored, Some(&kind.to_owned())).unwrap().reason;

@@ -378,7 +378,7 @@ impl Resources {
             Err(why) => {
                 let known = before.filter(|before| before.texts.contains_key(&key)).and_then(|one| one.store(&key.1));
                 self.stores.extend(known.cloned());
-                return Err(why.into());
+                return Err(why);
             }
         };
         let actors = self.stores.iter().find(|other| other.is_of_actors && store.is_of_actors);

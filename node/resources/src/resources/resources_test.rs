@@ -224,6 +224,20 @@ fn the_error_of_a_file_of_secrets_quotes_no_value() {
 }
 
 #[test]
+fn an_unused_component_names_its_missing_secret_and_the_stand_in() {
+    let vault = secret_store("s", "hashicorp.vault", "[]");
+    for (kind, setting) in
+        [("bindings.http", "url"), ("state.redis", "primaryEncryptionKey"), ("pubsub.redis", "consumerID")]
+    {
+        let spec = format!("{{type: {kind}, metadata: [{{name: {setting}, secretKeyRef: {{name: db}}}}]}}");
+        let user = format!("kind: Component\nmetadata: {{name: c}}\nauth: {{secretStore: s}}\nspec: {spec}\n");
+        let unused = load(&format!("{vault}---\n{user}")).unwrap().unused;
+        assert!(unused[1].reason.starts_with(r#"the secret "db" cannot be read from the store "s""#), "{unused:?}");
+        assert!(unused.iter().all(|one| one.reason.contains("--secrets-from")), "{unused:?}");
+    }
+}
+
+#[test]
 fn an_endpoint_whose_secret_store_cannot_be_used_says_why() {
     for (store, why) in [
         (secret_store("other", "local.env", "[]"), "there is no secret store \"s\""),

@@ -388,6 +388,20 @@ impl SecretStores {
         store.as_ref().map_err(|why| SecretLookupError::UnusableStore(why.clone()))
     }
 
+    /// As [`Self::find`], for a resource that is ignored without the secret.
+    pub(crate) fn require(
+        &self,
+        store: Option<&str>,
+        reference: &SecretKeyRef,
+        env: EnvVars,
+    ) -> Result<String, IgnoreReason> {
+        self.find(store, reference, env).map_err(|why| {
+            let store = store.unwrap_or(BUILTIN);
+            let public = format!("the secret {:?} cannot be read from the store {store:?}", reference.name);
+            IgnoreReason::NoSecret { why, public: self.with_hint(store, &public) }
+        })
+    }
+
     /// The value of a secret for another resource. It is never empty.
     pub(crate) fn find(&self, store: Option<&str>, reference: &SecretKeyRef, env: EnvVars) -> Result<String, String> {
         let (name, key) = (&reference.name, reference.key());
