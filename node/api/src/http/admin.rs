@@ -200,8 +200,13 @@ impl<'a> RoutedAdminCall<'a> {
     {
         assert_eq!(R::ROUTE, self.route, "a handler runs only with the right of its own route");
         let query = self.head.uri.query().unwrap_or_default();
+        let body = R::decode_body(self.body);
+        // Parameters in a body are missing in the query. This error says why.
+        if let Err(error @ InvalidBody::Unexpected) = body {
+            return Err(ApiError::bad_request(error));
+        }
         let request = R::decode(&self.segments, query).map_err(ApiError::bad_request)?;
-        let body = R::decode_body(self.body).map_err(ApiError::bad_request)?;
+        let body = body.map_err(ApiError::bad_request)?;
         let answer = handler(self.node, request, body).map(|outcome| match outcome {
             Ok(response) => respond(R::encode_response(response)),
             Err(error) => error.into(),
