@@ -172,7 +172,7 @@ async fn each_form_of_the_pages_is_a_valid_request() {
             actions.insert(action.to_owned());
         }
     }
-    assert_eq!(actions.len(), 16, "{actions:?}");
+    assert_eq!(actions.len(), 17, "{actions:?}");
 }
 
 #[tokio::test]

@@ -64,7 +64,8 @@ fn printed(node: &Node, words: &[&str]) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn delayed_events_outlast_their_owner_and_are_not_early() {
     let prepare = |at: usize, setup: Setup| if at == 2 { subscribed(setup, "orders", json!({})) } else { setup };
-    let mut cluster = Cluster::prepared(&[json!({}), json!({}), json!({})], Ipv4Addr::LOCALHOST.into(), prepare).await;
+    let configs = vec![json!({"entities": ["Cat"]}); 3];
+    let mut cluster = Cluster::prepared(&configs, Ipv4Addr::LOCALHOST.into(), prepare).await;
     cluster.app(2).answers("/orders", 200, "");
     for due in [FAR.to_owned(), soon()] {
         delayed_bulk(cluster.node(1), &due).send().await.expect_empty();

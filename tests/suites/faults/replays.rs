@@ -127,7 +127,7 @@ async fn a_replay_for_actors_continues_after_a_crash_and_after_a_restore() {
     ends_with(&node, &app, "zoo", EAT, 7).await;
 
     let other = App::hosting(&["Cat"]).await;
-    let restored = Setup::new("zoo").app(&other).arg("--partitions=3").ready().await;
+    let restored = Setup::new("zoo").app(&other).resource("meals.yaml", "").arg("--partitions=3").ready().await;
     assert!(restored.run_command(&["restore", &url]).status.success());
     restored.write_resource("meals.yaml", &to_cats("renamed"));
     ends_with(&restored, &other, "renamed", EAT, 2).await;

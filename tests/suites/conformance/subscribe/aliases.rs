@@ -54,7 +54,8 @@ async fn a_later_name_closes_its_protected_topic_on_a_node_that_lacks_its_file()
         let files = [redis("in", "localhost", &[]), subscription("news", "news"), subscription("pay", "p*")];
         setup.named("spy").resource("in.yaml", &files.join("\n---\n"))
     };
-    let cluster = Cluster::prepared(&[json!({}), json!({})], Ipv4Addr::LOCALHOST.into(), prepare).await;
+    let configs = ["Cat", "Dog"].map(|kind| json!({"entities": [kind]}));
+    let cluster = Cluster::prepared(&configs, Ipv4Addr::LOCALHOST.into(), prepare).await;
     cluster.app(1).answers("/in/", 200, "");
     let shop = cluster.node(0);
     let spy = cluster.node(1);

@@ -359,16 +359,16 @@ fn small_events_of_one_publish_share_rows_and_large_ones_do_not() {
 #[test]
 fn a_trim_stays_behind_the_slowest_group_and_waits_for_the_first() {
     let mut partition = SamplePartition::claimed(1);
-    for (mut ops, first) in [
-        (vec![publish(5, ROOMY)], 0),
-        (vec![join("fast"), join("slow"), acknowledge("fast", &[0, 1, 2, 3])], 0),
-        (vec![acknowledge("slow", &[0, 2])], 1),
-        (vec![acknowledge("slow", &[1])], 3),
-        (vec![TopicOp::Leave { group: "slow".to_owned() }], 4),
+    for (mut ops, first, dropped) in [
+        (vec![publish(5, ROOMY)], 0, 0),
+        (vec![join("fast"), join("slow"), acknowledge("fast", &[0, 1, 2, 3])], 0, 0),
+        (vec![acknowledge("slow", &[0, 2])], 1, 0),
+        (vec![acknowledge("slow", &[1])], 3, 0),
+        (vec![TopicOp::Leave { group: "slow".to_owned() }], 4, 2),
     ] {
         ops.push(TopicOp::Trim { before: u64::MAX });
         partition.run(on(&shard(), ops));
-        assert_eq!((head(&partition).first, head(&partition).dropped), (first, 0));
+        assert_eq!((head(&partition).first, head(&partition).dropped), (first, dropped));
     }
 }
 
