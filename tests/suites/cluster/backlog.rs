@@ -125,11 +125,11 @@ fn bytes_below(folder: &Path) -> u64 {
     sizes.sum()
 }
 
-fn with_large_limits(setup: Setup) -> Setup {
+fn with_large_limits(setup: Setup, retention: &str) -> Setup {
     let settings = json!([
         {"name": "maxEvents", "value": "100000000"},
         {"name": "maxBytes", "value": "16Gi"},
-        {"name": "retention", "value": "0s"},
+        {"name": "retention", "value": retention},
     ]);
     let spec = json!({"type": "pubsub.callboard", "version": "v1", "metadata": settings});
     setup.resource("pubsub.yaml", &document("Component", "pubsub", spec))
@@ -140,7 +140,7 @@ fn with_large_limits(setup: Setup) -> Setup {
 async fn a_backlog_of_five_million_events_takes_no_memory_fills_new_replicas_and_gives_the_disk_back() {
     let events: usize = std::env::var(EVENTS).map_or(5_000_000, |given| given.parse().expect("a number"));
     let hosting = json!({"entities": [CAT]});
-    let prepare = |_: usize, setup: Setup| with_large_limits(setup);
+    let prepare = |_: usize, setup: Setup| with_large_limits(setup, "0s");
     let mut cluster = Cluster::prepared(std::slice::from_ref(&hosting), Ipv4Addr::LOCALHOST.into(), prepare).await;
     let (first, first_id) = (cluster.node(0).http(), cluster.node(0).id());
 
@@ -152,7 +152,7 @@ async fn a_backlog_of_five_million_events_takes_no_memory_fills_new_replicas_and
         "pubsubname": "pubsub", "topic": "readings", "route": "/readings", "metadata": {"rawPayload": "true"},
         "bulkSubscribe": {"enabled": true, "maxMessagesCount": BATCH, "maxAwaitDurationMs": 50},
     });
-    let setup = with_large_limits(Setup::new("reader").app(&app)).arg("--role=gateway");
+    let setup = with_large_limits(Setup::new("reader").app(&app), "0s").arg("--role=gateway");
     let setup = setup.resource("readings.yaml", &document("Subscription", "readings", spec));
     let mut subscriber = setup.arg(format!("--join={}", cluster.node(0).peer())).ready().await;
     publish(first, 0, 1).await;

@@ -38,7 +38,7 @@ impl ReadingNode {
             "pubsubname": "pubsub", "topic": "readings", "route": "/readings", "metadata": {"rawPayload": "true"},
             "bulkSubscribe": {"enabled": true, "maxMessagesCount": BATCH, "maxAwaitDurationMs": 50},
         });
-        let setup = with_large_limits(Setup::new("reader").app(&app));
+        let setup = with_large_limits(Setup::new("reader").app(&app), "24h");
         let node = setup.resource("readings.yaml", &document("Subscription", "readings", spec)).ready().await;
         Self { node, app, readings }
     }
