@@ -33,6 +33,8 @@ use crate::protocol::{convert, failure};
 
 /// How long to wait for a host that ends an activation: longer than it waits for the app's answer to the `DELETE`.
 const DEACTIVATE_LIMIT: Duration = Duration::from_secs(35);
+/// The pause before a silent host is asked again whether the turns of an actor have ended.
+const ASK_HOST_AGAIN: Duration = Duration::from_millis(250);
 /// How long to wait for the first ping of a host. A host that is reachable pings sooner.
 const FIRST_PING: Duration = Duration::from_millis(500);
 /// How long to wait for the answer to a seal or to new tokens. Hosts answer these at once.
@@ -247,15 +249,28 @@ impl HostClient {
         if self.catalog().is_local(host) {
             return self.local().remover().settle_within(actor, limit, ongoing).await;
         }
-        let message = wire::Quiet {
-            actor: Some(convert::encode_actor(actor)),
-            limit_ms: convert::millis(limit),
-            cut: ongoing == OngoingTurns::Cut,
-        };
-        // The host itself enforces the limit, and may then cut the turns off.
-        let timeout = limit.saturating_add(DEACTIVATE_LIMIT);
-        if self.inner.node_client.ask(host, &message, timeout).await.is_err() {
-            tokio::time::sleep(limit).await;
+        ask_until_answered(limit, |left| async move {
+            let message = wire::Quiet {
+                actor: Some(convert::encode_actor(actor)),
+                limit_ms: convert::millis(left),
+                cut: ongoing == OngoingTurns::Cut,
+            };
+            // The host itself enforces the limit, and may then cut the turns off.
+            self.inner.node_client.ask(host, &message, left.saturating_add(DEACTIVATE_LIMIT)).await.is_ok()
+        })
+        .await;
+    }
+}
+
+/// Repeats `ask` with the time that is left of `limit`, until it returns true or no time is left. So a host that is back
+/// after a restart or a broken link ends the wait.
+async fn ask_until_answered<F: Future<Output = bool>>(limit: Duration, mut ask: impl FnMut(Duration) -> F) {
+    let began = clock::monotonic();
+    let left = || limit.saturating_sub(clock::monotonic().saturating_since(began));
+    while !ask(left()).await {
+        tokio::time::sleep(ASK_HOST_AGAIN.min(left())).await;
+        if left().is_zero() {
+            return;
         }
     }
 }
@@ -270,5 +285,26 @@ fn answer_of(sent: Result<wire::AppResponse, LinkError>) -> Result<Response<Byte
         Err(LinkError::NotSent(text) | LinkError::Refused { text, error: None }) => {
             Err(HostError::App(AppError::NotSent(text)))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_wait_for_a_silent_host_ends_when_it_is_back_or_at_the_limit() {
+        let mut limits = Vec::new();
+        ask_until_answered(Duration::from_secs(30), |left| {
+            limits.push(left);
+            std::future::ready(limits.len() > 1)
+        })
+        .await;
+        assert!(matches!(limits[..], [first, second] if second < first), "{limits:?}");
+
+        let limit = Duration::from_millis(20);
+        let began = clock::monotonic();
+        ask_until_answered(limit, |_| std::future::ready(false)).await;
+        assert!(clock::monotonic().saturating_since(began) >= limit);
     }
 }
