@@ -109,10 +109,11 @@ faults-full: sim build
 	@.ci/packages nftables faketime
 	@CALLBOARD_BIN=$(RELEASE) .ci/faults
 
-soak: build ## what takes long: services come and go, bits rot, a million actors, a large registry, an hour of mixed load (two hours)
+soak: build ## what takes long: services come and go, bits rot, a million actors, large joins, a large registry, an hour of mixed load (two hours)
 	@CALLBOARD_BIN=$(RELEASE) $(PROGRESS) cargo test --locked -p callboard-tests --test machine -- --ignored --nocapture --test-threads=1
 	@CALLBOARD_BIN=$(RELEASE) $(PROGRESS) cargo test --locked -p callboard-tests --test cluster -- --ignored --nocapture thirty::
-	@CALLBOARD_BIN=$(RELEASE) $(PROGRESS) cargo test --locked -p callboard-tests --test cluster -- --ignored --nocapture --test-threads=1 backlog::
+	@CALLBOARD_BIN=$(RELEASE) $(PROGRESS) cargo test --locked -p callboard-tests --test cluster -- --ignored --nocapture --test-threads=1 backlog:: far_join:: gateways:: splits::
+	@CALLBOARD_LOG=off $(MAKE) --no-print-directory sim SEED=500000400
 	@servers=$$(.ci/conda seaweedfs=4.18) && CALLBOARD_WEED=$$servers/weed CALLBOARD_BIN=$(RELEASE) \
 		$(PROGRESS) cargo test --locked -p callboard-tests --test cluster -- --ignored --nocapture backup::
 	@CALLBOARD_BIN=$(RELEASE) $(PROGRESS) cargo test --locked -p callboard-tests --test faults -- --ignored --nocapture hour::

@@ -83,6 +83,7 @@ records! { disk {
     Ownership: "ownership",
     Clock: "clock",
     RestoreHold: "hold of a restore",
+    Lineage: "lineage",
     DroppedCount: "dropped count",
     LastWrite: "last write",
     ClusterRow: "cluster row",
@@ -179,4 +180,4 @@ pub fn corrupt(what: &'static str, why: impl std::fmt::Display) -> Error {
 }
 
 pub use meta::{decode_row as decode_meta_row, encode_key as encode_meta_key, encode_row as encode_meta_row};
-pub use row::{ClockRecord, CopyRecord, DroppedCount, ReplicaRecord, SnapshotChunk};
+pub use row::{ClockRecord, CopyRecord, DroppedCount, ReplicaPrefixes, ReplicaRecord, SnapshotChunk};

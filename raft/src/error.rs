@@ -116,16 +116,20 @@ pub enum HoldError {
         /// The id that is refused.
         replica: ReplicaId,
     },
+    /// The replica of its parent here has not applied the split yet, and then makes this replica itself.
+    #[error("the replica of {0} comes from a split that this node has not applied yet")]
+    AwaitsSplit(GroupId),
     /// The stores have failed, or the replica does not start.
     #[error(transparent)]
     Start(#[from] StartError),
 }
 
 impl HoldError {
-    /// `Rejected` if the node refuses the replica; else the class of the [`StartError`].
+    /// `Rejected` if the node refuses the replica, `Busy` if it does so for now; else the class of the [`StartError`].
     pub fn class(&self) -> ErrorClass {
         match self {
             HoldError::Taken { group: _, held: _ } | HoldError::Used { group: _, replica: _ } => ErrorClass::Rejected,
+            HoldError::AwaitsSplit(_) => ErrorClass::Busy,
             HoldError::Start(error) => error.class(),
         }
     }

@@ -2,7 +2,8 @@
 
 pub use crate::convert::peer::{ReplicaResponse, decode_message};
 pub use crate::convert::{
-    ClockRecord, CopyRecord, DroppedCount, ReplicaRecord, SnapshotChunk, decode_meta_row, encode_meta_row,
+    ClockRecord, CopyRecord, DroppedCount, ReplicaPrefixes, ReplicaRecord, SnapshotChunk, decode_meta_row,
+    encode_meta_row,
 };
 pub use crate::state::snapshot::{SnapshotChunks, export, receive};
 pub use crate::state::state_machine::{LiveHeader, MetaRules, PartitionRules, RegistryRules, StateMachine};

@@ -11,7 +11,8 @@
 //! In a larger cluster, `network` sends a group's messages over the node's [`RaftTransport`], `group/holding` says
 //! which replicas are here, `group/changes` carries out what a group's leader has to do, and `state/meta_publisher`
 //! brings the meta log to nodes that have no replica of it. The callers of this crate decide which replicas and leaders
-//! there should be. `group/capture` gives a backup its cuts, rows and changes.
+//! there should be. `group/capture` gives a backup its cuts, rows and changes. When a partition splits, `state/fork` writes
+//! the replica of its child, and `group/children` opens it.
 //!
 //! The algorithm is that of Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm", 2014. Modules
 //! cite sections of Ongaro's thesis, "Consensus: Bridging Theory and Practice", 2014.
@@ -53,6 +54,7 @@ pub use group::owner_lease::OwnerLease;
 pub use group::partition::PartitionReplica;
 pub use group::registry_replica::RegistryReplica;
 pub use group::status::{DataAlarms, GroupStatus, ReplicaRole};
+pub use network::transfers::{RestartCause, TransferProgress, TransferStage};
 pub use network::{MessageTarget, NoPeers, RaftLane, RaftTransport, ReceiveError, TransportError};
 pub use state::captured_rows::CapturedRow;
 pub use state::reader::{ActorQuery, ActorRow, DueCursor, DueReminder, MAX_SCAN, PartitionReader, StateRow};

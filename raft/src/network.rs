@@ -4,6 +4,10 @@
 //! The Raft meaning of these bodies is in this crate: [`client`] sends them, [`server`](crate::group::server) answers
 //! them, and [`snapshot_transfer`](crate::group::snapshot_transfer) receives snapshots.
 //!
+//! Appends ([`pipeline`]) and snapshots ([`snapshot_sender`]) have several messages in flight, as many as their
+//! [`window`] allows. For a replica that is behind, [`transfers`] keeps the log and knows the progress, and
+//! [`rate_limit`] bounds the bandwidth.
+//!
 //! Invariants: a message names the replica that it is for, and no other replica answers it; a replica that was not
 //! reached has granted nothing; every wait has a time limit.
 
@@ -14,7 +18,14 @@ use callboard_types::{GroupId, NodeId};
 use futures_util::future::BoxFuture;
 
 pub mod client;
-pub mod pins;
+pub mod link;
+mod pipeline;
+pub mod rate_limit;
+#[cfg(test)]
+mod scripted_test;
+mod snapshot_sender;
+pub mod transfers;
+mod window;
 
 /// Which link to a node carries a message: small and urgent messages never wait behind large ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -37,9 +48,12 @@ pub struct MessageTarget<'a> {
 /// Why there is no answer.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum TransportError {
-    /// Nothing has left this node, or the other node has refused it.
+    /// Nothing has left this node.
     #[error("the node was not reached: {0}")]
     Unreachable(String),
+    /// The other node has answered with a [`ReceiveError`], or has too many requests. The message had no effect.
+    #[error("the node has refused the message: {0}")]
+    Refused(String),
     /// It may have arrived.
     #[error("the connection was lost: {0}")]
     Lost(String),

@@ -39,6 +39,8 @@ struct LinkFaults {
     no_answers: HashSet<MeshLink>,
     swallow: HashMap<MeshLink, usize>,
     delay: HashMap<MeshLink, Duration>,
+    jitter: HashMap<MeshLink, Duration>,
+    failing: HashMap<(MeshLink, RaftLane), Vec<TransportError>>,
     stalled: HashSet<(MeshLink, RaftLane)>,
 }
 
@@ -47,6 +49,10 @@ struct LinkFaults {
 pub struct LinkCount {
     pub messages: usize,
     pub largest: usize,
+    pub bytes: usize,
+    /// The most messages that were delayed at the same time.
+    pub most_at_once: usize,
+    delayed: usize,
 }
 
 /// A node's end of the mesh. After it is unplugged, no message of tasks that still run reaches other nodes.
@@ -104,6 +110,16 @@ impl TestMesh {
         self.net.faults.lock().delay.insert((from, to), delay);
     }
 
+    /// Each message from `from` to `to` takes a random time up to this, so it may overtake others.
+    pub fn jitter(&self, from: NodeId, to: NodeId, most: Duration) {
+        self.net.faults.lock().jitter.insert((from, to), most);
+    }
+
+    /// The next `count` requests over one lane arrive and take effect, but their sender gets this error.
+    pub fn fail_answers(&self, from: NodeId, to: NodeId, lane: RaftLane, count: usize, error: TransportError) {
+        self.net.faults.lock().failing.insert(((from, to), lane), vec![error; count]);
+    }
+
     /// Messages from `from` to `to` over one lane wait until [`TestMesh::heal`].
     pub fn stall(&self, from: NodeId, to: NodeId, lane: RaftLane) {
         self.net.faults.lock().stalled.insert(((from, to), lane));
@@ -139,14 +155,19 @@ impl MeshPlug {
             let count = counts.entry((link, lane)).or_default();
             count.messages += 1;
             count.largest = count.largest.max(body.len());
+            count.bytes += body.len();
+            count.delayed += 1;
+            count.most_at_once = count.most_at_once.max(count.delayed);
         }
         let (cut, delay) = {
             let faults = self.net.faults.lock();
-            (faults.cut.contains(&link), faults.delay.get(&link).copied())
+            let jitter = faults.jitter.get(&link).map(|most| most.mul_f64(rand::random()));
+            (faults.cut.contains(&link), faults.delay.get(&link).copied().or(jitter))
         };
         if let Some(delay) = delay {
             tokio::time::sleep(delay).await;
         }
+        self.net.counts.lock().entry((link, lane)).or_default().delayed -= 1;
         if cut {
             return lost.await;
         }
@@ -162,6 +183,9 @@ impl MeshPlug {
         let answer = groups.receive(body).await;
         let no_answers = {
             let mut faults = self.net.faults.lock();
+            if let Some(error) = faults.failing.get_mut(&(link, lane)).and_then(Vec::pop) {
+                return Err(error);
+            }
             let swallowed = faults.swallow.get_mut(&link).is_some_and(|left| {
                 let swallow = *left > 0;
                 *left = left.saturating_sub(1);
@@ -172,7 +196,7 @@ impl MeshPlug {
         if no_answers || self.is_out() {
             return lost.await;
         }
-        answer.map_err(|error| TransportError::Unreachable(error.to_string()))
+        answer.map_err(|error| TransportError::Refused(error.to_string()))
     }
 }
 

@@ -34,8 +34,10 @@ mod quiescence_test;
 mod reader_test;
 mod replication_test;
 mod snapshot_test;
+mod split_test;
 mod suite_test;
 mod topic_test;
+mod transfer_test;
 
 pub const NOW: Timestamp = Timestamp::from_secs(1_700_000_000);
 pub const NODE: NodeId = NodeId(7);
@@ -47,6 +49,7 @@ pub fn config() -> GroupsConfig {
         election_min: Duration::from_millis(400),
         election_max: Duration::from_millis(700),
         kept_log_bytes: u64::MAX,
+        transfer_rate: u64::MAX,
         flush_bytes: u64::MAX,
         flush_every: Duration::from_secs(3_600),
         max_proposals: 64,
@@ -73,6 +76,8 @@ pub fn settings(partitions: u32) -> ClusterSettings {
         name: "default".to_owned(),
         partitions,
         replicas: 1,
+        target_partitions: 0,
+        auto_split: true,
         hash_version: 1,
         ring_version: 1,
         host_lease_ms: 600,

@@ -93,6 +93,7 @@ impl fmt::Display for LogProposal {
                 PartitionCommand::Claim(_) => f.write_str("claim"),
                 PartitionCommand::Actor(actor) => write!(f, "actor({} ops)", actor.ops.len()),
                 PartitionCommand::Batch(batch) => write!(f, "batch({} actors)", batch.commands.len()),
+                PartitionCommand::Split(_) => f.write_str("split"),
                 PartitionCommand::Noop { .. } => f.write_str("noop"),
             },
             LogProposal::Meta(_) => f.write_str("meta"),
@@ -159,8 +160,9 @@ const MAX_APPEND_ENTRIES: u64 = 1_024;
 const REPLICATION_LAG_THRESHOLD: u64 = 20_000;
 const API_CHANNEL: u64 = 1_024;
 const NOTIFICATION_CHANNEL: u64 = 1_024;
-const STATE_MACHINE_CHANNEL: u64 = 256;
-const INSTALL_SNAPSHOT_TIMEOUT_MS: u64 = 30_000;
+/// When this queue is full, openraft stops all work of the group, heartbeats included. During a write stall of the store,
+/// it gets at most one message for each proposal in flight at a leader, and 20 a second at a follower.
+const STATE_MACHINE_CHANNEL: u64 = 8_192;
 
 /// openraft's settings for one group.
 ///
@@ -192,7 +194,6 @@ pub fn raft_config(group: GroupId, timing: ElectionTiming) -> Result<Arc<openraf
         notification_channel_size: Some(NOTIFICATION_CHANNEL),
         state_machine_channel_size: Some(STATE_MACHINE_CHANNEL),
         api_batch_linger_ms: 0,
-        install_snapshot_timeout: INSTALL_SNAPSHOT_TIMEOUT_MS,
         ..openraft::Config::default()
     };
     let config = config.validate().map_err(|error| StartError::Raft { group, why: error.to_string() })?;

@@ -64,6 +64,11 @@ impl DiskPlan {
         BUFFERS * self.write_buffer()
     }
 
+    /// How many compactions the state store may run at once. The reserve has room for one; the others may take 1/32 of the disk.
+    pub(crate) fn most_compactions(self) -> u64 {
+        1 + self.size / 32 / self.compaction()
+    }
+
     pub(crate) fn write_buffer(self) -> u64 {
         (self.size / 256).clamp(SMALLEST_BUFFER, LARGEST_BUFFER)
     }
@@ -104,5 +109,11 @@ mod tests {
             assert_eq!((plan.reserve() >> 20, plan.ballast() >> 20), (reserve, ballast), "{size} MiB");
         }
         assert_eq!(DiskPlan::default().reserve(), 1 << 30);
+    }
+
+    #[test]
+    fn only_a_large_disk_has_room_for_several_compactions() {
+        let most = [0, 1, 8, 12, 100].map(|gib| DiskPlan::of(gib << 30).most_compactions());
+        assert_eq!(most, [1, 1, 1, 2, 9]);
     }
 }

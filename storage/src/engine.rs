@@ -10,9 +10,21 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use callboard_types::{GroupId, Timestamp};
+use callboard_types::{GroupId, HashRange, Timestamp};
+use tokio::runtime::{Handle, RuntimeFlavor};
 
 use crate::{CompactionRoom, Error};
+
+/// The clock of a replica's log, and the rows for which it counts. See [`StateDb::set_clocks`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ReplicaClock {
+    /// The prefix of its values.
+    pub row_prefix: u64,
+    /// Its actors under that prefix. `None`: all.
+    pub range: Option<HashRange>,
+    /// The highest proposer clock that it has applied.
+    pub at: Timestamp,
+}
 
 /// One encoded Raft log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -167,7 +179,7 @@ pub type KeyValue = (Bytes, Bytes);
 
 /// Writes of the state store that take effect together: first the deleted ranges, then the deletes, then the puts.
 ///
-/// Only one writer at a time may write batches for a row prefix. The engine may delete a range key by key, and then
+/// Only one writer at a time may write the rows of an actor or a group. The engine may delete a range key by key, and then
 /// only the keys that were there when the batch arrived.
 #[derive(Debug, Clone, Default)]
 pub struct StateBatch {
@@ -209,6 +221,15 @@ impl StateBatch {
     }
 }
 
+/// Runs `wait`, which may wait for a stalled write, and gives the other tasks of this thread to another one meanwhile. It
+/// is tokio's function of this name, but for any thread: that one panics in a runtime with a single thread.
+pub fn block_in_place<T>(wait: impl FnOnce() -> T) -> T {
+    match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
+        Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(wait),
+        Ok(_) | Err(_) => wait(),
+    }
+}
+
 /// The result of a read that may not use the disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CacheLookup<T> {
@@ -230,6 +251,15 @@ impl<T> CacheLookup<T> {
             CacheLookup::Miss => Ok(CacheLookup::Miss),
         }
     }
+}
+
+/// Where [`StateView::visit_short`] may look for rows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ScanReach {
+    /// The call does not block.
+    Memory,
+    /// The call may wait for the disk.
+    Disk,
 }
 
 /// Reads the state store.
@@ -260,12 +290,42 @@ pub trait StateView: Send + Sync {
         range: Range<Bytes>,
         take: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), Error>;
+    /// As [`StateView::visit`], but the store on disk gives up with a miss if it needs more than `reach`, or if it must
+    /// pass many deleted rows. `take` has then seen only some of the pairs. Other stores and views always hit.
+    ///
+    /// # Errors
+    ///
+    /// The store cannot be read.
+    fn visit_short(
+        &self,
+        table: StateTable,
+        range: Range<Bytes>,
+        _reach: ScanReach,
+        take: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<CacheLookup<()>, Error> {
+        self.visit(table, range, take).map(CacheLookup::Hit)
+    }
     /// Pairs of `range` in descending key order, at most `limit`.
     ///
     /// # Errors
     ///
     /// The store cannot be read.
     fn scan_back(&self, table: StateTable, range: Range<Bytes>, limit: usize) -> Result<Vec<KeyValue>, Error>;
+
+    /// About how many bytes the pairs of `range` take in the store. A snapshot of the store on disk reads no pair for
+    /// this: it gives their compressed size in its files, without what is not flushed.
+    ///
+    /// # Errors
+    ///
+    /// The store cannot be read.
+    fn stored_bytes(&self, table: StateTable, range: Range<Bytes>) -> Result<u64, Error> {
+        let mut bytes = 0;
+        self.visit(table, range, &mut |key, value| {
+            bytes += (key.len() + value.len()) as u64;
+            true
+        })?;
+        Ok(bytes)
+    }
 
     /// Pairs of `range` in key order, at most `limit`.
     ///
@@ -318,6 +378,8 @@ pub trait StateView: Send + Sync {
 pub trait StateDb: StateView + 'static {
     /// Writes a batch atomically. It is visible at once and durable after the next [`StateDb::flush`].
     ///
+    /// An async task may call this. While the store stalls its writes, the call waits, but the other tasks go on.
+    ///
     /// # Errors
     ///
     /// [`Error::Io`]: the store has refused the batch.
@@ -349,10 +411,10 @@ pub trait StateDb: StateView + 'static {
     /// Bytes written since the last completed [`StateDb::flush`]. The flusher decides by this number. It is an upper
     /// bound, because the store may have written some of them to disk by itself.
     fn unflushed_bytes(&self) -> u64;
-    /// Sets the clock of each row prefix in use: the clock of its log at the last flush. Values that expired more than
-    /// an hour before that clock cannot be seen any more, whatever is applied next or again, so a compaction may remove
-    /// them. Before the first call no value is removed.
-    fn set_clocks(&self, clocks: BTreeMap<u64, Timestamp>);
+    /// Sets the clock of each replica at the last flush. Values that expired more than an hour before the clock of their
+    /// replica cannot be seen any more, whatever is applied next or again, so a compaction may remove them. Before the first
+    /// call no value is removed.
+    fn set_clocks(&self, clocks: Vec<ReplicaClock>);
     /// A consistent view that later writes do not change. Rows that expired over an hour ago may still disappear from
     /// it.
     ///

@@ -19,15 +19,20 @@
 //! | | row prefix, 11, index u64 | the id of that command, the oldest first |
 //! | | row prefix, 13 | what a restore holds |
 //! | | row prefix, 14, epoch u64, number u64 | an intent: a write that an owner holds in memory |
-//! | | 0, 1, group u32 | the row prefix of a group |
+//! | | row prefix, 15 and 16 | the splits that the partition comes from; the log id of its last one |
+//! | | 0, 1, group u32 | the row prefixes of a group |
 //! | | 0, 2 and 0, 3 | next row prefix, pairing id |
 //! | | 0, 4 and 0, 5 | the row prefixes of the copies of the meta state and of the registry |
+//! | | 0, 6, group u32, row prefix | a replica that a split has made, and that the node has not opened yet |
+//! | | 0, 7, row prefix, row prefix | a replica has stopped using the first of these prefixes, which is to be swept |
 //!
 //! A *row prefix* is a number that separates the rows of one replica from all others. It is local to this node and
 //! never used twice on it. A received snapshot is loaded under an unused row prefix, and then the group's pointer row
 //! is changed to that prefix. Row prefix 0 is for rows of the node itself and not for replicas. All rows of a row
 //! prefix in one table are one key range. So are the rows of an actor type, of all ids of a type with a common
 //! beginning, and of one actor.
+//!
+//! After a split, both halves keep their values and reminders under the same row prefix, and only their system rows apart.
 //!
 //! A change of any of these bytes changes the disk format. The tests compare the exact bytes.
 
@@ -64,12 +69,16 @@ const OUTCOME_ORDER: u8 = 11;
 const LATER_WRITE: u8 = 12;
 const RESTORE_HOLD: u8 = 13;
 const INTENT: u8 = 14;
+const LINEAGE: u8 = 15;
+const LAST_SPLIT: u8 = 16;
 
 const NODE_POINTER: u8 = 1;
 const NODE_NEXT_PREFIX: u8 = 2;
 const NODE_PAIRING: u8 = 3;
 const NODE_META_COPY: u8 = 4;
 const NODE_REGISTRY_COPY: u8 = 5;
+const NODE_FORK: u8 = 6;
+const NODE_SWEEP: u8 = 7;
 
 fn under_prefix(row_prefix: u64) -> KeyBuilder {
     KeyBuilder::new().u64(row_prefix)
@@ -298,6 +307,22 @@ pub fn due_all(row_prefix: u64) -> Range<Bytes> {
     under_prefix(row_prefix).u8(DUE).range()
 }
 
+/// The actor of a value, a reminder or an entry of the index of due times, and the range of its rows around this key.
+///
+/// # Errors
+///
+/// [`Error::Corrupt`]: the key is none of these.
+pub fn parse_actor_rows(table: StateTable, key: &[u8]) -> Result<(ActorKey, Range<Bytes>), Error> {
+    let mut parts = KeyParser::new("key of an actor's row", key);
+    parts.u64()?;
+    if table == StateTable::Reminder && parts.u8()? == DUE {
+        parts.time()?;
+    }
+    let actor = parts.actor()?;
+    let beginning = &key[..key.len() - parts.tail().len()];
+    Ok((actor, KeyBuilder::new().tail(beginning).range()))
+}
+
 // ---- state store: system rows ----
 
 /// The last log id whose writes are applied to the rows of this prefix.
@@ -323,6 +348,16 @@ pub fn clock(row_prefix: u64) -> Bytes {
 /// What the latest restore holds in the partition.
 pub fn restore_hold(row_prefix: u64) -> Bytes {
     under_prefix(row_prefix).u8(RESTORE_HOLD).finish()
+}
+
+/// The splits that the partition comes from. Absent if there were none.
+pub fn lineage(row_prefix: u64) -> Bytes {
+    under_prefix(row_prefix).u8(LINEAGE).finish()
+}
+
+/// The log id of the entry by which the partition has last split.
+pub fn last_split(row_prefix: u64) -> Bytes {
+    under_prefix(row_prefix).u8(LAST_SPLIT).finish()
 }
 
 /// The position of the last snapshot that was taken or received.
@@ -464,6 +499,50 @@ pub fn parse_pointer(key: &[u8]) -> Result<GroupId, Error> {
 /// The pointers of all groups.
 pub fn pointers_range() -> Range<Bytes> {
     under_prefix(NODE).u8(NODE_POINTER).range()
+}
+
+/// The record of a replica that a split has made, until the node opens it. `row_prefix` is that of its system rows.
+pub fn fork(group: GroupId, row_prefix: u64) -> Bytes {
+    under_prefix(NODE).u8(NODE_FORK).u32(group.to_u32()).u64(row_prefix).finish()
+}
+
+/// The group of a key of [`fork`].
+///
+/// # Errors
+///
+/// [`Error::Corrupt`]: the key is too short, or of another kind.
+pub fn parse_fork(key: &[u8]) -> Result<GroupId, Error> {
+    let mut key = KeyParser::new("fork key", key);
+    key.u64()?;
+    key.tag(NODE_FORK)?;
+    key.u32().map(GroupId::from_u32)
+}
+
+/// All keys of [`fork`], by group.
+pub fn forks_range() -> Range<Bytes> {
+    under_prefix(NODE).u8(NODE_FORK).range()
+}
+
+/// Says that the replica with its system rows under `system_prefix` has left rows under `row_prefix`.
+pub fn sweep(row_prefix: u64, system_prefix: u64) -> Bytes {
+    under_prefix(NODE).u8(NODE_SWEEP).u64(row_prefix).u64(system_prefix).finish()
+}
+
+/// The `row_prefix` of a key of [`sweep`].
+///
+/// # Errors
+///
+/// [`Error::Corrupt`]: the key is too short, or of another kind.
+pub fn parse_sweep(key: &[u8]) -> Result<u64, Error> {
+    let mut key = KeyParser::new("sweep key", key);
+    key.u64()?;
+    key.tag(NODE_SWEEP)?;
+    key.u64()
+}
+
+/// All keys of [`sweep`], by row prefix.
+pub fn sweeps_range() -> Range<Bytes> {
+    under_prefix(NODE).u8(NODE_SWEEP).range()
 }
 
 /// The key of the lowest row prefix that was never used on this node.

@@ -29,8 +29,8 @@ mod writer;
 pub use codec::{NoPrevious, VersionedRecord};
 pub use disk_plan::{CompactionRoom, DiskPlan};
 pub use engine::{
-    CacheLookup, KeyValue, LogDb, LogEntry, LogSlot, LogWrite, MarkDb, MarkWords, StateBatch, StateDb, StateTable,
-    StateView, StorePair,
+    CacheLookup, KeyValue, LogDb, LogEntry, LogSlot, LogWrite, MarkDb, MarkWords, ReplicaClock, ScanReach, StateBatch,
+    StateDb, StateTable, StateView, StorePair, block_in_place,
 };
 pub use error::{Error, damaged_places, forget_damaged_places};
 pub use memory::{CommitFault, FaultPlan, LogCheckpoint, MemoryDisk};

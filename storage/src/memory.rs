@@ -15,12 +15,12 @@ use std::ops::{Bound, Range};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use callboard_types::{GroupId, Timestamp};
+use callboard_types::GroupId;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::{
-    Error, KeyValue, LogDb, LogEntry, LogSlot, LogWrite, MarkDb, MarkWords, StateBatch, StateDb, StateTable, StateView,
-    StorePair,
+    Error, KeyValue, LogDb, LogEntry, LogSlot, LogWrite, MarkDb, MarkWords, ReplicaClock, StateBatch, StateDb,
+    StateTable, StateView, StorePair,
 };
 
 /// A failure of a log commit.
@@ -412,7 +412,7 @@ impl StateDb for MemoryStores {
     }
 
     /// This engine has no compaction, so it needs no clocks.
-    fn set_clocks(&self, _clocks: BTreeMap<u64, Timestamp>) {}
+    fn set_clocks(&self, _clocks: Vec<ReplicaClock>) {}
 
     fn view(&self) -> Result<Box<dyn StateView>, Error> {
         Ok(Box::new(MemoryView(self.data("take a view of the state")?.state.clone())))

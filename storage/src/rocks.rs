@@ -48,6 +48,8 @@ pub struct OpenOptions {
     pub wall_clock: Arc<AtomicI64>,
     /// About how much memory both instances take together.
     pub memory_bytes: usize,
+    /// Threads for the flushes and compactions of the state store. It uses two at least, and fewer than this on a small disk.
+    pub background_jobs: u8,
     /// Limits the size of flushes and compactions.
     pub disk: DiskPlan,
     /// The stores open as after [`StateDb::pause_compactions`].
@@ -65,6 +67,7 @@ impl Default for OpenOptions {
         Self {
             wall_clock: Arc::new(AtomicI64::new(i64::MIN)),
             memory_bytes: 64 << 20,
+            background_jobs: 2,
             disk: DiskPlan::default(),
             pauses_compactions: false,
             open_files: None,
@@ -75,10 +78,11 @@ impl Default for OpenOptions {
 
 impl fmt::Debug for OpenOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { wall_clock, memory_bytes, disk, pauses_compactions, open_files, sync } = self;
+        let Self { wall_clock, memory_bytes, background_jobs, disk, pauses_compactions, open_files, sync } = self;
         f.debug_struct("OpenOptions")
             .field("wall_clock", wall_clock)
             .field("memory_bytes", memory_bytes)
+            .field("background_jobs", background_jobs)
             .field("disk", disk)
             .field("pauses_compactions", pauses_compactions)
             .field("open_files", open_files)

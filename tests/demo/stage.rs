@@ -127,14 +127,21 @@ impl DemoNode {
         (answer.status == 200).then(|| answer.json())
     }
 
-    /// Waits until every partition has an owner, no partition is moving, and any one node may fail.
+    /// Waits until every partition has an owner, no partition moves or splits, and any one node may fail.
     pub async fn sees_rest(&self) {
         let rests = async || {
             let status = self.ask("/cluster/v1/status").await?;
             let owned = status["partitions"]["unowned"].as_array().is_some_and(Vec::is_empty);
-            (owned && status["moves"] == 0 && status["mayFail"] == 1).then_some(())
+            let is_still = status["moves"] == 0 && status["partitions"]["splittingTo"].is_null();
+            (owned && is_still && status["mayFail"] == 1).then_some(())
         };
         eventually(STEP_TIMEOUT, "everything is where it belongs", rests).await;
+    }
+
+    /// The number of partitions of the cluster.
+    pub async fn partitions(&self) -> u64 {
+        let total = async || self.ask("/cluster/v1/status").await?["partitions"]["total"].as_u64();
+        eventually(STEP_TIMEOUT, "the node has a status", total).await
     }
 
     /// Waits until the node owns partitions, and returns how many.

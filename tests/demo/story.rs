@@ -87,17 +87,23 @@ pub async fn tell() -> anyhow::Result<()> {
     println!("   $ {}", fourth.line());
     fourth.ready(begun).await;
     let owned = fourth.owns().await;
-    println!("   After {} it owns {owned} of the 16 partitions.", s(begun.elapsed()));
+    println!("   After {} it owns {owned} of the {} partitions.", s(begun.elapsed()), fourth.partitions().await);
     meanwhile(&audience, begun);
     nodes.push(fourth);
 
-    title("6. The first one is drained, as for repairs. It stays a way in.");
+    title("6. The partitions split while they serve. The cluster began with one, and has doubled them as nodes came.");
+    let begun = Instant::now();
+    callboard(&format!("partitions split --address localhost:{}", nodes[0].http.port())).await?;
+    println!("   It took {}.", s(begun.elapsed()));
+    meanwhile(&audience, begun);
+
+    title("7. The first one is drained, as for repairs. It stays a way in.");
     let begun = Instant::now();
     callboard(&format!("drain --address localhost:{}", nodes[0].http.port())).await?;
     println!("   It took {}.", s(begun.elapsed()));
     meanwhile(&audience, begun);
 
-    title("7. The ingress: a request from outside, a look at the menu on its way, and an actor that answers.");
+    title("8. The ingress: a request from outside, a look at the menu on its way, and an actor that answers.");
     let dinner = concat!(env!("CARGO_MANIFEST_DIR"), "/demo/dinner");
     callboard(&format!("proxies deploy {dinner} --address localhost:{}", nodes[1].http.port())).await?;
     let ingress = nodes[2].ingress;

@@ -337,7 +337,7 @@ pub(crate) fn is_settled(answer: &Value, storage: usize, voters: usize) -> bool 
     let nodes: BTreeSet<_> = replicas.filter_map(|replica| replica["id"].as_str()).collect();
     let leaders: BTreeSet<_> = rows.iter().filter_map(|row| row["leader"]["id"].as_str()).collect();
     nodes.len() == storage
-        && leaders.len() == storage
+        && leaders.len() == storage.min(rows.len())
         && rows.iter().all(|row| at_rest(row, voters) && !row["owner"].is_null())
         && at_rest(&answer["meta"], of_meta)
         && answer["silent"].as_array().is_some_and(Vec::is_empty)

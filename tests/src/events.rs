@@ -11,7 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use crate::app::Reply;
+use crate::app::{App, Reply};
 use crate::cluster::Cluster;
 use crate::http::{Outgoing, Session, request};
 use crate::node::{Setup, document};
@@ -91,25 +91,32 @@ impl EventLedger {
             subscribed(setup, TOPIC, json!({}))
         };
         let cluster = Cluster::prepared(&[json!({}), json!({}), json!({})], Ipv4Addr::LOCALHOST.into(), prepare).await;
-        let (ledger, route) = (Arc::new(Self::default()), format!("/{TOPIC}"));
-        for (at, group) in APPS.into_iter().enumerate() {
-            let ledger = ledger.clone();
-            cluster.app(at).on(&route, move |call| {
-                let data = call.json()["data"].take();
-                if let Some((publisher, number)) = data["publisher"].as_u64().zip(data["number"].as_u64()) {
-                    ledger.counts.lock().on_delivery(group, publisher, number);
-                }
-                async { Reply::ok() }
-            });
-        }
-        // Events are kept only for the groups that exist. The ledger does not count these.
+        let ledger = Arc::new(Self::default());
+        APPS.into_iter().enumerate().for_each(|(at, group)| ledger.listen(cluster.app(at), group));
+        Self::until_subscribed(&cluster).await;
+        (ledger, cluster)
+    }
+
+    /// Counts the events that this app gets as those of `group`.
+    pub fn listen(self: &Arc<Self>, app: &App, group: &'static str) {
+        let ledger = self.clone();
+        app.on(&format!("/{TOPIC}"), move |call| {
+            let data = call.json()["data"].take();
+            if let Some((publisher, number)) = data["publisher"].as_u64().zip(data["number"].as_u64()) {
+                ledger.counts.lock().on_delivery(group, publisher, number);
+            }
+            async { Reply::ok() }
+        });
+    }
+
+    /// Waits until each app gets an event, because events are kept only for the groups that exist. No ledger counts these.
+    pub async fn until_subscribed(cluster: &Cluster) {
         eventually(TIMEOUT, "each app gets an event", async || {
             let probes = (0..KEYS).map(|key| (format!("probe-{key}"), json!({})));
             keyed_bulk(cluster.node(0).http(), TOPIC, probes).send().await.expect_empty();
-            (0..APPS.len()).all(|at| cluster.app(at).count(&route) > 0).then_some(())
+            (0..cluster.len()).all(|at| cluster.app(at).count(&format!("/{TOPIC}")) > 0).then_some(())
         })
         .await;
-        (ledger, cluster)
     }
 
     /// Publishes until `total` events of this publisher are acknowledged. After a failure it uses the next node.

@@ -25,7 +25,6 @@ pub mod process;
 pub mod raw;
 pub mod reaper;
 pub mod registry;
-pub mod relay;
 pub mod retries;
 pub mod slots;
 pub mod tls;

@@ -76,6 +76,8 @@ pub struct Setup {
     grpc: u16,
     peer: u16,
     metrics: u16,
+    /// See [`Setup::splitting`].
+    splits: bool,
 }
 
 impl Default for Setup {
@@ -102,7 +104,15 @@ impl Setup {
             grpc: ports::free(),
             peer: ports::free(),
             metrics: ports::free(),
+            splits: false,
         }
+    }
+
+    /// The cluster begins with one partition and splits by itself, as that of a user does. Otherwise it keeps 16, so that
+    /// even a single node has its rows in several logs.
+    pub fn splitting(mut self) -> Self {
+        self.splits = true;
+        self
     }
 
     /// Gives the node another app id.
@@ -303,6 +313,11 @@ impl Setup {
         }
         for name in CLEARED {
             command.env_remove(name);
+        }
+        // When a log is purged depends on this, and must not depend on the machine.
+        command.env("CALLBOARD_STORE_MEMORY", "64Mi");
+        if !self.splits {
+            command.env("CALLBOARD_PARTITIONS", "16").env("CALLBOARD_AUTO_SPLIT", "false");
         }
         command.current_dir(self.home.path());
         live_in(&mut command, self.user.as_deref().unwrap_or(self.home.path()));

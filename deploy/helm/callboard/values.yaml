@@ -19,8 +19,8 @@ nameOwners: true
 
 storage:
   nodes: 3
-  # These two count when the cluster is made. Later, `callboard replicas` changes the number of copies.
-  partitions: 16
+  # These two count when the cluster is made. The partitions then double as it grows, and `callboard replicas` changes the copies.
+  partitions: 1
   copies: 3
   # The namespace whose apps and actors the routes of the ingress mean. Empty: the namespace of the release.
   namespace: ""

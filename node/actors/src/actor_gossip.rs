@@ -17,21 +17,19 @@ use callboard_engine::cluster::restarting::RestartingSet;
 use callboard_engine::cluster::view::{ClusterView, NodePresence, NodeReport};
 use callboard_engine::placement::choice::hosts::{HostArrivals, HostSelector, LeadershipTimes};
 use callboard_machine::meta::MetaState;
+use callboard_network::digest_cache::DigestCache;
 use callboard_network::gossip::{self, GossipHandle};
 use callboard_network::known_cluster::{ClusterUpdates, KnownCluster};
 use callboard_network::node_client::NodeClient;
 use callboard_proto::calls as wire;
 use callboard_types::{Epoch, NodeId, PartitionId};
-use futures_util::future::BoxFuture;
-use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, StreamExt};
 use tokio::sync::watch;
 
 use crate::owner::host_client::{HeardNodes, HostClient, HostDirectory, TypeHosts, TypeKey};
 use crate::protocol::convert;
 use crate::runtime::Actors;
 
-/// How often the node looks which partitions it owns, and asks a silent node for its types.
+/// How often the node looks which partitions it owns.
 const LOOK_AGAIN: Duration = Duration::from_millis(200);
 /// A node answers within this time which actor types its app hosts.
 const HOSTED_LIMIT: Duration = Duration::from_secs(2);
@@ -99,15 +97,17 @@ impl ActorGossip {
                 biased;
                 () = self.tasks.stopping() => return,
                 changed = updates.changed() => if changed.is_err() { return },
-                Some(answer) = known.answers.next() => known.add_hosted(answer),
+                _ = known.hosted.changed() => {}
             }
         }
     }
 
     fn learn(&self, cluster: &KnownCluster, known: &mut KnownHosts, began: Instant) {
         let view = &cluster.view;
+        self.actors.partitions().learn(PartitionId(cluster.state.partition_map().count() - 1));
         for report in view.running_except(self.node) {
             for (partition, epoch) in &report.owns {
+                self.actors.partitions().learn(*partition);
                 self.actors.owner_cache().update(*partition, *epoch, report.node);
             }
         }
@@ -155,17 +155,10 @@ fn offer(me: &mut gossip::NodeAnnouncement, view: &AppView) {
     }
 }
 
-/// A node, the digest of its types in gossip, and the types themselves. `None`: it has not answered.
-type HostedReport = (NodeId, Option<(u64, Arc<HostedTypes>)>);
-
 /// What the other nodes have answered, and since when they count as hosts.
 #[derive(Default)]
 struct KnownHosts {
-    /// What each node hosts, with the digest that gossip had for it.
-    hosted: HashMap<NodeId, (u64, Arc<HostedTypes>)>,
-    /// Nodes that have not answered yet. The others are asked meanwhile.
-    asked: BTreeSet<NodeId>,
-    answers: FuturesUnordered<BoxFuture<'static, HostedReport>>,
+    hosted: DigestCache<HostedTypes>,
     /// Nodes that have answered what their app hosts, or have published that they leave, since this node started.
     heard: BTreeSet<NodeId>,
     restarting: RestartingSet<TypeKey>,
@@ -175,39 +168,25 @@ struct KnownHosts {
 }
 
 impl KnownHosts {
-    /// Asks each node whose digest has changed for its types.
+    /// Asks for the types of each digest that is new.
     fn ask_hosted_types(&mut self, sync: &ActorGossip, view: &ClusterView) {
-        self.hosted.retain(|node, _| view.is_up(*node));
-        for report in view.running_except(sync.node) {
-            let Some(digest) = report.types.values().next().copied() else { continue };
-            let is_known = self.hosted.get(&report.node).is_some_and(|(known, _)| *known == digest);
-            if is_known || !self.asked.insert(report.node) {
-                continue;
-            }
+        self.hosted.retain(|node| view.is_up(node));
+        let digests =
+            view.running_except(sync.node).filter_map(|report| Some((report.node, *report.types.values().next()?)));
+        self.hosted.update(digests, |node| {
             let links = sync.links.clone();
-            let node = report.node;
-            let answer = async move {
-                let hosted = links.ask(node, &wire::HostedQuery {}, HOSTED_LIMIT).await.ok();
-                if hosted.is_none() {
-                    // The node is asked again right after this, and may refuse at once.
-                    clock::next_beat(LOOK_AGAIN).await;
-                }
-                (node, hosted.map(|hosted| (digest, Arc::new(convert::decode_hosted(hosted)))))
-            };
-            self.answers.push(answer.boxed());
-        }
-    }
-
-    fn add_hosted(&mut self, (node, hosted): HostedReport) {
-        self.asked.remove(&node);
-        self.hosted.extend(hosted.map(|hosted| (node, hosted)));
+            Box::pin(async move {
+                let hosted = convert::decode_hosted(links.ask(node, &wire::HostedQuery {}, HOSTED_LIMIT).await.ok()?);
+                Some((hosted.digest, hosted))
+            })
+        });
     }
 
     /// The nodes that have told this one which actor types their apps host, and those that leave. A node stays in this
     /// set, because at first gossip may report it as down although it is up.
     fn answering_nodes(&mut self, view: &ClusterView) -> BTreeSet<NodeId> {
         let leaving = view.nodes().filter(|report| report.presence == NodePresence::Leaving).map(|report| report.node);
-        self.heard.extend(leaving.chain(self.hosted.keys().copied()));
+        self.heard.extend(leaving.chain(self.hosted.iter().map(|(node, _)| node)));
         self.heard.clone()
     }
 
@@ -216,7 +195,7 @@ impl KnownHosts {
         let leaving = view.running_except(sync.node).filter(|report| report.presence == NodePresence::Leaving);
         // The app may have ended before its node, so the node may not announce these types any more.
         let types = leaving.flat_map(|report| {
-            let hosted = self.hosted.get(&report.node).into_iter().flat_map(|(_, hosted)| hosted.types.keys());
+            let hosted = self.hosted.get(report.node).into_iter().flat_map(|hosted| hosted.types.keys());
             hosted.map(move |name| (report.namespace.clone(), name.clone()))
         });
         self.restarting.observe(clock::monotonic(), types);
@@ -243,7 +222,7 @@ impl KnownHosts {
         self.leads.observe(now, state.nodes.keys().map(|&node| (node, table.leads(node))));
         let partitions = u32::try_from(table.rows.len()).unwrap_or(u32::MAX);
         let types = offers.into_iter().filter_map(|(key, mut hosts)| {
-            let config = hosts.iter().find_map(|host| self.hosted.get(host)?.1.types.get(&key.1).copied())?;
+            let config = hosts.iter().find_map(|host| self.hosted.get(*host)?.types.get(&key.1).copied())?;
             let arrivals = self.arrivals.entry(key.clone()).or_default();
             let own = hosted_here(&key).then_some(sync.node);
             unreached.leave_out(now, &mut hosts, own.is_some());
@@ -252,7 +231,7 @@ impl KnownHosts {
             let selector = HostSelector::new(leads, partitions);
             let steady_from = arrivals.rebalance_from().max(self.leads.rebalance_from());
             let commits = |host: &NodeId| {
-                let config = self.hosted.get(host).and_then(|(_, hosted)| hosted.types.get(&key.1));
+                let config = self.hosted.get(*host).and_then(|hosted| hosted.types.get(&key.1));
                 config.is_some_and(|config| config.commit_at_turn_end)
             };
             let committing = hosts.iter().copied().filter(commits).collect();

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use callboard_base::problems::{Problem, ProblemKind};
 use callboard_base::tasks::Tasks;
-use callboard_engine::actor::fence::WriteToken;
+use callboard_engine::actor::fence::{WriteAnswer, WriteToken};
 use callboard_engine::actor::handlers::{TurnContext, WriteOrigin, WriteTarget};
 use callboard_http::trace_context::SpanContext;
 use callboard_machine::partition::ActorOp;
@@ -200,8 +200,13 @@ impl AppWrites {
     ) -> impl Future<Output = Result<(), Error>> + use<> {
         let WriteTicket { author, write_guard, .. } = ticket;
         let (router, actor) = (self.router.clone(), actor.clone());
+        // A write without a number has its owner on this node, so no state comes with the turns of its token.
+        let host = author.number.map(|_| self.host.clone());
         self.tasks.carry("write", async move {
             let result = router.call_owner(&actor, ActorRequest::Commit { author: Some(author), ops, now }).await;
+            if let Some(host) = host {
+                host.write_answered(&actor, author.token, answer_of(&result));
+            }
             drop(write_guard);
             result
         })
@@ -231,6 +236,15 @@ impl AppWrites {
             Err(Error::NotActive) if !self.host.has_turn(actor) => Ok(None),
             ticket => ticket,
         }
+    }
+}
+
+/// Only success and the refusal of its content prove that a write will not take effect later.
+fn answer_of(result: &Result<(), Error>) -> WriteAnswer {
+    if matches!(result, Ok(()) | Err(Error::Owner(OwnerError::Rejected(_)))) {
+        WriteAnswer::Final
+    } else {
+        WriteAnswer::Uncertain
     }
 }
 

@@ -79,6 +79,8 @@ pub struct HostCounters {
     reminders: IntCounterVec,
     timers: IntCounterVec,
     dropped: IntCounterVec,
+    carried_reads: IntCounter,
+    pings: IntCounter,
 }
 
 /// The callbacks of the runtime itself.
@@ -115,6 +117,13 @@ impl Default for HostCounters {
             reminders: counter("reminders_fired", "Reminders that the app was asked to handle.", &fired),
             timers: counter("timers_fired", "Ticks of timers that the app was asked to handle.", &fired),
             dropped: counter("timers_dropped", "Ticks whose timer did not exist any more.", &fired[..1]),
+            carried_reads: IntCounter::new(
+                "callboard_carried_reads_total",
+                "Reads of the app that the state of a turn has answered, without a request to the owner.",
+            )
+            .expect("the name is valid"),
+            pings: IntCounter::new("callboard_host_pings_total", "Pings that renew the leases of the app's actors.")
+                .expect("the name is valid"),
         }
     }
 }
@@ -126,6 +135,16 @@ impl HostCounters {
         for counter in [&self.deactivated, &self.not_deactivated, &self.moved].into_iter().chain(fired) {
             metrics.register(Ok(counter.clone()));
         }
+        metrics.register(Ok(self.carried_reads.clone()));
+        metrics.register(Ok(self.pings.clone()));
+    }
+
+    pub(super) fn pinged(&self) {
+        self.pings.inc();
+    }
+
+    pub(super) fn carried_read(&self) {
+        self.carried_reads.inc();
     }
 
     /// An actor moves to another host.

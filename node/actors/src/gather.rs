@@ -6,6 +6,7 @@
 //! because an incomplete list would look complete.
 
 use std::cmp::Ordering;
+use std::collections::VecDeque;
 use std::fmt::Debug;
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use callboard_machine::partition::DroppedFiring;
 use callboard_network::peer::PeerRefusal;
 use callboard_proto::calls as wire;
 use callboard_raft::StateRow;
-use callboard_types::{ActorKey, PartitionId};
+use callboard_types::{ActorKey, HashRange};
 
 use crate::error::Error;
 use crate::protocol::owner_error::Error as OwnerError;
@@ -54,10 +55,19 @@ impl RowGatherer {
     ) -> Result<GatheredRows<R>, Error> {
         let until = clock::monotonic().saturating_add(self.router.limits.retry_for);
         let mut gathered = GatheredRows { rows: Vec::new(), more: false };
-        for partition in (0..self.router.partitions).map(PartitionId) {
-            let (rows, more) = self.list(partition, &scan, until).await?;
-            gathered.more |= more;
-            gathered.merge(rows.into_iter().filter(&wanted), limit, order);
+        // One after the other, so that few rows are in memory.
+        let mut open = VecDeque::from_iter(self.router.partitions.map().ranges());
+        while let Some(range) = open.pop_front() {
+            match self.list(range, &scan, until).await {
+                Ok((rows, more)) => {
+                    gathered.more |= more;
+                    gathered.merge(rows.into_iter().filter(&wanted), limit, order);
+                }
+                Err(OwnerError::NotServing(_)) if self.router.partitions.has_split(range) => {
+                    open.extend(range.halves())
+                }
+                Err(error) => return Err(error.into()),
+            }
         }
         Ok(gathered)
     }
@@ -67,11 +77,13 @@ impl RowGatherer {
     pub async fn state_page(&self, bucket: &ActorKey, after: Option<&str>) -> Result<(Vec<StateRow>, bool), Error> {
         let after = after.map(|key| (bucket.clone(), key.to_owned()));
         let scan = PartitionScan { list: RowList::State { of: Some(bucket.clone()), after }, limit: STATE_PAGE };
-        let (partition, until) =
-            (self.router.partition_of(bucket), clock::monotonic().saturating_add(self.router.limits.retry_for));
-        // Boxed, because the compiler cannot handle a future that is nested so deeply.
-        let asked = Box::pin(self.router.at_owner(partition, until, |target| self.page(target, partition, &scan)));
-        let ScanPage { rows, more } = asked.await?;
+        let (scan, until) = (&scan, clock::monotonic().saturating_add(self.router.limits.retry_for));
+        let ask = |range| async move {
+            // Boxed, because the compiler cannot handle a future that is nested so deeply.
+            Ok(Box::pin(self.router.at_owner(range, until, |target| self.page(target, range, scan))).await?)
+        };
+        let mut pages = self.router.across_ranges(|range| range.contains(bucket), ask).await?;
+        let ScanPage { rows, more } = pages.pop().ok_or_else(other_rows)?;
         let rows = StateRow::take(rows).ok_or_else(other_rows)?;
         let more = more || rows.len() >= STATE_PAGE;
         Ok((rows, more))
@@ -81,7 +93,7 @@ impl RowGatherer {
     /// The second value says whether there may be more.
     async fn list<R: ListedRow>(
         &self,
-        partition: PartitionId,
+        range: HashRange,
         scan: &PartitionScan,
         until: Instant,
     ) -> Result<(Vec<R>, bool), OwnerError> {
@@ -89,7 +101,7 @@ impl RowGatherer {
         let mut rows: Vec<R> = Vec::new();
         let limit = scan.limit;
         loop {
-            let page = self.router.at_owner(partition, until, |target| self.page(target, partition, &scan)).await?;
+            let page = self.router.at_owner(range, until, |target| self.page(target, range, &scan)).await?;
             let more = page.more;
             let found = R::take(page.rows);
             rows.extend(found.ok_or_else(other_rows)?);
@@ -104,30 +116,25 @@ impl RowGatherer {
         }
     }
 
-    async fn page(
-        &self,
-        target: RouteTarget,
-        partition: PartitionId,
-        scan: &PartitionScan,
-    ) -> Result<ScanPage, OwnerError> {
+    async fn page(&self, target: RouteTarget, range: HashRange, scan: &PartitionScan) -> Result<ScanPage, OwnerError> {
         match target {
-            RouteTarget::Local(owner) => owner.serving_state()?.reads.list(scan).await,
+            RouteTarget::Local(owner) => owner.serving_all_of(range)?.reads.list(scan).await,
             RouteTarget::Remote(node) => {
-                let page = self.router.ask_owner(node, partition, &scan::encode_scan(partition, scan)).await?;
+                let page = self.router.ask_owner(node, range.partition, &scan::encode_scan(range, scan)).await?;
                 scan::decode_page(&scan.list, page).map_err(|error| OwnerError::Unknown(error.to_string().into()))
             }
-            RouteTarget::Unknown => Err(OwnerError::NotServing(partition)),
+            RouteTarget::Unknown => Err(OwnerError::NotServing(range.partition)),
         }
     }
 
     /// Answers another node that asks for rows of a partition.
     pub async fn handle_scan(self, message: wire::Scan) -> Result<wire::Scanned, wire::ActorError> {
-        let (partition, scan) = scan::decode_scan(message).map_err(wire::ActorError::malformed)?;
-        let page = match self.router.serving_state_of(partition) {
+        let (range, scan) = scan::decode_scan(message).map_err(wire::ActorError::malformed)?;
+        let page = match self.router.serving_all_of(range) {
             Ok(state) => state.reads.list(&scan).await,
             Err(error) => Err(error),
         };
-        page.map(scan::encode_page).map_err(|error| self.router.refused(partition, &error))
+        page.map(scan::encode_page).map_err(|error| self.router.refused(range.partition, &error))
     }
 }
 

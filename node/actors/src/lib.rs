@@ -67,6 +67,7 @@ mod extra_firings;
 mod gather;
 pub mod host;
 mod host_problems;
+pub mod known_partitions;
 pub mod live_calls;
 mod loading;
 pub mod owner;

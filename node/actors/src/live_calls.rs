@@ -10,12 +10,12 @@ use callboard_base::clock;
 use callboard_engine::Instant;
 use callboard_engine::actor::deadlock::{self, LiveCall, WaitCycle};
 use callboard_engine::actor::mailbox::ActivationSummary;
-use callboard_engine::placement::partition::partition_of_key;
 use callboard_network::questions::{NodeQuestion, NodeQuestions, QuestionHandlers};
 use callboard_types::{ActorKey, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::host::ActorHost;
+use crate::known_partitions::KnownPartitions;
 use crate::owner::OwnerState;
 use crate::partition_owners::PartitionOwners;
 
@@ -157,7 +157,7 @@ pub(crate) struct LiveCallReporter {
     pub owners: PartitionOwners,
     pub host: ActorHost,
     /// The number of partitions of the cluster.
-    pub partitions: u32,
+    pub partitions: KnownPartitions,
 }
 
 impl LiveCallReporter {
@@ -229,7 +229,7 @@ impl LiveCallReporter {
     fn actor(&self, question: &LiveActorQuestion) -> LiveActorAnswer {
         let [namespace, actor_type, id] = question.0.each_ref().map(String::as_str);
         let actor = ActorKey::new(namespace, actor_type, id);
-        let (partition, timers) = (partition_of_key(&actor, self.partitions), self.host.timers().of(&actor, LISTED));
+        let (partition, timers) = (self.partitions.map().partition_of(&actor), self.host.timers().of(&actor, LISTED));
         let answer = LiveActorAnswer { partition: partition.0, timers, ..LiveActorAnswer::default() };
         let Some(state) = self.owned().into_iter().find(|state| state.id() == partition) else { return answer };
         let activation = state.activation(&actor).map(|summary| live_activation(&state, &summary));

@@ -11,9 +11,10 @@ use callboard_base::clock;
 use callboard_machine::partition::check_op;
 use callboard_network::peer::PeerRefusal;
 use callboard_proto::calls as wire;
-use callboard_types::PartitionId;
+use callboard_types::{HashRange, PartitionId};
 use futures_util::future::join_all;
 
+use crate::error::Error;
 use crate::protocol::LoadTerms;
 use crate::protocol::load::{self, BatchOutcome, LoadedActor, PartitionLoad};
 use crate::protocol::owner_error::Error as OwnerError;
@@ -41,13 +42,14 @@ struct PlannedBatch {
 
 impl BatchLoader {
     pub async fn load(&self, actors: Vec<LoadedActor>, terms: LoadTerms) -> BatchOutcome {
+        let map = self.router.partitions.map();
         let mut partitions: BTreeMap<PartitionId, Vec<PlannedBatch>> = BTreeMap::new();
         for (at, one) in actors.into_iter().enumerate() {
-            add_to_batches(partitions.entry(self.router.partition_of(&one.actor)).or_default(), at, one);
+            add_to_batches(partitions.entry(map.partition_of(&one.actor)).or_default(), at, one);
         }
         let mut loads = Vec::new();
         for (partition, batches) in partitions {
-            loads.push(self.load_partition(partition, batches, terms));
+            loads.push(self.load_partition(map.range(partition), batches, terms));
         }
         let mut all = BatchOutcome::default();
         for outcome in join_all(loads).await {
@@ -59,33 +61,27 @@ impl BatchLoader {
     }
 
     /// Sends a load without actors to every partition. One that fails does not keep it from the others.
-    pub async fn broadcast(&self, load: PartitionLoad) -> Result<(), OwnerError> {
-        let mut sent = Vec::new();
-        for partition in 0..self.router.partitions {
-            sent.push(self.send(PartitionId(partition), &load));
-        }
-        join_all(sent).await.into_iter().try_for_each(|outcome| outcome.map(drop))
+    pub async fn broadcast(&self, load: PartitionLoad) -> Result<(), Error> {
+        let load = &load;
+        self.router.across_ranges(|_| true, |range| async move { Ok(self.send(range, load).await?) }).await.map(drop)
     }
 
     /// After an error, the later batches are left, too.
-    async fn load_partition(
-        &self,
-        partition: PartitionId,
-        batches: Vec<PlannedBatch>,
-        terms: LoadTerms,
-    ) -> BatchOutcome {
+    async fn load_partition(&self, range: HashRange, batches: Vec<PlannedBatch>, terms: LoadTerms) -> BatchOutcome {
         let (mut all, mut has_failed) = (BatchOutcome::default(), false);
         for PlannedBatch { actors, positions, .. } in batches {
             if !has_failed {
                 let load = PartitionLoad { terms, actors, ..PartitionLoad::default() };
-                match self.send(partition, &load).await {
+                match self.send(range, &load).await {
                     Ok(outcome) => {
                         all.of_actors += outcome.of_actors;
                         all.of_stores += outcome.of_stores;
                         all.left.extend(outcome.left.into_iter().filter_map(|at| positions.get(at).copied()));
                         continue;
                     }
-                    Err(error) => tracing::debug!(%partition, %error, "a batch of imported rows has failed"),
+                    Err(error) => {
+                        tracing::debug!(partition = %range.partition, %error, "a batch of imported rows has failed")
+                    }
                 }
                 has_failed = true;
             }
@@ -95,39 +91,39 @@ impl BatchLoader {
     }
 
     /// A batch may be repeated: it writes the same rows.
-    async fn send(&self, partition: PartitionId, load: &PartitionLoad) -> Result<BatchOutcome, OwnerError> {
+    async fn send(&self, range: HashRange, load: &PartitionLoad) -> Result<BatchOutcome, OwnerError> {
         let until = clock::monotonic().saturating_add(self.router.limits.retry_for);
         // Boxed, because the compiler cannot handle a future that is nested so deeply.
-        Box::pin(self.router.at_owner(partition, until, |target| self.send_once(target, partition, load))).await
+        Box::pin(self.router.at_owner(range, until, |target| self.send_once(target, range, load))).await
     }
 
     async fn send_once(
         &self,
         target: RouteTarget,
-        partition: PartitionId,
+        range: HashRange,
         load: &PartitionLoad,
     ) -> Result<BatchOutcome, OwnerError> {
         match target {
-            RouteTarget::Local(owner) => owner.serving_state()?.requests.load(load).await,
+            RouteTarget::Local(owner) => owner.serving_all_of(range)?.requests.load(load).await,
             RouteTarget::Remote(node) => {
-                let answer = self.router.ask_owner(node, partition, &load::encode_load(partition, load)).await?;
+                let answer = self.router.ask_owner(node, range.partition, &load::encode_load(range, load)).await?;
                 load::decode_outcome(answer).map_err(|error| OwnerError::Unknown(error.to_string().into()))
             }
-            RouteTarget::Unknown => Err(OwnerError::NotServing(partition)),
+            RouteTarget::Unknown => Err(OwnerError::NotServing(range.partition)),
         }
     }
 
     /// Answers another node that sends a batch.
     pub async fn handle_load(self, message: wire::Load) -> Result<wire::Loaded, wire::ActorError> {
-        let (partition, load) = load::decode_load(message).map_err(wire::ActorError::malformed)?;
-        if load.actors.iter().any(|one| self.router.partition_of(&one.actor) != partition) {
+        let (range, load) = load::decode_load(message).map_err(wire::ActorError::malformed)?;
+        if load.actors.iter().any(|one| !range.contains(&one.actor)) {
             return Err(wire::ActorError::malformed("an actor belongs to another partition"));
         }
-        let outcome = match self.router.serving_state_of(partition) {
+        let outcome = match self.router.serving_all_of(range) {
             Ok(state) => state.requests.load(&load).await,
             Err(error) => Err(error),
         };
-        outcome.map(load::encode_outcome).map_err(|error| self.router.refused(partition, &error))
+        outcome.map(load::encode_outcome).map_err(|error| self.router.refused(range.partition, &error))
     }
 }
 

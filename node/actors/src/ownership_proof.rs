@@ -56,9 +56,10 @@ impl OwnershipProver {
         let states = self.router.owners.serving();
         let chance = rand::random::<u32>();
         let Some(state) = states.get(chance as usize % states.len().max(1)) else {
-            let all = (0..self.router.partitions).map(PartitionId);
+            let map = self.router.partitions.map();
+            let all = map.ranges().map(|range| range.partition);
             let owned: Vec<_> = all.filter(|partition| self.router.knows_owner(*partition)).collect();
-            let any = PartitionId(chance % self.router.partitions.max(1));
+            let any = PartitionId(chance % map.count());
             let partition = owned.get(chance as usize % owned.len().max(1)).copied().unwrap_or(any);
             return self.prove_at_owner(partition, until).await.map(|()| OwnershipProof::Reached(partition));
         };
@@ -72,7 +73,7 @@ impl OwnershipProver {
     /// Asks the partition's owner, on this node or another, to prove that it owns the partition and that its log works.
     async fn prove_at_owner(&self, partition: PartitionId, until: Instant) -> Result<(), OwnerError> {
         self.router
-            .at_owner(partition, until, |target| async move {
+            .at_owner(self.router.partitions.map().range(partition), until, |target| async move {
                 match target {
                     RouteTarget::Local(owner) => owner.serving_state()?.reads.prove().await,
                     RouteTarget::Remote(node) => {

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use callboard_engine::Instant;
 use callboard_network::peer::{PeerFailure, PeerHandlers, PeerId};
 use callboard_proto::calls as wire;
 use callboard_types::{Epoch, PartitionId};
 
 use crate::host::service::HostService;
 use crate::owner::host_client::HostClient;
-use crate::protocol::convert;
+use crate::protocol::{HostLeaseEnd, convert};
 use crate::runtime::Actors;
 
 /// Adds what actor calls need: the requests to owners, and the requests of owners to their hosts.
@@ -45,8 +46,9 @@ async fn answer_seal(
     seal: wire::Seal,
 ) -> Result<wire::SealReport, PeerFailure> {
     // Only a node that has claimed the partition sends this, so it is the owner.
+    actors.partitions().learn(PartitionId(seal.partition));
     actors.owner_cache().update(PartitionId(seal.partition), Epoch(seal.epoch), from.node);
-    Ok(host.seal(seal))
+    Ok(host.seal(from.node, seal))
 }
 
 /// Answers the ping of a host with the partitions that this node owns at this moment.
@@ -61,7 +63,9 @@ async fn answer_ping(
     if !hosts.is_registered(host) {
         return Ok(wire::Pong::default());
     }
-    let (owned, others): (Vec<_>, Vec<_>) = actors.owners().all().into_iter().partition(|owner| owner.confirm(host));
+    let lease_end = HostLeaseEnd { session: ping.session, at: Instant(ping.lease_end) };
+    let (owned, others): (Vec<_>, Vec<_>) =
+        actors.owners().all().into_iter().partition(|owner| owner.confirm(host, lease_end));
     let handing = others.iter().filter(|owner| owner.hands_over());
     Ok(wire::Pong {
         partitions: owned.iter().map(|owner| owner.id().0).collect(),

@@ -19,19 +19,20 @@ use callboard_base::tasks::Tasks;
 use callboard_config::NodeLimits;
 use callboard_engine::Instant;
 use callboard_engine::actor::mailbox::TurnRefusal;
-use callboard_engine::placement::partition::partition_of_key;
 use callboard_engine::placement::router::{RetryDecision, RouteFailure, RouteLimits, RoutedCall};
 use callboard_machine::partition::ActorOp;
 use callboard_network::meta::MetaClient;
 use callboard_network::node_client::{LinkError, MAX_BODY, NodeClient};
 use callboard_network::peer::{PeerRefusal, PeerRequest};
 use callboard_proto::calls as wire;
-use callboard_types::{ActorKey, ClusterId, Epoch, NodeId, PartitionId};
+use callboard_types::{ActorKey, ClusterId, Epoch, HashRange, NodeId, PartitionId, PartitionMap};
+use futures_util::future::join_all;
 use http::Response;
 use prost::Message;
 
 use crate::counters::ActorCounters;
 use crate::error::Error;
+use crate::known_partitions::KnownPartitions;
 use crate::owner::host_catalog::HostCatalog;
 use crate::owner::{OwnerState, PartitionOwner};
 use crate::owner_cache::OwnerCache;
@@ -58,8 +59,7 @@ pub struct ActorRouter {
     pub(crate) cluster: ClusterId,
     /// The namespace of this node's app.
     pub(crate) namespace: Arc<str>,
-    /// The number of partitions of the cluster.
-    pub(crate) partitions: u32,
+    pub(crate) partitions: KnownPartitions,
     pub(crate) owners: PartitionOwners,
     pub(crate) owner_cache: OwnerCache,
     pub(crate) counters: ActorCounters,
@@ -187,8 +187,7 @@ impl ActorRouter {
     where
         R: TryFrom<ActorResponse, Error = OwnerError>,
     {
-        let partition = self.partition_for(actor, &request);
-        if has_foreign_shard(&request, partition, self.partitions) {
+        if has_foreign_shard(actor, &request, self.partitions.map()) {
             return Err(Error::Invalid("a write names a shard of another partition".to_owned()));
         }
         let limits =
@@ -203,6 +202,10 @@ impl ActorRouter {
                 if turn.last_host != last_host {
                     Arc::make_mut(turn).last_host = last_host;
                 }
+            }
+            let partition = self.partition_for(actor, &request);
+            if matches!(&request, ActorRequest::Service(request) if self.partitions.has_split(request.range)) {
+                return Err(OwnerError::NotServing(partition).into());
             }
             let target = self.next_target(partition, tries);
             tries += 1;
@@ -251,12 +254,12 @@ impl ActorRouter {
     }
 
     pub(crate) fn partition_of(&self, actor: &ActorKey) -> PartitionId {
-        partition_of_key(actor, self.partitions)
+        self.partitions.map().partition_of(actor)
     }
 
     /// The partition whose owner answers the request. A request for a service names it.
     fn partition_for(&self, actor: &ActorKey, request: &ActorRequest) -> PartitionId {
-        if let ActorRequest::Service(request) = request { request.partition } else { self.partition_of(actor) }
+        if let ActorRequest::Service(request) = request { request.range.partition } else { self.partition_of(actor) }
     }
 
     /// Chooses the local owner if it serves, else the last known owner, else the partition's replicas in turn.
@@ -292,7 +295,7 @@ impl ActorRouter {
     /// Waits until this node knows an owner for every partition. After `for_all`, one partition with an owner is enough.
     pub(crate) async fn served(&self, for_all: Duration) {
         let all = async {
-            for partition in (0..self.partitions).map(PartitionId) {
+            for HashRange { partition, .. } in self.partitions.map().ranges() {
                 while !self.knows_owner(partition) {
                     let target = self.owners.get(partition).map_or(RouteTarget::Unknown, RouteTarget::Local);
                     self.pause(&target).await;
@@ -300,7 +303,7 @@ impl ActorRouter {
             }
         };
         if tokio::time::timeout(for_all, all).await.is_err() {
-            while !(0..self.partitions).any(|partition| self.knows_owner(PartitionId(partition))) {
+            while !self.partitions.map().ranges().any(|range| self.knows_owner(range.partition)) {
                 self.pause(&RouteTarget::Unknown).await;
             }
         }
@@ -381,18 +384,43 @@ impl ActorRouter {
         }
     }
 
+    /// Runs `ask` for all wanted ranges at once. A range that has split meanwhile is asked again, as its two halves.
+    pub(crate) async fn across_ranges<R, F>(
+        &self,
+        is_wanted: impl Fn(HashRange) -> bool,
+        ask: impl Fn(HashRange) -> F,
+    ) -> Result<Vec<R>, Error>
+    where
+        F: Future<Output = Result<R, Error>>,
+    {
+        let (mut open, mut answers) = (Vec::from_iter(self.partitions.map().ranges()), Vec::new());
+        while !open.is_empty() {
+            open.retain(|range| is_wanted(*range));
+            let asked = join_all(Vec::from_iter(open.iter().copied().map(&ask))).await;
+            for (range, answer) in std::mem::take(&mut open).into_iter().zip(asked) {
+                match answer {
+                    Err(Error::Owner(OwnerError::NotServing(_))) if self.partitions.has_split(range) => {
+                        open.extend(range.halves());
+                    }
+                    answer => answers.push(answer),
+                }
+            }
+        }
+        answers.into_iter().collect()
+    }
+
     /// Runs a request about a whole partition that changes nothing: tries one target after the other until the
-    /// owner has answered, or `until` has passed.
+    /// owner has answered, the partition has split, or `until` has passed.
     pub(crate) async fn at_owner<R, F>(
         &self,
-        partition: PartitionId,
+        range: HashRange,
         until: Instant,
         ask: impl Fn(RouteTarget) -> F,
     ) -> Result<R, OwnerError>
     where
         F: Future<Output = Result<R, OwnerError>>,
     {
-        let mut tries = 0;
+        let (partition, mut tries) = (range.partition, 0);
         loop {
             let target = self.next_target(partition, tries);
             tries += 1;
@@ -404,7 +432,7 @@ impl ActorRouter {
                 Err(OwnerError::NotServing(_) | OwnerError::Unknown(_)) => {}
                 Err(error) => return Err(error),
             }
-            if clock::monotonic() >= until || self.tasks.is_stopping() {
+            if clock::monotonic() >= until || self.tasks.is_stopping() || self.partitions.has_split(range) {
                 return Err(OwnerError::NotServing(partition));
             }
             self.pause(&target).await;
@@ -460,6 +488,11 @@ impl ActorRouter {
     /// The state of the partition's epoch, if this node owns it.
     pub(crate) fn serving_state_of(&self, partition: PartitionId) -> Result<Arc<OwnerState>, OwnerError> {
         self.owners.get(partition).ok_or(OwnerError::NotServing(partition))?.serving_state()
+    }
+
+    /// The same, if the partition has exactly these keys.
+    pub(crate) fn serving_all_of(&self, range: HashRange) -> Result<Arc<OwnerState>, OwnerError> {
+        self.owners.get(range.partition).ok_or(OwnerError::NotServing(range.partition))?.serving_all_of(range)
     }
 
     /// The refusal for another node. It names the partition's owner, if known.
@@ -518,9 +551,11 @@ fn after_cut(error: OwnerError) -> OwnerError {
 }
 
 /// The log would store such events, and a second owner would deliver other events with the same positions.
-fn has_foreign_shard(request: &ActorRequest, partition: PartitionId, partitions: u32) -> bool {
+/// The shard must stay with the actor through all splits, because this node may not know of the latest one.
+fn has_foreign_shard(actor: &ActorKey, request: &ActorRequest, map: PartitionMap) -> bool {
     let (ActorRequest::Commit { ops, .. } | ActorRequest::LastSave { ops, .. }) = request else { return false };
-    ops.iter().any(|op| matches!(op, ActorOp::Topic { shard, .. } if shard.partition(partitions) != partition))
+    ops.iter()
+        .any(|op| matches!(op, ActorOp::Topic { shard, .. } if shard.number % map.most() != map.shard_beside(actor)))
 }
 
 #[cfg(test)]
@@ -534,10 +569,12 @@ mod tests {
 
     #[test]
     fn a_write_changes_only_shards_of_its_own_partition() {
-        let shard = callboard_types::TopicKey::new("prod", "p", "t").shard(7);
+        let topic = callboard_types::TopicKey::new("prod", "p", "t");
+        let shard = topic.shard(7);
         let op = callboard_machine::partition::topic::TopicOp::Trim { before: 0 };
         let write = ActorRequest::Commit { author: None, ops: vec![ActorOp::Topic { shard, op }], now: clock::wall() };
-        assert_eq!([3, 2].map(|partition| has_foreign_shard(&write, PartitionId(partition), 4)), [false, true]);
+        let is_foreign = |number| has_foreign_shard(&topic.shard(number).place(), &write, PartitionMap::new(4));
+        assert_eq!([7, 3, 2].map(is_foreign), [false, true, true], "3 is with 7 only until the next split");
     }
 
     #[test]

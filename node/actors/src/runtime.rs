@@ -10,6 +10,8 @@ use callboard_base::tasks::TaskKind;
 use callboard_config::Config;
 use callboard_engine::Instant;
 use callboard_engine::actor::actor_config::ActorTypeConfig;
+use callboard_engine::actor::carried_state::CarriedValue;
+use callboard_engine::actor::fence::CarriedRead;
 use callboard_engine::actor::handlers::{WriteOrigin, WriteTarget};
 use callboard_engine::reminder::missed::MissedFirings;
 use callboard_engine::reminder::timer::{Error as TimerError, TimerRequest};
@@ -24,7 +26,7 @@ use callboard_network::questions::{NodeQuestions, QuestionHandlers};
 use callboard_os::discovery::LocalNodes;
 use callboard_raft::{ActorRow, DueCursor, Groups, StateRow};
 use callboard_telemetry::metrics::Metrics;
-use callboard_types::{ActorKey, NodeId, PartitionId, Timestamp};
+use callboard_types::{ActorKey, HashRange, NodeId, Timestamp};
 use http::Response;
 use tokio::sync::watch;
 
@@ -38,6 +40,7 @@ use crate::extra_firings::ExtraFiring;
 use crate::gather::{DROPPED_KEPT, GatheredRows, RowGatherer, latest_first};
 use crate::host::ActorHost;
 use crate::host_problems::HostProblems;
+use crate::known_partitions::KnownPartitions;
 use crate::live_calls::LiveCallReporter;
 use crate::loading::BatchLoader;
 use crate::owner::host_client::HostClient;
@@ -87,7 +90,6 @@ impl Actors {
     ) -> Self {
         let (node, cluster, tasks) = (context.node, context.cluster, context.tasks.clone());
         owners.follow(groups.partitions(), &context, &tasks);
-        let partitions = meta.state().settings.as_ref().map_or(1, |settings| settings.partitions);
         let held = owners.clone().follow_held_partitions(groups.held(), context.clone(), tasks.clone());
         tasks.spawn(TaskKind::Service, "partitions", held);
 
@@ -98,7 +100,7 @@ impl Actors {
             node,
             cluster,
             namespace: config.namespace.as_str().into(),
-            partitions,
+            partitions: context.partitions,
             owners: owners.clone(),
             owner_cache: OwnerCache::default(),
             counters: ActorCounters::default(),
@@ -148,7 +150,7 @@ impl Actors {
     /// Adds the questions of [`live_calls`](crate::live_calls) to those that this node answers.
     pub fn answer_live_calls(&self, handlers: QuestionHandlers) -> QuestionHandlers {
         let (router, host) = (&self.inner.router, self.inner.host.clone());
-        LiveCallReporter { owners: router.owners.clone(), host, partitions: router.partitions }.serve(handlers)
+        LiveCallReporter { owners: router.owners.clone(), host, partitions: router.partitions.clone() }.serve(handlers)
     }
 
     /// Starts the task that logs slow calls and breaks deadlocks.
@@ -231,13 +233,22 @@ impl Actors {
         self.inner.services.add(name, service);
     }
 
-    /// Sends the request to the service at the owner of a partition, and returns its answer.
+    /// Sends a request to the service at the owner of each wanted range, and returns their answers in no order.
     ///
     /// # Errors
     ///
-    /// [`Error::Owner`] with the error of the service, or if no owner with that service answers in time.
-    pub async fn ask_service(&self, request: ServiceRequest) -> Result<Bytes, Error> {
-        let about = self.key(Arc::from(&*request.service), request.partition.0.to_string().into());
+    /// [`Error::Owner`] with the error of a service, or if no owner with that service answers in time. The other owners
+    /// may have answered.
+    pub async fn ask_services(
+        &self,
+        is_wanted: impl Fn(HashRange) -> bool,
+        request: impl Fn(HashRange) -> ServiceRequest,
+    ) -> Result<Vec<Bytes>, Error> {
+        self.inner.router.across_ranges(is_wanted, |range| self.ask_service(request(range))).await
+    }
+
+    async fn ask_service(&self, request: ServiceRequest) -> Result<Bytes, Error> {
+        let about = self.key(Arc::from(&*request.service), request.range.partition.0.to_string().into());
         // Boxed, because the compiler cannot handle a future that is nested so deeply.
         Box::pin(self.inner.router.call_owner(&about, ActorRequest::Service(Box::new(request)))).await
     }
@@ -250,14 +261,9 @@ impl Actors {
         }
     }
 
-    /// The number of partitions of the cluster. It never changes.
-    pub fn partitions(&self) -> u32 {
-        self.inner.router.partitions
-    }
-
-    /// The partition that has the rows of this key.
-    pub fn partition_of(&self, key: &ActorKey) -> PartitionId {
-        self.inner.router.partition_of(key)
+    /// The partitions that this node knows of.
+    pub fn partitions(&self) -> &KnownPartitions {
+        &self.inner.router.partitions
     }
 }
 
@@ -329,14 +335,22 @@ impl Actors {
         self.inner.router.call_owner(actor, ActorRequest::State { key: key.to_owned(), app: None })
     }
 
-    /// Like [`state`](Self::state), for this node's app: a turn in it also sees the writes that are held for it.
+    /// Like [`state`](Self::state), for this node's app: a turn in it also sees the writes that are held for it. The
+    /// owner is not asked if the state has come with the turn.
     ///
     /// # Errors
     ///
     /// As for [`state`](Self::state).
-    pub fn app_state(&self, actor: &ActorKey, key: &str) -> impl Future<Output = Result<Option<StateValue>, Error>> {
+    pub async fn app_state(&self, actor: &ActorKey, key: &str) -> Result<Option<StateValue>, Error> {
+        if let CarriedRead::Known(row) = self.inner.host.read_carried(actor, key) {
+            return Ok(row.map(|CarriedValue { value, expires_at, revision }| StateValue {
+                value,
+                expires_at,
+                revision,
+            }));
+        }
         let router = &self.inner.router;
-        router.call_owner(actor, ActorRequest::State { key: key.to_owned(), app: Some(router.node) })
+        router.call_owner(actor, ActorRequest::State { key: key.to_owned(), app: Some(router.node) }).await
     }
 
     /// Ends the actor's activation, then deletes its state and reminders in one commit.
@@ -386,7 +400,7 @@ impl Actors {
     ///
     /// [`Error::Owner`] if the owner of any partition does not commit that in time.
     pub async fn raise_revisions(&self, floor: u64) -> Result<(), Error> {
-        Ok(self.loader().broadcast(PartitionLoad { revision_floor: floor, ..PartitionLoad::default() }).await?)
+        self.loader().broadcast(PartitionLoad { revision_floor: floor, ..PartitionLoad::default() }).await
     }
 
     /// Begins or ends the hold of a restore in all partitions.
@@ -395,7 +409,7 @@ impl Actors {
     ///
     /// [`Error::Owner`] if a partition has no owner, or has the hold of a later run. Others may have taken this one.
     pub async fn set_hold(&self, hold: RestoreHold) -> Result<(), Error> {
-        Ok(self.loader().broadcast(PartitionLoad { hold: Some(hold), ..PartitionLoad::default() }).await?)
+        self.loader().broadcast(PartitionLoad { hold: Some(hold), ..PartitionLoad::default() }).await
     }
 
     fn loader(&self) -> BatchLoader {

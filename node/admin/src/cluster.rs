@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use callboard_engine::human;
 use serde::{Deserialize, Serialize};
 
 use crate::body::LongOperation;
@@ -106,6 +107,8 @@ pub struct StatusAnswer {
     pub ephemeral: bool,
     /// Groups that are moving.
     pub moves: usize,
+    /// The copies that get a snapshot or a long backlog from their leaders.
+    pub transfers: Vec<ListedTransfer>,
     /// How many storage nodes may fail without loss of service.
     pub may_fail: usize,
     /// Whether any one zone may fail without loss of service. `None`: the storage nodes have no zones.
@@ -196,6 +199,9 @@ pub struct NodeTally {
 pub struct PartitionTally {
     /// All of them.
     pub total: usize,
+    /// They split until there are so many. Absent while no split is wanted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub splitting_to: Option<usize>,
     /// Those without a known owner.
     pub unowned: Vec<GroupLabel>,
     /// Groups that have lost their majority.
@@ -372,6 +378,57 @@ pub struct ListedCopy {
 pub struct MovesAnswer {
     /// By group.
     pub moves: Vec<ListedMove>,
+    /// The copies that get a snapshot or a long backlog from their leaders. Their groups need not be moving.
+    pub transfers: Vec<ListedTransfer>,
+}
+
+/// A copy that its leader brings up to date.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct ListedTransfer {
+    /// The name of its group.
+    pub partition: GroupLabel,
+    /// The node of the leader.
+    pub from: NodeMention,
+    /// The node of the copy.
+    pub to: NodeMention,
+    /// What the copy gets now.
+    pub stage: ListedTransferStage,
+    /// What has arrived in this stage: bytes of the snapshot, or entries of the log.
+    pub done: u64,
+    /// What the stage has in all. The size of a snapshot is an estimate, and the log grows with each write.
+    pub total: u64,
+    /// Until the end of this stage, at the speed so far. `None`: the copy has not come closer yet.
+    pub seconds_left: Option<u64>,
+    /// How many snapshots have begun after the first one.
+    pub restarts: u32,
+}
+
+/// A copy first gets a snapshot, if it needs one, and then the log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub enum ListedTransferStage {
+    /// All rows of the group.
+    Snapshot,
+    /// The writes that the copy lacks.
+    Log,
+}
+
+impl ListedTransfer {
+    /// The progress for a person: `3.0 MiB of about 12 MiB (25 %)`.
+    pub fn progress(&self) -> String {
+        let percent = self.done.saturating_mul(100) / self.total.max(1);
+        match self.stage {
+            ListedTransferStage::Snapshot => {
+                format!("{} of about {} ({percent} %)", human::size(self.done), human::size(self.total))
+            }
+            ListedTransferStage::Log => {
+                format!("{} of {} log entries ({percent} %)", human::count(self.done), human::count(self.total))
+            }
+        }
+    }
 }
 
 /// A group whose replicas are not yet where its plan wants them.

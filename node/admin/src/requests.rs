@@ -66,6 +66,13 @@ requests! {
         pub wait: WaitSeconds,
     }
 
+    /// Splits the partitions until there are so many. It does not wait for that: the status shows the progress.
+    #[derive(Default)]
+    pub struct SplitPartitions {
+        /// The present number, doubled once or several times; at most 128.
+        pub count: u32,
+    }
+
     /// Reads the number of copies.
     pub struct GetReplicas {}
 

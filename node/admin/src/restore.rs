@@ -159,6 +159,8 @@ pub struct ClusterCutShape {
     pub at_micros: i64,
     /// By the number of a log: the index of its last entry in the cut.
     pub ends: BTreeMap<String, u64>,
+    /// By the number of a log that a split has made: its entries begin after this index.
+    pub forks: BTreeMap<String, u64>,
     /// The highest revision or epoch that the node knows, or 0.
     pub highest: u64,
 }

@@ -72,6 +72,7 @@ routes! {
         GetStatus: GET "status", Read, NoBody => Json<StatusAnswer>;
         ListNodes: GET "nodes", Read, NoBody => Json<NodesAnswer>;
         ListPartitions: GET "partitions", Read, NoBody => Json<PartitionsAnswer>;
+        SplitPartitions: PUT "partitions", Change, NoBody => NoBody;
         ListMoves: GET "moves", Read, NoBody => Json<MovesAnswer>;
         CheckReady: GET "ready", Member, NoBody => NoBody;
         DrainNode: POST "drain", Change, NoBody => JsonOr202<DepartureAnswer>, refuses_empty = true;

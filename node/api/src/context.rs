@@ -25,6 +25,7 @@ use super::logins::LoginTickets;
 use super::subscriptions::ConfigurationSubscriptions;
 use crate::metrics::components::ComponentCalls;
 use crate::metrics::publishes::PublishCounts;
+use crate::store_layouts::StoreLayouts;
 
 /// The building blocks that run on every node, also on that of the shared store.
 pub struct BuildingBlocks {
@@ -77,6 +78,8 @@ pub struct NodeContext {
     pub phase: watch::Sender<NodePhase>,
     /// The open subscriptions of apps to configuration items.
     pub subscriptions: ConfigurationSubscriptions,
+    /// Whether the `partitionBy` of each state store fits its values.
+    pub(crate) store_layouts: StoreLayouts,
     /// Counts the calls of components, for Dapr's metrics.
     pub(crate) components: ComponentCalls,
     /// Counts the publishes, for Dapr's metrics.
@@ -120,6 +123,7 @@ impl NodeContext {
             extended: RwLock::default(),
             phase: watch::Sender::new(NodePhase::Starting),
             subscriptions: ConfigurationSubscriptions::default(),
+            store_layouts: StoreLayouts::default(),
             components,
             publishes,
             login_tickets: LoginTickets::default(),

@@ -40,6 +40,7 @@ mod rights;
 mod span_tags;
 pub mod startup_responder;
 pub mod statistics;
+mod store_layouts;
 mod subscriptions;
 
 pub use self::admission::RequestAdmission;

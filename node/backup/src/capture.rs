@@ -14,7 +14,7 @@ use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use callboard_base::clock;
 use callboard_engine::cluster::view::{ClusterView, NodePresence};
-use callboard_machine::cut::{LeaderMark, cut_ends};
+use callboard_machine::cut::{LeaderMark, cut_ends, has_all_keys};
 use callboard_machine::meta::{MetaState, StoredRole};
 use callboard_machine::partition::HoldScope;
 use callboard_network::node_client::{LinkError, NodeClient};
@@ -54,7 +54,7 @@ pub struct ClusterSource {
 }
 
 /// The end of each log in a cut, the time at which all holds lasted, and the highest revision.
-type TimedEnds = (BTreeMap<PartitionId, u64>, Timestamp, u64);
+type TimedEnds = (BTreeMap<PartitionId, LeaderMark>, Timestamp, u64);
 
 #[async_trait]
 impl BackupSource for ClusterSource {
@@ -70,8 +70,9 @@ impl BackupSource for ClusterSource {
                     cluster_name: settings.name.clone(),
                     history: self.history(&state),
                     at_micros: at.as_micros(),
-                    highest: ends.values().copied().fold(highest, u64::max),
-                    ends: ends.into_iter().map(|(log, end)| (log.0, end)).collect(),
+                    highest: ends.values().map(|end| end.index).fold(highest, u64::max),
+                    ends: ends.iter().map(|(log, end)| (log.0, end.index)).collect(),
+                    forks: ends.iter().filter_map(|(log, end)| Some((log.0, end.forked_at?))).collect(),
                 });
             }
         }
@@ -148,7 +149,8 @@ impl ClusterSource {
         }
         let highest = released.iter().map(|(_, answer)| answer.highest_revision).max().unwrap_or(0);
         let released: Vec<_> = released.iter().flat_map(|(_, answer)| answer.marks.iter().map(decode_mark)).collect();
-        Ok(cut_ends(&confirmed, &released).map(|ends| (ends, at, highest)))
+        let ends = cut_ends(&confirmed, &released).filter(|ends| has_all_keys(state.partition_map(), ends));
+        Ok(ends.map(|ends| (ends, at, highest)))
     }
 
     /// The first step of a cut. It holds nothing back, so a log without a leader delays no write of other logs.
@@ -278,7 +280,8 @@ fn cut_step(phase: wire::CutPhase, cut: u64, limit: Duration) -> wire::CutStep {
 }
 
 fn decode_mark(mark: &wire::CutMark) -> (PartitionId, LeaderMark) {
-    (PartitionId(mark.partition), LeaderMark { term: mark.term, index: mark.index })
+    let wire::CutMark { partition, term, index, modulus, forked_at } = *mark;
+    (PartitionId(partition), LeaderMark { term, index, modulus, forked_at })
 }
 
 /// Adds the requests that the [`ClusterSource`] of any node sends to the replicas of this one.
@@ -297,8 +300,13 @@ async fn answer_step(groups: Groups, step: wire::CutStep) -> Result<wire::CutMar
         wire::CutPhase::Release => groups.release_cut(step.cut).await,
         wire::CutPhase::Unspecified => return Err(PeerFailure::rejected("the step of the cut is unknown")),
     };
-    let encode =
-        |(log, mark): (PartitionId, LeaderMark)| wire::CutMark { partition: log.0, term: mark.term, index: mark.index };
+    let encode = |(log, LeaderMark { term, index, modulus, forked_at }): (PartitionId, LeaderMark)| wire::CutMark {
+        partition: log.0,
+        term,
+        index,
+        modulus,
+        forked_at,
+    };
     let highest_revision = groups.partitions().iter().map(PartitionReplica::highest_revision).max().unwrap_or(0);
     Ok(wire::CutMarks { marks: marks.into_iter().map(encode).collect(), highest_revision, is_restoring })
 }

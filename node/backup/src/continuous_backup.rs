@@ -232,7 +232,7 @@ impl ContinuousBackup {
         let duty = &*self.0;
         tracing::info!(to = %duty.store.url(), "this node makes the backups of the cluster");
         duty.known.send_modify(|known| (known.is_driving, known.trouble) = (true, None));
-        let (mut warned, mut has_saved) = (None::<Instant>, false);
+        let (mut warned, mut has_saved, mut gap_since) = (None::<Instant>, false, None);
         let show = |progress: &DriverProgress| {
             let now = clock::monotonic();
             if let Some(why) = &progress.trouble
@@ -242,6 +242,9 @@ impl ContinuousBackup {
                 warned = Some(now);
             }
             problems.set(ProblemKind::BackupChainBroken, progress.broken.as_deref().map(broken_chain));
+            if let (None, Some(since)) = (std::mem::replace(&mut gap_since, progress.gap_since), progress.gap_since) {
+                problems.record(gap(since).about(duty.store.url().to_string()), 1);
+            }
             has_saved |= progress.saved_until.is_some() || progress.broken.is_some();
             duty.known.send_modify(|known| {
                 // Until this driver has found a backup, the time that the last driver has told still counts.
@@ -290,6 +293,17 @@ impl ContinuousBackup {
         }
         true
     }
+}
+
+fn gap(since: Timestamp) -> Problem {
+    let since = callboard_engine::human::rfc3339(since);
+    let what =
+        format!("the continuous backup has a gap: no moment can be restored between {since} and the next full backup");
+    Problem::new(
+        ProblemKind::BackupGap,
+        what,
+        "a full backup has begun; `callboard backups` shows what can be restored",
+    )
 }
 
 fn broken_chain(why: &str) -> Problem {

@@ -93,6 +93,8 @@ pub struct DriverProgress {
     pub trouble: Option<String>,
     /// What the latest whole backup lacks, until a new one is whole.
     pub broken: Option<String>,
+    /// The last cut of a backup that could not go on, until a new one is whole. Later moments cannot be restored.
+    pub gap_since: Option<Timestamp>,
     /// The folder or the bucket has failed in the last attempt of a step.
     pub lacks_store: bool,
 }
@@ -195,6 +197,7 @@ struct BackupDriver<'a> {
     base_allowed: Instant,
     saved_until: Option<Timestamp>,
     broken: Option<String>,
+    gap_since: Option<Timestamp>,
     cuts: RepeatedStep,
     scans: RepeatedStep,
 }
@@ -213,6 +216,7 @@ impl<'a> BackupDriver<'a> {
             base_allowed: now,
             saved_until: None,
             broken: None,
+            gap_since: None,
             cuts: RepeatedStep { due: now, failing: None, lacks_store: false },
             scans: RepeatedStep { due: now, failing: None, lacks_store: false },
         }
@@ -276,6 +280,7 @@ impl<'a> BackupDriver<'a> {
             Err(error) if error.is_transient() => return Err(error),
             Err(error) => {
                 tracing::warn!(%error, "the last backup cannot be read, so a new one begins");
+                self.broken = Some(error.to_string());
                 None
             }
         };
@@ -293,6 +298,7 @@ impl<'a> BackupDriver<'a> {
             Ok(()) => self.saved_until = Some(asked),
             Err(error) if error.ends_backup() => {
                 tracing::info!(%error, "the last backup cannot go on, so a new one begins");
+                self.gap_since = whole.summary().map(|summary| summary.last_cut).filter(|_| !error.is_removed());
                 self.whole = None;
                 if error.is_removed() {
                     self.saved_until = None;
@@ -311,7 +317,7 @@ impl<'a> BackupDriver<'a> {
         if let Some(summary) = growing.summary() {
             tracing::info!(id = %summary.id, rows = summary.rows, bytes = summary.bytes, "a full backup is made");
             self.whole = self.growing.take();
-            self.broken = None;
+            (self.broken, self.gap_since) = (None, None);
             (self.saved_until, self.lost_bases, self.scans.failing) = (Some(asked), 0, None);
         }
         self.drop_base_if_lost(&result);
@@ -345,6 +351,7 @@ impl<'a> BackupDriver<'a> {
         DriverProgress {
             saved_until: self.saved_until,
             broken: self.broken.clone(),
+            gap_since: self.gap_since,
             base: self.growing.as_ref().map(OpenBackup::progress),
             trouble: self.cuts.trouble().or_else(|| self.scans.trouble()).or_else(lost),
             lacks_store: self.cuts.lacks_store || (self.has_rows_to_read() && self.scans.lacks_store),

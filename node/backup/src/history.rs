@@ -48,10 +48,20 @@ impl LogPositions {
         HistoryPlace { timeline: self.timeline, generation, entries }
     }
 
-    /// Whether `cut` continues the same logs.
+    /// Whether `cut` continues the same logs, and has only such further ones as splits have made.
     pub fn lead_to(&self, cut: &ClusterCut) -> bool {
         let follows = |(log, end): (&u32, &u64)| cut.ends.get(log).is_some_and(|later| later >= end);
-        self.history == cut.history && self.ends.len() == cut.ends.len() && self.ends.iter().all(follows)
+        let is_known = |log: &u32| self.ends.contains_key(log) || cut.forks.contains_key(log);
+        self.history == cut.history && cut.ends.keys().all(is_known) && self.ends.iter().all(follows)
+    }
+
+    /// Adds the first log that a split has made since, and returns it. The changes of its parent must come before its own, so
+    /// this adds none while a range is missing.
+    pub fn add_fork(&mut self, cut: &ClusterCut) -> Option<u32> {
+        let has_all = self.ends.iter().all(|(log, end)| cut.ends.get(log) == Some(end));
+        let (log, begin) = cut.forks.iter().find(|(log, _)| has_all && !self.ends.contains_key(log))?;
+        self.ends.insert(*log, *begin);
+        Some(*log)
     }
 
     /// The first `most` ranges that are missing up to `cut`.

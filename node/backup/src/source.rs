@@ -50,6 +50,9 @@ pub struct ClusterCut {
     pub at_micros: i64,
     /// By log: the index of its last entry in the cut.
     pub ends: BTreeMap<u32, u64>,
+    /// By each log that a split has made: its entries begin after this index. The earlier ones are in a log with a lower number.
+    #[serde(default)]
+    pub forks: BTreeMap<u32, u64>,
     /// The highest revision or epoch that the source knows, or 0.
     pub highest: u64,
 }

@@ -1,11 +1,12 @@
 //! The echo app: a small actor host and echo service that runs behind the measured sidecar, in its own process.
 //!
-//! Its actor type has two methods: `noop` answers at once, and `rw` reads a state key and writes it back through the
-//! sidecar. Its reminders record how late they fire. `/stats` returns what the app has counted, so that a measurement
-//! can check that the work was done.
+//! Its actor type has three methods: `noop` answers at once, `rw` reads a state key and writes it back through the
+//! sidecar, and `fill` writes a value whose size is in the request. Its reminders record how late they fire. `/stats`
+//! returns what the app has counted, so that a measurement can check that the work was done.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::fmt::Display;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use parking_lot::Mutex;
+use rand::distr::{Alphanumeric, SampleString};
 use serde::{Deserialize, Serialize};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -35,6 +37,8 @@ pub const SUBCOMMAND: &str = "echo";
 pub const ACTOR_TYPE: &str = "bench";
 /// The state key that `rw` reads and writes.
 const STATE_KEY: &str = "n";
+/// The state key that `fill` writes.
+const FILL_KEY: &str = "filled";
 /// The largest body that the app accepts.
 const MAX_BODY: usize = 16 << 20;
 /// The number of idle connections to the sidecar that are kept.
@@ -194,6 +198,10 @@ impl EchoApp {
                 Response::new(Full::new(body))
             }
             (Some("actors"), Some(_), Some(id), Some("method"), Some("rw")) => self.rw(id).await,
+            (Some("actors"), Some(_), Some(id), Some("method"), Some("fill")) => match self.fill(id, &body).await {
+                Ok(()) => Response::new(Full::default()),
+                Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
+            },
             (Some("actors"), Some(_), Some(_), Some("method"), Some("noop")) => {
                 add(&self.counts.noop);
                 Response::new(Full::new(Bytes::from_static(b"ok")))
@@ -240,7 +248,7 @@ impl EchoApp {
     }
 
     async fn increment(&self, id: &str) -> anyhow::Result<u64> {
-        let path = format!("/v1.0/actors/{}/{id}/state", self.options.actor_type);
+        let path = self.state_path(id);
         let (status, body) = self.sidecar_call("GET", &format!("{path}/{STATE_KEY}"), b"").await?;
         let number: u64 = match status {
             200 => serde_json::from_slice(&body).context("the state is not a number")?,
@@ -248,9 +256,26 @@ impl EchoApp {
             other => anyhow::bail!("state get: {other}"),
         };
         let next = number + 1;
-        let write = format!(r#"[{{"operation":"upsert","request":{{"key":"{STATE_KEY}","value":{next}}}}}]"#);
-        match self.sidecar_call("POST", &path, write.as_bytes()).await? {
-            (200..300, _) => Ok(next),
+        self.upsert(&path, STATE_KEY, next).await?;
+        Ok(next)
+    }
+
+    /// Writes a random text. The app makes it, so that it passes between nodes only as a part of the log.
+    async fn fill(&self, id: &str, length: &[u8]) -> anyhow::Result<()> {
+        let length = serde_json::from_slice(length).ok().filter(|length| *length <= MAX_BODY);
+        let value = random_text(length.context("the body is not a size that the app accepts")?);
+        self.upsert(&self.state_path(id), FILL_KEY, format!("\"{value}\"")).await
+    }
+
+    fn state_path(&self, id: &str) -> String {
+        format!("/v1.0/actors/{}/{id}/state", self.options.actor_type)
+    }
+
+    /// `value` prints as JSON.
+    async fn upsert(&self, path: &str, key: &str, value: impl Display) -> anyhow::Result<()> {
+        let write = format!(r#"[{{"operation":"upsert","request":{{"key":"{key}","value":{value}}}}}]"#);
+        match self.sidecar_call("POST", path, write.as_bytes()).await? {
+            (200..300, _) => Ok(()),
             (other, body) => anyhow::bail!("state transaction: {other} {}", String::from_utf8_lossy(&body)),
         }
     }
@@ -335,6 +360,11 @@ fn due_of(body: &[u8]) -> Option<Duration> {
 /// The time since 1970, by the wall clock.
 pub fn unix_now() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO)
+}
+
+/// Random letters and digits.
+pub fn random_text(length: usize) -> String {
+    Alphanumeric.sample_string(&mut rand::rng(), length)
 }
 
 fn add(count: &AtomicU64) {

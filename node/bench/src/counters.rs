@@ -1,6 +1,7 @@
 //! Reads the metrics of the nodes before and after a run. They show how many writes share a sync of the log, and how
-//! many turns were forwarded to another node.
+//! many turns were forwarded to another node. They also show how far the logs of a node have come.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use anyhow::Context;
@@ -22,6 +23,8 @@ const SYNCS: &str = "callboard_log_syncs_total";
 const WRITES: &str = "callboard_log_writes_total";
 const TURNS: &str = "callboard_turn_seconds_count";
 const FORWARDED: &str = "callboard_calls_forwarded_total";
+const ENTRIES: &str = "callboard_log_entries_total";
+const APPLIED: &str = "callboard_partition_applied_index";
 
 /// Reads the counters of one node. `None` if the endpoint has no such metrics: it is not a Callboard node.
 ///
@@ -29,10 +32,42 @@ const FORWARDED: &str = "callboard_calls_forwarded_total";
 ///
 /// The endpoint does not answer.
 pub async fn read(metrics: SocketAddr) -> anyhow::Result<Option<PlaceCounts>> {
+    Ok(parse(&fetch(metrics).await?))
+}
+
+/// The entries that a node has written to all its logs.
+///
+/// # Errors
+///
+/// The endpoint does not answer, or is no storage node.
+pub async fn log_entries(metrics: SocketAddr) -> anyhow::Result<f64> {
+    sum(&fetch(metrics).await?, ENTRIES).with_context(|| format!("metrics at {metrics}: no {ENTRIES}"))
+}
+
+/// The last entry that each replica of a node has applied, by the number of its partition.
+///
+/// # Errors
+///
+/// The endpoint does not answer.
+pub async fn applied_by_partition(metrics: SocketAddr) -> anyhow::Result<BTreeMap<u32, u64>> {
+    Ok(parse_applied(&fetch(metrics).await?))
+}
+
+async fn fetch(metrics: SocketAddr) -> anyhow::Result<String> {
     let request = http::request("GET", "/metrics", &metrics.to_string(), &[], b"");
     let (status, body) = http::ask(metrics, &request).await.with_context(|| format!("metrics at {metrics}"))?;
     anyhow::ensure!(status == 200, "metrics at {metrics}: status {status}");
-    Ok(parse(&String::from_utf8_lossy(&body)))
+    Ok(String::from_utf8_lossy(&body).into_owned())
+}
+
+/// Groups that have a name in place of a number are left out.
+fn parse_applied(text: &str) -> BTreeMap<u32, u64> {
+    let replica = |line: &str| {
+        let (labels, value) = line.strip_prefix(APPLIED)?.rsplit_once('}')?;
+        let partition = labels.split_once("partition=\"")?.1.split('"').next()?;
+        Some((partition.parse().ok()?, value.trim().parse::<f64>().ok()? as u64))
+    };
+    text.lines().filter_map(replica).collect()
 }
 
 fn parse(text: &str) -> Option<PlaceCounts> {
@@ -91,5 +126,13 @@ mod tests {
                     callboard_calls_forwarded_total 6\n";
         assert_eq!(parse(text), Some(PlaceCounts { syncs: 7.0, writes: 50.0, turns: 9.0, forwarded: 6.0 }));
         assert_eq!(parse("other 1\n"), None);
+    }
+
+    #[test]
+    fn only_partitions_with_a_number_have_an_applied_entry() {
+        let text = "callboard_partition_applied_index{partition=\"meta\"} 3\n\
+                    callboard_partition_applied_index{app_id=\"a\",partition=\"7\"} 40\n\
+                    callboard_partition_epoch{partition=\"8\"} 1\n";
+        assert_eq!(parse_applied(text), [(7, 40)].into());
     }
 }

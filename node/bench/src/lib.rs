@@ -5,8 +5,8 @@
 //! warm-up and new connections. Scenarios run in the order of the command line.
 //!
 //! [`main`] chooses what is measured: the jobs of a node beside a plain proxy (`table`), the Dapr API (`dapr_api`),
-//! the service registry (`registry`), the HTTP ingress (`ingress`) or pub/sub (`pubsub`). Each of them gets its nodes
-//! from `place`, and stops them through `measurement`.
+//! the service registry (`registry`), the HTTP ingress (`ingress`), pub/sub (`pubsub`), or clusters on a slow network
+//! (`scaling`, with [`relay`]). Each of them gets its nodes from `place`, and stops them through `measurement`.
 
 // The node reads clocks and starts tasks through its own modules. This program does not need that.
 #![allow(clippy::disallowed_methods)]
@@ -30,8 +30,11 @@ mod program;
 mod pubsub;
 mod registry;
 mod registry_calls;
+// Public for the tests that need a slow network.
+pub mod relay;
 mod reminders;
 mod report;
+mod scaling;
 mod scenario;
 mod server_load;
 mod stats;

@@ -55,6 +55,17 @@ enum BenchCluster {
     Nodes(u8),
 }
 
+/// What differs between the nodes that this program starts.
+#[derive(Debug)]
+pub struct BenchNodeLaunch<'a> {
+    pub app_id: &'a str,
+    pub name: &'a str,
+    /// They say in which cluster it is, and where it listens for other nodes.
+    pub flags: Vec<String>,
+    /// The protocol of its echo app. `None`: it has no app.
+    pub app: Option<EchoProtocol>,
+}
+
 impl BenchPlace {
     /// Adds the sidecar that `args` describe, or starts a node.
     ///
@@ -118,6 +129,46 @@ impl BenchPlace {
         Ok(())
     }
 
+    /// Adds a place that has only a folder. [`Self::start_apart`] starts its nodes, and they are not among its targets.
+    ///
+    /// # Errors
+    ///
+    /// The folder cannot be made.
+    pub fn add_empty<'a>(
+        args: &BenchArgs,
+        env: &ProcessEnv,
+        places: &'a mut Vec<Self>,
+    ) -> anyhow::Result<&'a mut Self> {
+        let data = data_folder(args, env)?;
+        let folder = Some(data.path().to_owned());
+        Ok(Self { folder, _data: Some(data), ..Self::of_targets(Vec::new()) }.listed(places))
+    }
+
+    /// Starts a node as if it were on another machine: it does not find the other nodes of this user. `on_spawn` gets the
+    /// process id of its supervisor. Returns the node and the address of its metrics, when it is healthy.
+    ///
+    /// # Errors
+    ///
+    /// The node does not start.
+    pub async fn start_apart(
+        &mut self,
+        args: &BenchArgs,
+        env: &ProcessEnv,
+        launch: &BenchNodeLaunch<'_>,
+        variables: &[(String, String)],
+        on_spawn: impl FnOnce(u32),
+    ) -> anyhow::Result<(SidecarTarget, SocketAddr)> {
+        let folder = std::path::absolute(self.folder.as_ref().context("the place has no folder")?.join(launch.name))?;
+        std::fs::create_dir(&folder).with_context(|| format!("make {}", folder.display()))?;
+        let runtime = ("XDG_RUNTIME_DIR".to_owned(), folder.to_string_lossy().into_owned());
+        let at = self.own.len();
+        self.own.push(node(args, launch, &folder.join("data"), &[&[runtime], variables].concat())?);
+        on_spawn(self.own[at].group().context("the node has no process id")?.unsigned_abs());
+        let entry = started(&mut self.own[at], &NodeRegistry::at(folder.join("callboard")), launch.name).await?;
+        let mut found = Self::of_nodes(args, env, launch.app.unwrap_or_default(), &[entry])?;
+        found.targets.pop().zip(found.metrics.pop()).context("the node has no metrics")
+    }
+
     /// Adds it to the places that are stopped at the end.
     fn listed(self, places: &mut Vec<Self>) -> &mut Self {
         let at = places.len();
@@ -163,20 +214,23 @@ impl BenchPlace {
             (BenchCluster::Standalone, EchoProtocol::Grpc) => vec!["grpc".to_owned()],
             (BenchCluster::Nodes(nodes), _) => (1..=nodes).map(|number| number.to_string()).collect(),
         };
-        let id = format!("bench-{}-{}", std::process::id(), STARTED.fetch_add(1, Ordering::Relaxed));
+        let id = next_id();
         let names: Vec<_> = names.iter().map(|name| format!("{id}-{name}")).collect();
         let folders: Vec<_> = names.iter().map(|name| data.path().join(name)).collect();
         let folder = args.data_dir.clone().or_else(|| Some(data.path().to_owned()));
         let place = Self { folder, _data: Some(data), ..Self::of_targets(Vec::new()) }.listed(places);
         for (name, folder) in names.iter().zip(&folders) {
-            place.own.push(node(args, (&id, name), cluster, protocol, folder)?);
+            let membership = match cluster {
+                BenchCluster::Standalone => "--standalone".to_owned(),
+                BenchCluster::Nodes(_) => format!("--cluster={id}"),
+            };
+            let flags = vec![membership, "--dapr-internal-grpc-port=0".to_owned()];
+            let launch = BenchNodeLaunch { app_id: &id, name, flags, app: Some(protocol) };
+            place.own.push(node(args, &launch, folder, &[])?);
         }
         let (registry, mut entries) = (NodeRegistry::of_user(), Vec::new());
         for (name, node) in names.iter().zip(&mut place.own) {
-            entries.push(tokio::select! {
-                code = node.exited() => bail!("the node stopped during its start with exit code {code}"),
-                entry = ready(&registry, name) => entry?,
-            });
+            entries.push(started(node, &registry, name).await?);
         }
         let found = Self::of_nodes(args, env, protocol, &entries)?;
         (place.targets, place.metrics, place.processes) = (found.targets, found.metrics, found.processes);
@@ -203,44 +257,44 @@ pub fn own_binary() -> anyhow::Result<PathBuf> {
     Ok(std::env::current_exe().context("find this program")?.with_file_name("callboard"))
 }
 
-/// Starts one node, with the echo app as its child. `id` names its app and its cluster.
+/// A name for the cluster and the apps of a place. No other place has it.
+pub fn next_id() -> String {
+    format!("bench-{}-{}", std::process::id(), STARTED.fetch_add(1, Ordering::Relaxed))
+}
+
+/// Starts one node. Its app is its child.
 fn node(
     args: &BenchArgs,
-    (id, name): (&str, &str),
-    cluster: BenchCluster,
-    protocol: EchoProtocol,
+    launch: &BenchNodeLaunch<'_>,
     data: &Path,
+    variables: &[(String, String)],
 ) -> anyhow::Result<AppGroup> {
-    let app_port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
-    let exe = std::env::current_exe().context("find this program")?;
     let node = args.binary.clone().map_or_else(own_binary, Ok)?.into_os_string();
     let mut words: Vec<OsString> = vec![node, "run".into(), "--data-dir".into(), data.into()];
     let flags = [
-        match cluster {
-            BenchCluster::Standalone => "--standalone".to_owned(),
-            BenchCluster::Nodes(_) => format!("--cluster={id}"),
-        },
-        format!("--node-name={name}"),
-        format!("--app-id={id}"),
-        format!("--app-port={app_port}"),
-        match protocol {
-            EchoProtocol::Http => "--app-protocol=http".to_owned(),
-            EchoProtocol::Grpc => "--app-protocol=grpc".to_owned(),
-        },
+        format!("--node-name={}", launch.name),
+        format!("--app-id={}", launch.app_id),
         "--dapr-http-port=0".into(),
         "--dapr-grpc-port=0".into(),
-        "--dapr-internal-grpc-port=0".into(),
         "--metrics-port=0".into(),
         "--log-level=warn".into(),
     ];
-    words.extend(flags.into_iter().map(OsString::from));
-    words.extend(args.node_flags.iter().map(OsString::from));
-    words.extend(["--".into(), exe.into(), crate::app::SUBCOMMAND.into()]);
-    words.extend([OsString::from("--actor-type"), OsString::from(&args.actor_type)]);
+    words.extend(flags.iter().chain(&launch.flags).chain(&args.node_flags).map(OsString::from));
+    if let Some(protocol) = launch.app {
+        let app_port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
+        let exe = std::env::current_exe().context("find this program")?;
+        words.push(format!("--app-port={app_port}").into());
+        words.push(match protocol {
+            EchoProtocol::Http => "--app-protocol=http".into(),
+            EchoProtocol::Grpc => "--app-protocol=grpc".into(),
+        });
+        words.extend(["--".into(), exe.into(), crate::app::SUBCOMMAND.into()]);
+        words.extend([OsString::from("--actor-type"), OsString::from(&args.actor_type)]);
+    }
     let command = app_process::AppCommand::of(words, AppOutput::Stderr).context("no command")?;
     // With the user's own HOME, the node would read ~/.dapr, and might send traces.
     let home = ("HOME".to_owned(), data.to_string_lossy().into_owned());
-    command.start(&[home]).context("cannot start a node")
+    command.start(&[&[home], variables].concat()).context("cannot start a node")
 }
 
 fn target(args: &BenchArgs, env: &ProcessEnv, dapr: SocketAddr, app_id: &str) -> SidecarTarget {
@@ -274,6 +328,14 @@ fn data_folder(args: &BenchArgs, env: &ProcessEnv) -> anyhow::Result<tempfile::T
         .with_context(|| format!("--data-dir {}", base.display()))
 }
 
+/// As [`ready`], but fails at once if the node stops.
+async fn started(node: &mut AppGroup, registry: &NodeRegistry, name: &str) -> anyhow::Result<RunningNode> {
+    tokio::select! {
+        code = node.exited() => bail!("the node stopped during its start with exit code {code}"),
+        entry = ready(registry, name) => entry,
+    }
+}
+
 /// Waits until the node with this name runs and is healthy.
 async fn ready(registry: &NodeRegistry, name: &str) -> anyhow::Result<RunningNode> {
     let started = Instant::now();
@@ -291,6 +353,11 @@ async fn ready(registry: &NodeRegistry, name: &str) -> anyhow::Result<RunningNod
     }
 }
 
+/// Whether a status says that partitions move or split.
+pub fn is_changing(status: &serde_json::Value) -> bool {
+    status["moves"] != 0 || !status["partitions"]["splittingTo"].is_null()
+}
+
 /// Waits until the cluster tolerates the failure of a node, and moves no more partitions.
 async fn settled(address: SocketAddr) -> anyhow::Result<()> {
     let request = http::request("GET", "/cluster/v1/status", &address.to_string(), &[], b"");
@@ -298,7 +365,7 @@ async fn settled(address: SocketAddr) -> anyhow::Result<()> {
     while started.elapsed() < START_TIME {
         if let Ok((200, answer)) = http::ask(address, &request).await {
             let status: serde_json::Value = serde_json::from_slice(&answer)?;
-            if status["mayFail"].as_u64() > Some(0) && status["moves"] == 0 {
+            if status["mayFail"].as_u64() > Some(0) && !is_changing(&status) {
                 return Ok(());
             }
         }

@@ -8,7 +8,7 @@ use callboard_os::supervisor;
 use clap::Parser;
 
 use crate::args::BenchArgs;
-use crate::{app, dapr_api, ingress, plain_proxy, pubsub, registry, table};
+use crate::{app, dapr_api, ingress, plain_proxy, pubsub, registry, scaling, table};
 
 /// Runs what the command line asks for, and returns the exit code of the process.
 pub fn main() -> ExitCode {
@@ -21,6 +21,7 @@ pub fn main() -> ExitCode {
         Some(app::SUBCOMMAND) => return exit_code("echo", app::run(app::EchoOptions::parse_from(words)).map(|()| 0)),
         Some(plain_proxy::SUBCOMMAND) => plain_proxy::run(plain_proxy::PlainProxyArgs::parse_from(words)).map(|()| 0),
         Some(table::SUBCOMMAND) => table::run(&table::TableBenchArgs::parse_from(words), &env),
+        Some(scaling::SUBCOMMAND) => scaling::run(&scaling::ScalingBenchArgs::parse_from(words), &env),
         Some(registry::SUBCOMMAND) => registry::run(&registry::RegistryBenchArgs::parse_from(words), &env),
         Some(pubsub::SUBCOMMAND) => pubsub::run(&pubsub::PubsubBenchArgs::parse_from(words), &env),
         Some(ingress::SUBCOMMAND) => ingress::run(&ingress::IngressBenchArgs::parse_from(words), &env),

@@ -149,7 +149,7 @@ pub fn requests(scenario: Scenario, target: &SidecarTarget) -> Option<Arc<[Prepa
         Scenario::HotReadWrite => Arc::from([post(target.actor_path("hot", "method/rw"))]),
         Scenario::GrpcNoop => (0..target.actors).map(|n| target.invoke_actor(to, n)).collect::<Option<_>>()?,
         Scenario::GrpcProxy => Arc::from([target.proxied(to)?]),
-        Scenario::State => (0..target.actors).map(|n| PreparedRequest::from(target.save(to, n))).collect(),
+        Scenario::State => (0..target.actors).map(|n| PreparedRequest::from(target.save(n))).collect(),
     })
 }
 
@@ -166,9 +166,20 @@ impl SidecarTarget {
         vec![b'x'; self.body]
     }
 
-    fn save(&self, to: SocketAddr, number: usize) -> Bytes {
+    fn save(&self, number: usize) -> Bytes {
         let body = format!(r#"[{{"key":"{}-{number}","value":"{}"}}]"#, self.run, "x".repeat(self.body));
-        self.post_body(to, "/v1.0/state/statestore", "application/json", body.as_bytes())
+        self.save_items(body.as_bytes())
+    }
+
+    /// The request that writes a JSON list of items to the state store.
+    pub fn save_items(&self, items: &[u8]) -> Bytes {
+        self.post_body(self.dapr, "/v1.0/state/statestore", "application/json", items)
+    }
+
+    /// The call that makes an actor write a value of `length` bytes.
+    pub fn fill(&self, actor: usize, length: usize) -> Bytes {
+        let path = self.actor_path(&actor.to_string(), "method/fill");
+        self.post_body(self.dapr, &path, "text/plain", length.to_string().as_bytes())
     }
 
     fn invoke_actor(&self, to: SocketAddr, number: usize) -> Option<PreparedRequest> {

@@ -36,11 +36,16 @@ pub fn resident_memory(processes: &[u32]) -> Option<u64> {
 
 /// The processes that a process has started.
 pub fn children(parent: u32) -> Vec<u32> {
-    let parent_of = |id: &u32| -> Option<u32> {
+    parents().filter(|(_, found)| *found == parent).map(|(id, _)| id).collect()
+}
+
+/// The id of each process, with that of its parent.
+pub fn parents() -> impl Iterator<Item = (u32, u32)> {
+    let parent_of = |id: u32| -> Option<u32> {
         let stat = std::fs::read_to_string(format!("/proc/{id}/stat")).ok()?;
         stat.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()
     };
-    ids_in("/proc").into_iter().filter(|id| parent_of(id) == Some(parent)).collect()
+    ids_in("/proc").into_iter().filter_map(move |id| Some((id, parent_of(id)?)))
 }
 
 fn threads(processes: &[u32]) -> Option<UsageByThread> {

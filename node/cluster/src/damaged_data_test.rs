@@ -70,6 +70,7 @@ fn an_older_copy_does_not_have_everything() {
             is_joint: false,
             expected: None,
             restricted: false,
+            modulus: None,
         };
         BTreeMap::from([(NodeId(2), StatusReport { groups: vec![group], ..StatusReport::default() })])
     };

@@ -1,6 +1,7 @@
 //! What a node does to keep room on its own disk, and to get it back.
 //!
 //! - It measures its topics, for their budget ([`TopicPressure`]).
+//! - It lists what is too large for a partition.
 //! - It keeps its [`ballast`] at the right size.
 //! - While the disk is short, it compacts its store. A deletion frees nothing before that, and RocksDB by itself compacts
 //!   only while it gets writes.
@@ -50,6 +51,7 @@ impl DiskUpkeep {
             return;
         }
         self.spawn("topic-budget", self.clone().measure_topics());
+        self.spawn("outgrown", crate::outgrown::list(self.joined.clone()));
         self.spawn("pause-compactions", self.clone().pause_compactions_while_full());
         self.spawn("compact-short-disk", self.clone().compact_while_short());
         if self.joined.local.config.data != DataDir::Ephemeral {

@@ -11,7 +11,7 @@ use callboard_base::clock;
 use callboard_base::tasks::TaskKind;
 use callboard_config::Config;
 use callboard_engine::cluster::view::{ClusterView, ViewRole};
-use callboard_machine::meta::MetaState;
+use callboard_machine::meta::{MetaState, StoredRole};
 use callboard_network::gossip::{self, GossipHandle, MAX_SEEDS};
 use callboard_network::known_cluster::{ClusterUpdates, KnownCluster};
 use callboard_os::discovery::LocalEntry;
@@ -64,8 +64,9 @@ impl GossipSync {
             let state = meta.borrow_and_update().clone();
             let here = self.here(&mut warned_of);
             self.addresses(&now, &state, &here, &mut addressed);
-            self.seed(&state, here);
+            self.seed(&now, &state, here);
             self.gossip.register(state.nodes.keys().copied());
+            self.gossip.set_storage_nodes(storage_nodes(&state));
             self.joined.local.peers.set_members(state.nodes.keys().copied());
             let table = placement::table(&state);
             let cut_off = self.cut_off(&now);
@@ -87,22 +88,11 @@ impl GossipSync {
         others.filter(|node| !local.process.nodes.has(*node) && local.peers.is_cut_off(*node)).collect()
     }
 
-    /// Keeps the addresses of all known nodes as seeds, so that halves of the cluster find each other after a network failure.
-    fn seed(&self, state: &MetaState, here: BTreeMap<NodeId, String>) {
-        let others = state.nodes.iter().filter(|(node, _)| **node != self.joined.node());
-        let known = others.map(|(_, record)| record.address.clone()).filter(|address| !address.is_empty());
-        self.gossip.seed(
-            self.joined
-                .local
-                .config
-                .join
-                .iter()
-                .cloned()
-                .chain(here.into_values())
-                .chain(known)
-                .take(MAX_SEEDS)
-                .collect(),
-        );
+    /// Keeps the addresses of known nodes as seeds, so that halves of the cluster find each other after a network failure.
+    fn seed(&self, view: &ClusterView, state: &MetaState, here: BTreeMap<NodeId, String>) {
+        let known = seeds(state, self.joined.node(), |gateway| !self.gossip.gossips() || view.is_up(gateway));
+        let given = self.joined.local.config.join.iter().cloned();
+        self.gossip.seed(given.chain(here.into_values()).chain(known).take(MAX_SEEDS).collect());
     }
 
     /// The addresses of the other nodes of this cluster on this machine. `warned_of`: the nodes of another cluster of this
@@ -191,6 +181,25 @@ impl GossipSync {
             }
         }
     }
+}
+
+/// The nodes that gossip: those that hold replicas, or may get some.
+pub fn storage_nodes(state: &MetaState) -> BTreeSet<NodeId> {
+    let stores = state.nodes.iter().filter(|(_, record)| record.role == StoredRole::Storage).map(|(node, _)| *node);
+    stores.chain(state.meta.possible_replicas().map(|placed| placed.node)).collect()
+}
+
+/// The addresses of the other storage nodes, and then those of the gateways that are not `left_out`. A gateway answers no
+/// gossip, but it learns from it where a storage node is.
+pub fn seeds(state: &MetaState, me: NodeId, left_out: impl Fn(NodeId) -> bool) -> impl Iterator<Item = String> {
+    let storage = storage_nodes(state);
+    let gateways: Vec<_> =
+        state.nodes.keys().copied().filter(|node| !storage.contains(node) && !left_out(*node)).collect();
+    let others = storage.into_iter().chain(gateways).filter(move |node| *node != me);
+    others
+        .filter_map(|node| state.nodes.get(&node))
+        .map(|record| record.address.clone())
+        .filter(|address| !address.is_empty())
 }
 
 /// The first announcement of a node.

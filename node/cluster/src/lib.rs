@@ -11,6 +11,7 @@
 //! ```text
 //!   shared_store    one store for the nodes of a machine, in whichever process holds it
 //!   replica_count   changes the number of copies
+//!   partition_count raises the number of partitions
 //!   member          phase 3, the running member: gossip, and the jobs below
 //!     handlers        the requests of other nodes
 //!     gossip_sync     what the links and the groups learn from gossip
@@ -82,7 +83,9 @@ pub mod local_node;
 mod member;
 mod meta_records;
 pub mod operators;
+mod outgrown;
 pub mod owners;
+pub mod partition_count;
 mod placement;
 pub mod recovery;
 mod registration;

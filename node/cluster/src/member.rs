@@ -12,7 +12,7 @@ use callboard_base::tasks::TaskKind;
 use callboard_engine::Instant;
 use callboard_engine::cluster::view::{NodePresence, ViewRole};
 use callboard_machine::meta::{NodeRecord, StoredRole};
-use callboard_network::gossip::{AnnouncedPhase, ClusterKeys, GossipHandle, MembershipConfig};
+use callboard_network::gossip::{AnnouncedPhase, ClusterKeys, GossipHandle, MAX_SEEDS, MembershipConfig};
 use callboard_network::known_cluster::ClusterUpdates;
 use callboard_network::peer::PeerHandlers;
 use callboard_network::questions::{NodeQuestions, QuestionHandlers};
@@ -114,7 +114,7 @@ impl StartingMember {
         Self { joined: Arc::new(joined), clock: OwnClock::default(), listeners, bootstrap_handlers }
     }
 
-    /// Answers other nodes, and then begins to gossip. `handlers` and `answers` are those of the node's other parts.
+    /// Begins to gossip, and to answer other nodes. `handlers` and `answers` are those of the node's other parts.
     ///
     /// # Errors
     ///
@@ -122,29 +122,29 @@ impl StartingMember {
     pub fn serve(self, handlers: PeerHandlers, answers: QuestionHandlers) -> anyhow::Result<ClusterMember> {
         let Self { joined, clock, listeners, bootstrap_handlers } = self;
         let participant = RecoveryParticipant::new(&joined.local.dir, joined.local.process.shutdown.clone());
+        let record = node_record(&joined.local.config, joined.groups(), joined.node(), joined.address.peer.clone());
+        let operator_tokens = OperatorTokens::start(joined.clone(), &record)?;
+        let gossip = start_gossip(&joined, &record, listeners.gossip)?;
         let reporter = OwnReporter {
             groups: joined.groups().clone(),
             owners: joined.owners().clone(),
             peers: joined.local.peers.clone(),
             process: joined.local.process.nodes.clone(),
             problems: joined.tasks().problems().clone(),
-            gossip: Arc::default(),
+            gossip: gossip.clone(),
         };
         let first_seen = ProblemsFirstSeen::default();
         let answers = first_seen.answer(disk_usage::answer(answers, &joined));
         let handlers = handlers::serve_groups(handlers, &joined).serve(&reporter, handlers::answer_report);
+        let handlers = handlers.serve_from(&gossip, GossipHandle::answer_gateway);
         let handlers = answers.serve(participant.serve(handlers), holder_of_store(&joined));
-        let record = node_record(&joined.local.config, joined.groups(), joined.node(), joined.address.peer.clone());
-        let operator_tokens = OperatorTokens::start(joined.clone(), &record)?;
         accept_links(&joined, listeners.links, handlers, bootstrap_handlers)?;
 
-        let gossip = start_gossip(&joined, &record, listeners.gossip)?;
         let view = gossip.view();
         let moves = GroupMoves::default();
         let reports = ReportClient::new(joined.links.clone(), view.clone());
         let questions = NodeQuestions::new(joined.node(), joined.links.clone(), joined.meta.clone(), view.clone());
         let leadership = GroupLeadership::new(joined.clone(), view.clone());
-        reporter.gossip.get_or_init(|| gossip.clone());
         let surveyor = ClusterSurveyor::new(joined.clone(), view, reports.clone(), reporter, moves.clone(), first_seen);
         Ok(ClusterMember {
             departure: NodeDeparture::new(joined.clone(), surveyor.clone(), leadership.clone()),
@@ -437,13 +437,12 @@ fn accept_links(
 
 fn start_gossip(joined: &JoinedNode, record: &NodeRecord, sockets: Vec<BoundUdp>) -> anyhow::Result<GossipHandle> {
     let (config, node, state) = (&joined.local.config, joined.node(), joined.meta.state());
-    let role = match record.role {
-        StoredRole::Gateway => ViewRole::Gateway,
-        StoredRole::Storage => ViewRole::Storage,
-    };
+    // A node that has come back as a gateway may still have the only replicas.
+    let gossips = record.role == StoredRole::Storage || !joined.groups().statuses().is_empty();
+    let role = if gossips { ViewRole::Storage } else { ViewRole::Gateway };
     let me = gossip_sync::announcement(config, joined.cluster()?, role, &joined.address.peer);
-    let others = state.nodes.iter().filter(|(other, _)| **other != node).map(|(_, record)| record.address.clone());
-    let seeds = others.filter(|address| !address.is_empty()).chain(config.join.iter().cloned()).collect();
+    let seeds =
+        config.join.iter().cloned().chain(gossip_sync::seeds(&state, node, |_| !gossips)).take(MAX_SEEDS).collect();
     let start = u64::try_from(clock::wall().as_micros()).unwrap_or(1);
     let keys = match joined.local.peers.secured() {
         Some(_) => joined.local.keyring.gossip(joined.cluster()?, state.keys.as_ref()),
@@ -452,5 +451,12 @@ fn start_gossip(joined: &JoinedNode, record: &NodeRecord, sockets: Vec<BoundUdp>
     let mut settings = MembershipConfig::new(&config.cluster, keys, node, start, joined.address.gossip);
     settings.foreign = joined.local.peers.foreign_contacts().clone();
     settings.links = Some(joined.local.peers.reach());
-    Ok(GossipHandle::start(settings, sockets, me, seeds, joined.tasks())?)
+    let gossip = if gossips {
+        GossipHandle::start(settings, sockets, me, seeds, joined.tasks())?
+    } else {
+        let links = (joined.links.clone(), joined.local.peers.clone());
+        GossipHandle::follow(settings, sockets, links, me, seeds, joined.tasks())?
+    };
+    gossip.set_storage_nodes(gossip_sync::storage_nodes(&state));
+    Ok(gossip)
 }

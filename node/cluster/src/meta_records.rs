@@ -3,13 +3,12 @@
 use anyhow::Context;
 use callboard_base::clock;
 use callboard_config::{Config, DataDir, NodeRole};
-use callboard_engine::placement::partition::HASH_VERSION;
 use callboard_engine::placement::ring::RING_VERSION;
 use callboard_machine::meta::{ClusterSettings, MetaState, NodeRecord, OperatorSecret, StoredRole};
 use callboard_network::mtls::token;
 use callboard_network::protocol::latest_protocol;
 use callboard_raft::Groups;
-use callboard_types::NodeId;
+use callboard_types::{HASH_VERSION, NodeId};
 
 /// An owner's lease at a host ends when the host has had no answer from the owner for this long (milliseconds).
 pub const HOST_LEASE_MS: u64 = 600;
@@ -70,7 +69,14 @@ pub fn check_settings(state: &MetaState, config: &Config) -> anyhow::Result<()> 
         tracing::info!(
             has,
             asked,
-            "the number of partitions is fixed when a cluster is made; --partitions has no effect"
+            "the cluster was made with another number; --partitions has no effect. See `callboard partitions split`"
+        );
+    }
+    if settings.auto_split && !config.bootstrap.auto_split {
+        tracing::warn!("the cluster was made to split its partitions by itself; --auto-split=false has no effect");
+    } else if !settings.auto_split && config.bootstrap.auto_split {
+        tracing::info!(
+            "the cluster was made with --auto-split=false, so only `callboard partitions split` adds partitions"
         );
     }
     Ok(())
@@ -81,6 +87,8 @@ pub fn cluster_settings(config: &Config) -> ClusterSettings {
     ClusterSettings {
         name: config.cluster.clone(),
         partitions: config.bootstrap.partitions,
+        target_partitions: 0,
+        auto_split: config.bootstrap.auto_split,
         replicas: config.bootstrap.replicas,
         hash_version: HASH_VERSION,
         ring_version: RING_VERSION,

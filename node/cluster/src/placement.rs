@@ -1,11 +1,12 @@
 //! Carries out the placement table: which replicas this node holds, and to which nodes the groups that it leads move.
 //!
-//! Four loops do this. The table and the groups are all their state, so the next leader reads the same table and goes on.
+//! Five loops do this. The table and the groups are all their state, so the next leader reads the same table and goes on.
 //!
 //! - `replicas`: every node takes and drops replicas, as the rows say.
 //! - `driver`: the leader of a group takes the next step towards its row.
 //! - `registry`: one node forms the group of the service registry.
 //! - `planner`: the leader of the meta group changes the table where the nodes have changed.
+//! - `splits`: each node reports the splits that it has finished, or that its data needs.
 //!
 //! [`GroupLeadership`] hands groups over: for the driver, and for a node that drains, stops, or has a bad clock or disk.
 
@@ -17,6 +18,7 @@ mod planner;
 mod registry;
 mod replicas;
 mod rows;
+mod splits;
 
 use std::sync::Arc;
 
@@ -52,6 +54,7 @@ pub fn start(
     tasks.spawn(TaskKind::Service, "hold", replicas::sync_replicas(joined.clone()));
     tasks.spawn(TaskKind::Service, "lead", driver.run());
     tasks.spawn(TaskKind::Service, "form-registry", registry::form_registry(joined.clone()));
+    tasks.spawn(TaskKind::Service, "splits", splits::report_splits(joined.clone()));
     tasks.spawn(TaskKind::Service, "plan", planner.run());
 }
 

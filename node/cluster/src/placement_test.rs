@@ -29,6 +29,7 @@ fn status(members: &[u64]) -> GroupStatus {
         agreed: true,
         expected: 0,
         restricted: false,
+        modulus: None,
         last_log: 1,
         last_term: 1,
         applied: 1,
@@ -36,6 +37,7 @@ fn status(members: &[u64]) -> GroupStatus {
         heard: BTreeMap::new(),
         quorum_ack: None,
         transferring: false,
+        transfers: BTreeMap::new(),
     }
 }
 

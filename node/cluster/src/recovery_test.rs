@@ -41,6 +41,7 @@ fn five() -> MetaState {
         wants_name_owners: false,
     };
     let row = |nodes: &[u64]| PartitionRecord {
+        is_splitting: false,
         version: 4,
         settled: 4,
         initialized: true,
@@ -51,6 +52,8 @@ fn five() -> MetaState {
         name: "c".into(),
         partitions: 2,
         replicas: 3,
+        target_partitions: 0,
+        auto_split: true,
         hash_version: 1,
         ring_version: 1,
         host_lease_ms: 600,
@@ -92,11 +95,13 @@ fn left(state: &MetaState, nodes: &[u64]) -> BTreeMap<NodeId, StatusReport> {
                     incoming: false,
                     heard: None,
                     matched: 0,
+                    transfer: None,
                 })
                 .collect(),
             is_joint: false,
             expected: None,
             restricted: false,
+            modulus: None,
         });
         (NodeId(node), StatusReport { version: "1".into(), groups: groups.collect(), ..StatusReport::default() })
     };
@@ -152,6 +157,32 @@ fn a_group_without_majority_continues_with_its_latest_copy_and_one_without_copie
     let losses = found(&[3, 4]).unwrap();
     assert_eq!(losses.alone.get(&GroupId::Partition(P0)), Some(&(NodeId(3), ReplicaId(30))));
     assert!(!losses.alone.contains_key(&GroupId::Partition(P1)), "two of its three are there");
+}
+
+#[test]
+fn the_child_of_a_split_is_lost_only_if_no_copy_of_its_parent_has_its_keys() {
+    // Partition 2 has split off partition 0, and has moved to nodes that are lost.
+    let (mut state, child) = (five(), PartitionId(2));
+    state.partitions.insert(child, state.partitions[&P1].clone());
+    let mut reports = left(&state, &[1]);
+    let found = losses(&state, &reports, GENERATION).unwrap();
+    assert_eq!(found.alone.get(&GroupId::Partition(child)), Some(&(NodeId(1), ReplicaId(10))));
+    assert_eq!(found.gone, BTreeSet::from([P1]));
+
+    reports.values_mut().flat_map(|report| &mut report.groups).for_each(|copy| copy.modulus = Some(4));
+    assert_eq!(losses(&state, &reports, GENERATION).unwrap().gone, BTreeSet::from([P1, child]));
+}
+
+#[test]
+fn a_child_that_has_no_row_yet_is_recovered_with_its_parent() {
+    let (state, child) = (five(), GroupId::Partition(PartitionId(2)));
+    let mut reports = left(&state, &[1]);
+    let copies = &mut reports.get_mut(&NodeId(1)).unwrap().groups;
+    let parent = copies.iter_mut().find(|copy| copy.group == GroupId::Partition(P0)).unwrap();
+    parent.modulus = Some(4);
+    let of_child = GroupReport { group: child, ..parent.clone() };
+    copies.push(of_child);
+    assert!(losses(&state, &reports, GENERATION).unwrap().alone.contains_key(&child));
 }
 
 #[test]

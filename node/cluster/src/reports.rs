@@ -3,7 +3,7 @@
 //! The status for operators, a recovery and the reset of a damaged node all begin with these reports.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
@@ -79,8 +79,7 @@ pub struct OwnReporter {
     pub peers: NodeLinks,
     pub process: SameProcess,
     pub problems: NodeProblems,
-    /// Empty for a moment: the node answers others before its gossip starts.
-    pub gossip: Arc<OnceLock<GossipHandle>>,
+    pub gossip: GossipHandle,
 }
 
 impl OwnReporter {
@@ -101,7 +100,7 @@ impl OwnReporter {
         let mut report = StatusReport {
             slowest_sync: self.groups.slowest_sync().max(waited),
             routes: self.peers.routes().into_iter().filter(|(_, route)| *route != LinkRoute::Direct).collect(),
-            unheard_by_udp: self.gossip.get().map(GossipHandle::unheard_by_udp).unwrap_or_default(),
+            unheard_by_udp: self.gossip.unheard_by_udp(),
             neighbour: self.process.neighbour_of(self.peers.identity().node).map(|other| other.node),
             problems: self.problems.list(),
             ..own

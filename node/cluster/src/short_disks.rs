@@ -76,14 +76,15 @@ impl ShortDiskWatch {
             let statuses = if disk.is_full() { self.joined.groups().statuses() } else { Vec::new() };
             let spared = statuses.iter().filter(|status| can_store(status, &view)).map(|status| status.group);
             let now = clock::monotonic();
-            exhausted_at = if disk.is_exhausted() {
-                Some(now)
-            } else {
-                exhausted_at.filter(|at| now.saturating_since(*at) < SNAPSHOT_PAUSE)
+            exhausted_at = match exhausted_at {
+                Some(at) => (now.saturating_since(at) < SNAPSHOT_PAUSE).then_some(at),
+                None => (!self.joined.groups().has_room_for_snapshots()).then_some(now),
             };
+            let for_snapshots =
+                exhausted_at.map_or_else(|| disk.room_for_snapshots(&self.joined.local.dir), |_| Some(0));
             self.joined.groups().set_full(RefusedData {
                 entries: spared.collect(),
-                snapshots: exhausted_at.is_some(),
+                snapshots_beyond: for_snapshots.map(Into::into),
                 backlog_beyond: disk.room_for_backlog().map(Into::into),
             });
             disk.set_limited(self.limited_groups(&view));
@@ -256,10 +257,12 @@ mod tests {
             applied: 9,
             expected: 7,
             restricted: false,
+            modulus: None,
             matched: BTreeMap::from([(ReplicaId(2), 7), (ReplicaId(3), 8)]),
             heard: BTreeMap::from([(ReplicaId(2), Duration::ZERO), (ReplicaId(3), Duration::ZERO)]),
             quorum_ack: None,
             transferring: false,
+            transfers: BTreeMap::new(),
         };
         let view = ClusterView::new(1, 1, (1..=3).map(report));
         (can_store(&status, &view), next_leader(&status, &view).map(|(_, node, _)| node.0))

@@ -14,7 +14,8 @@ mod surveyor;
 
 pub(crate) use first_seen::ProblemsFirstSeen;
 pub use lines::{
-    ClusterSummary, ClusterSurvey, GroupLine, MoveLine, NodeLine, NodeState, ReplicaLine, ReplicaSeat, group_name,
+    ClusterSummary, ClusterSurvey, GroupLine, MoveLine, NodeLine, NodeState, ReplicaLine, ReplicaSeat, TransferLine,
+    group_name,
 };
 pub use moves::GroupMoves;
 pub(crate) use own_problems::OwnProblemWatch;

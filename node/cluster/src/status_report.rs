@@ -8,7 +8,7 @@ use std::time::Duration;
 use callboard_base::problems::{Problem, ProblemKind};
 use callboard_network::peer::LinkRoute;
 use callboard_proto::calls as wire;
-use callboard_raft::{DataAlarms, GroupStatus, ReplicaRole};
+use callboard_raft::{DataAlarms, GroupStatus, ReplicaRole, RestartCause, TransferProgress, TransferStage};
 use callboard_types::{Epoch, GroupId, NodeId, PartitionId, ReplicaId, Timestamp};
 
 /// Why a report cannot be decoded.
@@ -70,6 +70,8 @@ pub struct GroupReport {
     pub expected: Option<u64>,
     /// Whether it refuses some votes: it has just started, or has lost entries.
     pub restricted: bool,
+    /// The modulus of the partition, by the entries that it has applied. `None`: it knows of no split.
+    pub modulus: Option<u32>,
 }
 
 /// One member of a group.
@@ -87,6 +89,8 @@ pub struct ReplicaReport {
     pub heard: Option<Duration>,
     /// In the report of a leader: the last entry that the member has acknowledged.
     pub matched: u64,
+    /// In the report of a leader: how far the member has come, if it is far behind.
+    pub transfer: Option<TransferProgress>,
 }
 
 impl StatusReport {
@@ -112,6 +116,7 @@ impl GroupReport {
             incoming: votes(1, replica),
             heard: status.heard.get(replica).copied(),
             matched: status.matched.get(replica).copied().unwrap_or(0),
+            transfer: status.transfers.get(replica).copied(),
         };
         Self {
             group: status.group,
@@ -127,6 +132,7 @@ impl GroupReport {
             is_joint: status.voters.len() > 1,
             expected: status.is_leader().then_some(status.expected),
             restricted: status.restricted,
+            modulus: status.modulus,
         }
     }
 
@@ -203,6 +209,28 @@ fn decode_route(message: wire::IndirectRoute) -> (NodeId, LinkRoute) {
     (NodeId(message.node), route)
 }
 
+fn encode_transfer(transfer: TransferProgress) -> wire::StateTransfer {
+    wire::StateTransfer {
+        snapshot: transfer.stage == TransferStage::Snapshot,
+        done: transfer.done,
+        total: transfer.total,
+        left_us: transfer.time_left.map(micros),
+        restarts: transfer.restarts.map_or(0, |(count, _)| count),
+        log_purged: transfer.restarts.is_some_and(|(_, cause)| cause == RestartCause::LogPurged),
+    }
+}
+
+fn decode_transfer(message: wire::StateTransfer) -> TransferProgress {
+    let cause = if message.log_purged { RestartCause::LogPurged } else { RestartCause::Interrupted };
+    TransferProgress {
+        stage: if message.snapshot { TransferStage::Snapshot } else { TransferStage::Log },
+        done: message.done,
+        total: message.total,
+        time_left: message.left_us.map(Duration::from_micros),
+        restarts: (message.restarts > 0).then_some((message.restarts, cause)),
+    }
+}
+
 fn encode_group(report: &GroupReport) -> wire::GroupReport {
     let member = |member: &ReplicaReport| wire::GroupMember {
         replica: member.replica.0,
@@ -211,6 +239,7 @@ fn encode_group(report: &GroupReport) -> wire::GroupReport {
         incoming: member.incoming,
         heard_us: member.heard.map(micros),
         matched: member.matched,
+        transfer: member.transfer.map(encode_transfer),
     };
     wire::GroupReport {
         partition: match report.group {
@@ -235,6 +264,7 @@ fn encode_group(report: &GroupReport) -> wire::GroupReport {
         joint: report.is_joint,
         expected: report.expected,
         restricted: report.restricted,
+        modulus: report.modulus,
     }
 }
 
@@ -279,6 +309,7 @@ fn decode_group(message: wire::GroupReport) -> Result<GroupReport, MissingRole> 
         incoming: member.incoming,
         heard: member.heard_us.map(Duration::from_micros),
         matched: member.matched,
+        transfer: member.transfer.map(decode_transfer),
     };
     Ok(GroupReport {
         group: message.partition.map_or(GroupId::Meta, |partition| GroupId::Partition(PartitionId(partition))),
@@ -294,6 +325,7 @@ fn decode_group(message: wire::GroupReport) -> Result<GroupReport, MissingRole> 
         is_joint: message.joint,
         expected: message.expected,
         restricted: message.restricted,
+        modulus: message.modulus,
     })
 }
 
@@ -312,8 +344,16 @@ mod tests {
             incoming,
             heard: Some(Duration::from_micros(node)),
             matched: 7,
+            transfer: Some(TransferProgress {
+                stage: if votes { TransferStage::Log } else { TransferStage::Snapshot },
+                done: 5,
+                total: 6,
+                time_left: votes.then_some(Duration::from_secs(4)),
+                restarts: incoming.then_some((2, RestartCause::LogPurged)),
+            }),
         };
         let group = |group, role, epoch, is_joint| GroupReport {
+            modulus: Some(4),
             group,
             replica: ReplicaId(10),
             role,

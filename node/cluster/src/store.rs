@@ -11,6 +11,7 @@ use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_base::{clock, descriptors};
 use callboard_config::{Config, NodeRole};
 use callboard_network::peer::NodeLinks;
+use callboard_os::memory_room::memory_size;
 use callboard_os::{disk_room, private_dir};
 use callboard_raft::{Groups, GroupsConfig, StartError};
 use callboard_storage::{DiskPlan, StateDb};
@@ -21,10 +22,15 @@ use crate::owners::LocalOwners;
 use crate::transport::GroupTransport;
 
 /// Memory of the store of a gateway, which keeps only copies of small rows.
-const GATEWAY_MEMORY: usize = 8 << 20;
-/// The store is flushed when the log has grown by this much since the last flush, or after this time. Only then can
-/// the log be purged, and RocksDB copies what is left of it again and again.
-const FLUSH_BYTES: u64 = 16 << 20;
+const GATEWAY_MEMORY: u64 = 8 << 20;
+/// Other stores take up to this part of the memory, and no less than the smallest size.
+const MEMORY_PART: u64 = 8;
+const SMALLEST_MEMORY: u64 = 64 << 20;
+/// More jobs than these hardly make compactions faster.
+const MOST_JOBS: usize = 16;
+/// The store is flushed when the log has grown by a quarter of the store's memory, but at the latest by this much, or
+/// after this time. Only then can the log be purged. A start after a crash applies the rest of the log again.
+const FLUSH_BYTES: u64 = 64 << 20;
 const FLUSH_EVERY: Duration = Duration::from_secs(60);
 /// Proposals in flight per group.
 const MAX_PROPOSALS: usize = 4_096;
@@ -43,6 +49,31 @@ pub struct OpenedStore {
     pub state: Weak<dyn StateDb>,
 }
 
+/// What the store takes of its machine.
+#[derive(Debug, PartialEq, Eq)]
+struct StoreShare {
+    /// In bytes, for its cache and its write buffers.
+    memory: u64,
+    background_jobs: u8,
+}
+
+impl StoreShare {
+    /// `memory` and `cores` are what the process may use.
+    fn of(config: &Config, memory: u64, cores: usize) -> Self {
+        let usual = match config.role {
+            Some(NodeRole::Gateway) => Self { memory: GATEWAY_MEMORY, background_jobs: 2 },
+            Some(NodeRole::Storage) | None => Self {
+                memory: (memory / MEMORY_PART).max(SMALLEST_MEMORY),
+                background_jobs: (cores / 2).clamp(2, MOST_JOBS) as u8,
+            },
+        };
+        Self {
+            memory: config.store_memory.unwrap_or(usual.memory),
+            background_jobs: config.store_jobs.unwrap_or(usual.background_jobs),
+        }
+    }
+}
+
 /// Opens the store in the data directory. `alone` are the groups that continue with nothing but their replica here.
 pub async fn open_store(
     config: &Config,
@@ -57,17 +88,19 @@ pub async fn open_store(
     let space = disk_room::free_bytes(dir);
     let disk = space.map(|(_, size)| DiskPlan::of(size)).unwrap_or_default();
     let pauses_compactions = space.is_some_and(|(free, _)| free < 2 * disk.reserve());
-    let mut options = callboard_storage::OpenOptions {
+    let share = StoreShare::of(config, memory_size(), std::thread::available_parallelism().map_or(1, usize::from));
+    if share.memory > memory_size().max(SMALLEST_MEMORY) {
+        tracing::warn!(memory_mib = memory_size() >> 20, "--store-memory is more than this process may use");
+    }
+    let options = callboard_storage::OpenOptions {
         wall_clock: wall_clock.clone(),
+        memory_bytes: usize::try_from(share.memory).unwrap_or(usize::MAX),
+        background_jobs: share.background_jobs,
         disk,
         pauses_compactions,
         open_files: descriptors::budget().store,
         sync: config.sync_log,
-        ..callboard_storage::OpenOptions::default()
     };
-    if config.role == Some(NodeRole::Gateway) {
-        options.memory_bytes = GATEWAY_MEMORY;
-    }
     let path = dir.join(STORE);
     let unusable = || format!("the store in {} cannot be opened", dir.display());
     private_dir::create(&path).with_context(unusable)?;
@@ -76,8 +109,13 @@ pub async fn open_store(
     let state = Arc::downgrade(&stores.state);
     tasks.spawn(TaskKind::Service, "store-clock", tell_time(wall_clock, tasks.clone()));
     let transport = Arc::new(GroupTransport(peers.clone()));
-    let flush_bytes = FLUSH_BYTES.min(disk.flush());
-    let sized = GroupsConfig { kept_log_bytes: disk.kept_log(), flush_bytes, ..groups_config(node) };
+    let flush_bytes = (share.memory / 4).min(FLUSH_BYTES).min(disk.flush());
+    let sized = GroupsConfig {
+        kept_log_bytes: disk.kept_log(),
+        transfer_rate: config.transfer_rate,
+        flush_bytes,
+        ..groups_config(node)
+    };
     let groups = Groups::recover(sized, stores, alone, owners.observer(), transport).await;
     let groups = groups.map_err(|error| with_way_out(error, dir)).with_context(unusable)?;
     Ok(OpenedStore { groups, owners, node, pauses_compactions, state })
@@ -102,6 +140,7 @@ pub fn groups_config(node: NodeId) -> GroupsConfig {
         election_min: Duration::from_millis(800),
         election_max: Duration::from_millis(1_000),
         kept_log_bytes: u64::MAX,
+        transfer_rate: u64::MAX,
         flush_bytes: FLUSH_BYTES,
         flush_every: FLUSH_EVERY,
         max_proposals: MAX_PROPOSALS,
@@ -116,5 +155,25 @@ async fn tell_time(wall_clock: Arc<AtomicI64>, tasks: Tasks) {
             () = tasks.stopping() => return,
             () = clock::next_beat(TELL_TIME_EVERY) => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_store_follows_the_machine_unless_a_flag_says_otherwise() {
+        let share = |config: &Config, mib: u64, cores| {
+            let share = StoreShare::of(config, mib << 20, cores);
+            (share.memory >> 20, share.background_jobs)
+        };
+        let usual = Config::new("app");
+        assert_eq!([share(&usual, 256, 1), share(&usual, 8_192, 8)], [(64, 2), (1_024, 4)]);
+        assert_eq!(share(&usual, 262_144, 96), (32_768, 16));
+        let gateway = Config { role: Some(NodeRole::Gateway), ..usual.clone() };
+        assert_eq!(share(&gateway, 262_144, 96), (8, 2));
+        let chosen = Config { store_memory: Some(100 << 20), store_jobs: Some(3), ..usual };
+        assert_eq!(share(&chosen, 262_144, 96), (100, 3));
     }
 }

@@ -36,8 +36,7 @@ impl RaftTransport for GroupTransport {
                 PeerError::NotSent(text) => TransportError::Unreachable(text),
                 PeerError::Lost(text) => TransportError::Lost(text),
                 PeerError::TimedOut => TransportError::TimedOut,
-                // The other node does not hold that replica, or has too many requests.
-                PeerError::Refused(failure) => TransportError::Unreachable(failure.text),
+                PeerError::Refused(failure) => TransportError::Refused(failure.text),
             })
         })
     }

@@ -77,8 +77,8 @@ pub enum ClientCommand {
     Status(operate::StatusArgs),
     /// List the nodes of the cluster
     Nodes(ReportArgs),
-    /// List the partitions of the cluster: owners, replicas, moves
-    Partitions(ReportArgs),
+    /// List the partitions of the cluster: owners, replicas, moves; or split them
+    Partitions(growth::PartitionsArgs),
     /// Move everything a node holds to other nodes; it still accepts requests
     Drain(ReportArgs),
     /// Drain a node, remove it from the cluster for good, and stop it
@@ -166,7 +166,7 @@ impl ClientCommand {
             Self::Schemas { args, service } => services::schemas(context, args, service, out).await,
             Self::Status(args) => operate::status(context, args, out).await,
             Self::Nodes(args) => operate::nodes(&context.at(args.node), args.form, out).await,
-            Self::Partitions(args) => operate::partitions(&context.at(args.node), args.form, out).await,
+            Self::Partitions(args) => growth::partitions(context, args, out).await,
             Self::Drain(args) => operate::run(context, NodeOperation::Drain, args, out).await,
             Self::Leave(args) => operate::run(context, NodeOperation::Leave, args, out).await,
             Self::Remove(args) => growth::remove(context, args, out).await,

@@ -1,4 +1,4 @@
-//! `remove` and `replicas`: commands that change where the copies of a running cluster are.
+//! `remove`, `replicas` and `partitions split`: commands that change where the copies of a running cluster are.
 //!
 //! The cluster continues by itself. The commands only show the progress, and may be interrupted and repeated.
 
@@ -8,8 +8,8 @@ use anyhow::{bail, ensure};
 use callboard_admin::AdminRequest;
 use callboard_admin::client::AdminClient;
 use callboard_admin::cluster::{ListedNode, ListedNodeState, ReplicasAnswer};
-use callboard_admin::requests::{GetReplicas, ListNodes, RemoveNode, SetReplicas};
-use clap::Args;
+use callboard_admin::requests::{GetReplicas, GetStatus, ListNodes, RemoveNode, SetReplicas, SplitPartitions};
+use clap::{Args, Subcommand};
 use http::StatusCode;
 
 use crate::context::{ClientContext, OutputForm, ReportArgs};
@@ -35,6 +35,55 @@ pub struct ReplicasArgs {
     accept_one_copy: bool,
     #[command(flatten)]
     report: ReportArgs,
+}
+
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub struct PartitionsArgs {
+    #[command(subcommand)]
+    action: Option<PartitionAction>,
+    #[command(flatten)]
+    report: ReportArgs,
+}
+
+#[derive(Debug, Subcommand)]
+enum PartitionAction {
+    /// Double the partitions while the cluster serves; they never merge again
+    Split {
+        /// Double them until there are so many
+        #[arg(long, value_name = "N")]
+        to: Option<u32>,
+        #[command(flatten)]
+        report: ReportArgs,
+    },
+}
+
+pub async fn partitions(context: ClientContext<'_>, args: PartitionsArgs, out: &mut impl Write) -> anyhow::Result<u8> {
+    let Some(PartitionAction::Split { to, report }) = args.action else {
+        return operate::partitions(&context.at(args.report.node), args.report.form, out).await;
+    };
+    let context = &context.at(report.node);
+    let mut status = ask(context, &GetStatus {}).await?;
+    // A repeat of an interrupted command waits for the same number.
+    let next = status.partitions.splitting_to.unwrap_or(2 * status.partitions.total);
+    let count = to.map_or_else(|| u32::try_from(next), Ok)?;
+    ask(context, &SplitPartitions { count }).await?;
+    let mut printed = String::new();
+    while status.partitions.total < count as usize {
+        let waits = if status.nodes.down > 0 {
+            "; a split may wait for a node that is down: see `callboard nodes`"
+        } else {
+            ""
+        };
+        tell(&mut printed, format!("{} of {count} partitions{waits}", status.partitions.total));
+        tokio::time::sleep(RETRY_DELAY).await;
+        status = ask(context, &GetStatus {}).await?;
+    }
+    let tally = status.partitions;
+    if report.form == OutputForm::Json {
+        return table::json(&tally, out);
+    }
+    finish(context, &format!("Partitions: {}.", tally.total), out).await
 }
 
 pub async fn remove(context: ClientContext<'_>, args: RemoveArgs, out: &mut impl Write) -> anyhow::Result<u8> {

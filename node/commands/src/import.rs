@@ -30,7 +30,7 @@ use callboard_base::tasks::ShutdownSignal;
 use callboard_engine::placement::bucket;
 use callboard_os::signals;
 use callboard_raft::PartitionReader;
-use callboard_types::{ClusterId, PartitionId, Timestamp};
+use callboard_types::{ClusterId, PartitionId, PartitionMap, Timestamp};
 use clap::Args;
 pub use foreign::importable_rows;
 use progress::{ImportProgress, RequestDigest};
@@ -183,8 +183,8 @@ fn print_note(text: impl Display) {
 #[derive(Default)]
 struct LatestCopies {
     copies: BTreeMap<(ClusterId, PartitionId), (CopyPosition, PartitionReader, bool)>,
-    /// The number of partitions of each cluster.
-    partitions: BTreeMap<ClusterId, u32>,
+    /// The most partitions that a copy of each cluster knows of.
+    partitions: BTreeMap<ClusterId, PartitionMap>,
 }
 
 /// How recent a copy is: the recovery generation of its cluster, and the revision of its last entry.
@@ -196,8 +196,10 @@ impl LatestCopies {
     fn add(&mut self, copy: &StoreCopy, is_wanted: bool) {
         let state = copy.cluster();
         let cluster = state.cluster.unwrap_or(ClusterId(0));
-        self.partitions.insert(cluster, state.settings.as_ref().map_or(0, |settings| settings.partitions));
+        let map = self.partitions.entry(cluster).or_insert_with(|| state.partition_map());
+        *map = map.with_count(map.count().max(state.partition_map().count()));
         for partition in copy.partitions() {
+            *map = map.with_count(map.count().max(partition.id().0 + 1));
             let reader = partition.reader();
             let position = (state.recovery_generation, reader.revision().unwrap_or_default());
             let place = (cluster, partition.id());
@@ -208,9 +210,10 @@ impl LatestCopies {
     }
 
     fn print_missing(&self) {
-        for (cluster, partitions) in &self.partitions {
+        for (cluster, map) in &self.partitions {
+            let partitions = map.count();
             let found = self.copies.keys().filter(|(of, _)| of == cluster).count();
-            if found < *partitions as usize {
+            if found < partitions as usize {
                 print_note(format_args!(
                     "Note: {found} of the {partitions} partitions of a cluster are there; the others are in the data \
                      directories of its other nodes."
@@ -220,7 +223,19 @@ impl LatestCopies {
     }
 
     fn readers(self) -> Vec<PartitionReader> {
-        self.copies.into_values().filter(|(.., is_wanted)| *is_wanted).map(|(_, reader, _)| reader).collect()
+        let all = || self.copies.keys().copied();
+        let wanted = self.copies.iter().filter(|(_, (.., is_wanted))| *is_wanted);
+        let reader = |((cluster, partition), (_, reader, _)): (&(ClusterId, PartitionId), &(_, PartitionReader, _))| {
+            // A copy from before a split also has old rows of the children. They count only if no child is there.
+            let Some(map) = self.partitions.get(cluster) else { return reader.clone() };
+            let is_child = |child| map.parent_of(child).is_some_and(|parent| parent.partition == *partition);
+            let last_child =
+                all().filter(|(of, child)| of == cluster && is_child(*child)).map(|(_, child)| child).max();
+            last_child
+                .and_then(|child| map.parent_of(child))
+                .map_or_else(|| reader.clone(), |split| reader.within(split.halves()[0]))
+        };
+        wanted.map(reader).collect()
     }
 }
 

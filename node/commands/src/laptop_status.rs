@@ -25,7 +25,9 @@ pub fn lines(status: &StatusAnswer, nodes: &[ListedNode]) -> [String; 3] {
         true => "Data: temporary (--ephemeral). It is gone when its node ends.",
         false => "Data: kept on disk, in one copy. For more copies, see `callboard help clusters`.",
     };
-    [printable(&first), printable(&apps(&up)), data.to_owned()]
+    let total = status.partitions.total;
+    let splits = status.partitions.splitting_to.map(|target| format!(" It splits: {total} of {target} partitions."));
+    [printable(&first), printable(&apps(&up)), data.to_owned() + &splits.unwrap_or_default()]
 }
 
 /// How the status of any cluster says whether its list of problems is empty.

@@ -9,7 +9,8 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use callboard_admin::client::AdminClient;
 use callboard_admin::cluster::{
-    DepartureAnswer, ListedGroup, ListedNode, ListedNodeRole, ListedNodeState, ListedProblem, NodeTally, StatusAnswer,
+    DepartureAnswer, ListedGroup, ListedNode, ListedNodeRole, ListedNodeState, ListedProblem, ListedTransfer,
+    NodeTally, StatusAnswer,
 };
 use callboard_admin::parameters::WaitSeconds;
 use callboard_admin::requests::{DrainNode, GetStatus, LeaveCluster, ListNodes, ListPartitions};
@@ -63,6 +64,7 @@ pub async fn status(context: ClientContext<'_>, args: StatusArgs, out: &mut impl
     } else {
         lines.extend(status_lines(&answer));
         lines.extend(zone_line(&answer));
+        lines.extend(answer.transfers.iter().map(transfer_line));
         lines.extend(backups.map(|line| format!("Backup      {line}")));
         lines.push(format!("{}.", verdict(&answer.problems)));
     }
@@ -222,15 +224,23 @@ pub fn print_problems(problems: &[ListedProblem], out: &mut impl Write) -> anyho
 fn status_lines(status: &StatusAnswer) -> Vec<String> {
     let StatusAnswer { name, cluster, generation, node, version, partitions, moves, .. } = status;
     let NodeTally { storage, gateways, up, leaving, down } = status.nodes;
+    let splits = partitions.splitting_to.map(|target| format!("; splitting into {target}")).unwrap_or_default();
     let owned = partitions.total.saturating_sub(partitions.unowned.len());
     vec![
         format!("Cluster     {} ({}), generation {generation}", optional(name.as_ref()), optional(cluster.as_ref())),
         format!("Answered by {} ({}), version {version}", node.name, node.id),
         format!("Nodes       {up} up, {leaving} leaving, {down} down; storage {storage}, gateways {gateways}"),
-        format!("Partitions  {}, {owned} with an owner; {moves} groups moving", partitions.total),
+        format!("Partitions  {}, {owned} with an owner; {moves} groups moving{splits}", partitions.total),
         format!("Links       {}", if status.mtls { "encrypted (mTLS)" } else { "open" }),
         may_fail(storage, status.may_fail),
     ]
+}
+
+fn transfer_line(transfer: &ListedTransfer) -> String {
+    let ListedTransfer { partition, from, to, .. } = transfer;
+    let left = transfer.seconds_left.map(|seconds| format!(", {} left", human::seconds(seconds))).unwrap_or_default();
+    let line = format!("partition {partition} from {} to {}: {}{left}", from.name, to.name, transfer.progress());
+    format!("Transfer    {}", table::printable(&line))
 }
 
 /// Says that `spare` of the storage nodes may fail.
@@ -318,7 +328,7 @@ mod tests {
             r#"{"cluster":"c1","name":"shop","generation":0,"mtls":true,"node":{"id":"a","name":"n1"},"version":"1","moves":2,
                 "nodes":{"storage":3,"gateways":1,"up":3,"leaving":0,"down":1},"mayFail":1,
                 "partitions":{"total":16,"unowned":[3],"withoutQuorum":[]},
-                "protocol":1,"ephemeral":false,"mayStop":true,"sharedStore":false,"backups":[],"problems":[]}"#,
+                "protocol":1,"ephemeral":false,"mayStop":true,"sharedStore":false,"backups":[],"problems":[],"transfers":[]}"#,
         );
         let lines = status_lines(&status);
         assert_eq!(
@@ -341,6 +351,19 @@ mod tests {
         assert_eq!(line("null"), None);
         assert!(line("[]").unwrap().starts_with("One zone may fail"));
         assert!(line(r#"["","a"]"#).unwrap().ends_with("needs: the nodes without --zone, a."));
+    }
+
+    #[test]
+    fn a_transfer_shows_its_progress_and_the_time_left() {
+        let line = |rest: &str| {
+            let nodes = r#""partition":3,"from":{"id":"a","name":"n1"},"to":{"id":"b","name":"n4"},"restarts":0"#;
+            transfer_line(&answer(&format!("{{{nodes},{rest}}}")))
+        };
+        assert_eq!(
+            line(r#""stage":"snapshot","done":3145728,"total":12582912,"secondsLeft":9"#),
+            "Transfer    partition 3 from n1 to n4: 3.0 MiB of about 12 MiB (25 %), 9 s left"
+        );
+        assert!(line(r#""stage":"log","done":1000,"total":2000"#).ends_with(": 1,000 of 2,000 log entries (50 %)"));
     }
 
     #[test]

@@ -86,6 +86,14 @@ pub struct Config {
     pub wants_name_owners: bool,
     /// `--data-check-interval`: how often the node checks its data on disk. Zero: only after a read has found damage.
     pub data_check: Duration,
+    /// `--transfer-rate`: the bytes a second that the node sends to all copies that are behind.
+    pub transfer_rate: u64,
+    /// `--split-size`: the node asks for more partitions when its own have more bytes on disk than this, on average.
+    pub split_size: u64,
+    /// `--store-memory`: bytes for the cache and the write buffers of the store. `None`: they follow the machine.
+    pub store_memory: Option<u64>,
+    /// `--store-jobs`: threads for the flushes and compactions of the store. `None`: they follow the machine.
+    pub store_jobs: Option<u8>,
     /// `--dapr-internal-grpc-listen-address`: the addresses for other nodes.
     pub peer_listen: Vec<IpAddr>,
     /// `--metrics-listen-address`.
@@ -199,6 +207,10 @@ impl Config {
             sync_log: true,
             wants_name_owners: false,
             data_check: Duration::from_secs(24 * 60 * 60),
+            transfer_rate: 64 << 20,
+            split_size: 4 << 30,
+            store_memory: None,
+            store_jobs: None,
             peer_listen: loopback(),
             metrics_listen: loopback(),
             console_listen: Vec::new(),
@@ -646,8 +658,10 @@ impl Default for PortConfig {
 /// The settings of a cluster that is being formed. A node that joins a cluster takes that cluster's.
 #[derive(Debug, Clone)]
 pub struct BootstrapConfig {
-    /// `--partitions`, 1..=128, default 16.
+    /// `--partitions`: the number to begin with, 1 to 128.
     pub partitions: u32,
+    /// `--auto-split`: whether the cluster doubles its partitions when it gets more nodes or data.
+    pub auto_split: bool,
     /// `--replicas`, default 3.
     pub replicas: u32,
     /// `--bootstrap-expect`: the number of nodes that form the cluster together. With 1, this node can form it by
@@ -657,7 +671,7 @@ pub struct BootstrapConfig {
 
 impl Default for BootstrapConfig {
     fn default() -> Self {
-        Self { partitions: 16, replicas: 3, expect: 1 }
+        Self { partitions: 1, auto_split: true, replicas: 3, expect: 1 }
     }
 }
 

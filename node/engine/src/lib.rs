@@ -20,7 +20,6 @@
 //! | [`reminder::job`] | when a job of an app runs |
 //! | [`reminder::schedule`] | when an occurrence is due, and how many there are |
 //! | [`reminder::due`] | which of many reminders is due next |
-//! | [`placement::partition`] | which partition an actor belongs to |
 //! | [`placement::bucket`] | where the keys of the general state API are |
 //! | [`placement::router`] | whether a failed call is tried again, and for how long |
 //! | [`placement::choice`] | which host runs an activation, which instance answers a service call |

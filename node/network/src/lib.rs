@@ -24,6 +24,7 @@
 //! issues its own certificate (`mtls/mod.rs`). Permissive nodes also take plain links, until all encrypt and the
 //! cluster makes its keys (`node/cluster/src/keyring.rs`).
 
+pub mod digest_cache;
 pub mod foreign;
 pub mod gossip;
 pub mod known_cluster;

@@ -9,9 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use callboard_base::clock;
 use callboard_engine::cluster::view::{ClusterView, NodePresence};
 use callboard_machine::meta::MetaState;
-use callboard_types::NodeId;
+use callboard_types::{NodeId, Timestamp};
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
@@ -25,6 +26,8 @@ use crate::peer::{Kind, PeerCall, PeerFailure, PeerHandlers};
 
 /// How long a node has for its answer.
 const ANSWER_LIMIT: Duration = Duration::from_secs(1);
+/// Two nodes know each other by gossip within this time after their starts.
+const HEARD_WITHIN: Duration = Duration::from_secs(5);
 /// How many nodes are asked at a time.
 const ASKED_AT_ONCE: usize = 256;
 /// Of how many shared stores the process is remembered.
@@ -108,13 +111,25 @@ impl NodeQuestions {
         registered.or_else(heard).unwrap_or_else(|| node.to_string())
     }
 
+    /// Whether both `node` and this node started so long ago that this node's view would list `node` if it were running.
+    /// A gateway that has crashed together with its only home node is missing from the view after that node's restart.
+    fn is_unheard(&self, node: NodeId) -> bool {
+        let state = self.meta.state();
+        let runs_for = |node| {
+            let start = Timestamp::from_micros(i64::try_from(state.nodes.get(&node)?.node_start).ok()?);
+            Some(clock::wall().saturating_since(start))
+        };
+        [node, self.node].into_iter().all(|node| runs_for(node) > Some(HEARD_WITHIN))
+    }
+
     /// A node that gossip calls down is not asked. Otherwise a dead node would delay every answer.
     fn send<A>(&self, node: NodeId, body: Bytes) -> BoxFuture<'static, (NodeId, Option<A>)>
     where
         A: DeserializeOwned + Send + 'static,
     {
         let presence = self.view.borrow().node(node).map(|report| report.presence);
-        let is_down = node != self.node && presence == Some(NodePresence::Down);
+        let is_down =
+            node != self.node && presence.map_or_else(|| self.is_unheard(node), |known| known == NodePresence::Down);
         let (links, holders) = (self.links.clone(), self.holders.clone());
         Box::pin(async move {
             if is_down {

@@ -5,10 +5,9 @@
 //! | free | the disk is | what follows |
 //! |---|---|---|
 //! | less than the reserve | short | owners on this node refuse to store more |
-//! | less than half of it | full | the copies here take no more entries with data from other nodes |
-//! | less than a quarter of it | exhausted | they take only small snapshots |
+//! | less than half of it | full | the copies here take no more entries with data from other nodes, and only small snapshots |
 //!
-//! Room that overdue compactions will need does not count as free.
+//! Room that overdue compactions and unapplied entries will need does not count as free.
 //!
 //! Topics stop earlier ([`TopicPressure`]), so that state and actors go on. Their retained events go before that
 //! ([`DiskRoom::evicts_events`]).
@@ -152,15 +151,17 @@ impl DiskRoom {
         self.0.is_full.load(Ordering::Relaxed)
     }
 
-    /// Whether less than a quarter of the reserve is free.
-    pub fn is_exhausted(&self) -> bool {
-        self.0.space.read().is_some_and(|space| space.free < space.reserve / 4)
-    }
-
     /// The bytes of entries that copies which are behind may take until the next check. They leave 3/8 of the reserve,
     /// which is one compaction. `None`: the system does not say.
     pub fn room_for_backlog(&self) -> Option<u64> {
         self.0.space.read().map(|space| space.free.saturating_sub(space.reserve / 8 * 3) / WRITE_AMPLIFICATION)
+    }
+
+    /// The same for snapshots. They leave half of the reserve, because a flush and a compaction may run beside them. They
+    /// can take all the rest at once, so this looks at the disk of `dir` again.
+    pub fn room_for_snapshots(&self, dir: &Path) -> Option<u64> {
+        let (space, (free, _)) = (*self.0.space.read()).zip(free_bytes(dir))?;
+        Some(free.min(space.free).saturating_sub(space.reserve / 2))
     }
 
     /// Whether a group that this node leads must not store more. There is no room here or on most other nodes, or the

@@ -50,7 +50,13 @@ impl MemoryRoom {
 pub fn memory_size() -> u64 {
     let machine = rustix::system::sysinfo();
     let machine = u64::from(machine.mem_unit).saturating_mul(machine.totalram as u64);
-    control_groups(Path::new("/")).iter().filter_map(|group| number(group, "memory.max")).fold(machine, u64::min)
+    memory_limits(Path::new("/")).fold(machine, u64::min)
+}
+
+/// Those of the control groups. With version 1, a container sees its own group as the root.
+fn memory_limits(root: &Path) -> impl Iterator<Item = u64> {
+    let groups = control_groups(root).into_iter().filter_map(|group| number(&group, "memory.max"));
+    groups.chain(number(root, "sys/fs/cgroup/memory/memory.limit_in_bytes"))
 }
 
 /// `root`: the folder with `proc` and `sys`. If a file is missing there, memory counts as enough.
@@ -116,6 +122,8 @@ mod tests {
         assert!(!is_short(root.path()), "the process is not in that group");
         write("proc/self/cgroup", "0::/system.slice/callboard.service\n");
         assert!(is_short(root.path()));
+        write("sys/fs/cgroup/memory/memory.limit_in_bytes", "500\n");
+        assert!(memory_limits(root.path()).eq([1_000, 500]));
         write("proc/self/cgroup", "0::/\n");
         write("proc/meminfo", "MemTotal:  2000 kB\nMemAvailable:  99 kB\n");
         assert!(is_short(root.path()));

@@ -11,7 +11,7 @@
 
 use std::sync::Arc;
 
-use callboard_engine::placement::bucket::RESERVED_STORES;
+use callboard_engine::placement::bucket::{PartitionBy, RESERVED_STORES};
 use callboard_pubsub_core::server_identity::ServerIdentity;
 
 use super::ResourceReader;
@@ -26,6 +26,7 @@ pub(super) const TYPE: &str = "state.";
 /// The name of the store that exists without any file.
 pub(super) const DEFAULT_NAME: &str = "statestore";
 const PREFIX: &str = "keyPrefix";
+const PARTITION_BY: &str = "partitionBy";
 const OF_ACTORS: &str = "actorStateStore";
 const OUTBOX: &str = "outboxPublishPubsub";
 const OUTBOX_TOPIC: &str = "outboxPublishTopic";
@@ -50,6 +51,8 @@ pub struct StateComponent {
     pub server: Option<ServerIdentity>,
     /// The prefix of the store's keys, where they are shown. May be empty.
     pub prefix: String,
+    /// `partitionBy`. Only a store for state can have another one than the default.
+    pub partition_by: PartitionBy,
     /// Whether the store is marked as the one for actors.
     pub is_of_actors: bool,
     /// `None`: values are stored as they are.
@@ -117,6 +120,7 @@ impl StateComponent {
             version: "v1".to_owned(),
             server: None,
             prefix: app_id.to_owned(),
+            partition_by: PartitionBy::default(),
             is_of_actors: true,
             encryption: None,
             time_to_live: None,
@@ -143,6 +147,7 @@ impl StateComponent {
             );
         }
         let prefix = prefix(&spec.setting(PREFIX, reader.env)?.unwrap_or_default(), &name, reader)?;
+        let partition_by = partition_by(&spec, reader)?;
         let is_of_actors = spec.setting(OF_ACTORS, reader.env)?.is_some_and(|mark| is_truthy(&mark));
         let encryption = StateEncryption::of(&spec, secret_store.as_deref(), reader.env, secrets)?.map(Arc::new);
         let is_encryption_meant = mentions_key || spec.settings().any(|item| encryption::may_be_in(&item.name));
@@ -167,7 +172,7 @@ impl StateComponent {
         let time_to_live = time_to_live.map(|ttl| ttl.trim().parse::<i64>()).transpose();
         let time_to_live = time_to_live.map_err(|_| format!("{TIME_TO_LIVE} is no whole number"))?;
         let time_to_live = time_to_live.and_then(|ttl| u32::try_from(ttl).ok()).filter(|ttl| *ttl > 0);
-        let mut known = vec![PREFIX, OF_ACTORS, TIME_TO_LIVE, encryption::PRIMARY, encryption::SECONDARY];
+        let mut known = vec![PREFIX, PARTITION_BY, OF_ACTORS, TIME_TO_LIVE, encryption::PRIMARY, encryption::SECONDARY];
         if outbox.is_some() {
             known.extend([OUTBOX, OUTBOX_TOPIC].into_iter().chain(OF_OUTBOX_CARRIER));
         }
@@ -175,7 +180,19 @@ impl StateComponent {
         let ignored = spec.settings().map(|item| item.name.clone()).filter(|name| !is_known(name)).collect();
         let server = same_server::identity(&spec, secret_store.as_deref(), secrets, reader.env);
         let (kind, version) = (spec.kind, spec.version);
-        Ok(Self { name, kind, version, server, prefix, is_of_actors, encryption, time_to_live, outbox, ignored })
+        Ok(Self {
+            name,
+            kind,
+            version,
+            server,
+            prefix,
+            partition_by,
+            is_of_actors,
+            encryption,
+            time_to_live,
+            outbox,
+            ignored,
+        })
     }
 
     /// Whether the store stands in for Redis.
@@ -212,6 +229,24 @@ impl StateComponent {
         if self.is_of_actors && self.encryption.is_some() {
             tracing::warn!("state store {name} encrypts only the values of the state API, not the state of actors");
         }
+    }
+}
+
+/// A mistake is an error, because the setting cannot be changed once the store has values.
+fn partition_by(spec: &ComponentSpec, reader: ResourceReader<'_>) -> Result<PartitionBy, IgnoreReason> {
+    // Files of other stores have these.
+    let is_other =
+        |name: &str| ["partition", "partitions", "partitionKey"].iter().any(|known| known.eq_ignore_ascii_case(name));
+    let is_misspelled =
+        |name: &&str| resembles(name, PARTITION_BY) && !name.eq_ignore_ascii_case(PARTITION_BY) && !is_other(name);
+    if let Some(name) = spec.settings().map(|item| item.name.as_str()).find(is_misspelled) {
+        return Err(format!("{name} is no setting: write {PARTITION_BY}").into());
+    }
+    match spec.setting(PARTITION_BY, reader.env)?.unwrap_or_default().trim().to_ascii_lowercase().as_str() {
+        "" | "prefix" => Ok(PartitionBy::Prefix),
+        "key" if spec.kind.starts_with(TYPE) => Ok(PartitionBy::Key),
+        "key" => Err(format!("{PARTITION_BY}: key is only for state stores").into()),
+        _ => Err(format!("{PARTITION_BY} is neither prefix nor key").into()),
     }
 }
 

@@ -63,8 +63,8 @@ use usage_errors::UsageErrors;
 
 use crate::boot::{NodeStart, announcer};
 
-/// Most threads for blocking work.
-const MAX_BLOCKING_THREADS: usize = 64;
+/// Most threads for blocking work. During a write stall of the store, each partition may wait on one of them.
+const MAX_BLOCKING_THREADS: usize = 64 + callboard_types::MAX_PARTITIONS as usize;
 /// How long such a thread waits for more work. It is shorter than the time between two checks of the node's files.
 /// Otherwise these checks would keep all idle threads alive.
 const BLOCKING_THREAD_IDLE: Duration = Duration::from_millis(400);

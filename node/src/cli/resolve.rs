@@ -22,6 +22,7 @@ use callboard_os::env::ProcessEnv;
 use callboard_os::memory_room::memory_size;
 use callboard_os::program_name::ProgramName;
 use callboard_os::{app_process, data_dir};
+use callboard_types::MAX_PARTITIONS;
 
 use super::flag_reader::FlagReader;
 use super::flags::{FLAGS, FlagGroup, GivenFlags};
@@ -29,8 +30,6 @@ use super::logs::{self, LogDestination};
 use super::usage_errors::UsageErrors;
 use super::{app_id, backup_flags, cluster_flags, ingress_flags, logging, port_flags, registry_flags, secret_flags};
 
-/// Most partitions of a cluster.
-const MAX_PARTITIONS: u32 = 128;
 /// Most replicas of a partition.
 const MAX_REPLICAS: u32 = 7;
 /// The allowed values for the largest header block of a request.
@@ -149,6 +148,10 @@ fn launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppCommand>) -
         wants_name_owners: reader.switch("name-owners", false),
         sync_log: !reader.switch("unsafe-no-sync", false),
         data_check: reader.duration("data-check-interval", base.data_check),
+        transfer_rate: at_least_a_mebibyte(reader, "transfer-rate", base.transfer_rate),
+        split_size: at_least_a_mebibyte(reader, "split-size", base.split_size),
+        store_memory: reader.given.has("store-memory").then(|| store_memory(reader)),
+        store_jobs: reader.given.has("store-jobs").then(|| store_jobs(reader)),
         peer_listen,
         metrics_listen,
         console_listen: reader.addresses("console-listen-address").unwrap_or_default(),
@@ -407,7 +410,8 @@ fn bootstrap(reader: &mut FlagReader<'_>, role: Option<NodeRole>) -> BootstrapCo
     if replicas.is_multiple_of(2) || replicas > MAX_REPLICAS {
         reader.bad("replicas", &format!("give an odd number from 1 to {MAX_REPLICAS}, so that a majority is clear"));
     }
-    BootstrapConfig { partitions, replicas, expect: cluster_flags::expect(reader, role) }
+    let auto_split = reader.switch("auto-split", default.auto_split);
+    BootstrapConfig { partitions, auto_split, replicas, expect: cluster_flags::expect(reader, role) }
 }
 
 fn weight(reader: &mut FlagReader<'_>) -> u32 {
@@ -435,6 +439,34 @@ fn missed_firings(reader: &mut FlagReader<'_>) -> String {
         reader.bad("missed-firings", &problem);
     }
     rules
+}
+
+/// At a lower rate, a receiver could wait so long for a large row that it gives a transfer up. A lower size of partitions
+/// would split them for good, and is likely a mistake of the unit.
+fn store_memory(reader: &mut FlagReader<'_>) -> u64 {
+    /// With less, RocksDB flushes after every few writes.
+    const SMALLEST: u64 = 8 << 20;
+    let bytes = reader.size("store-memory", SMALLEST);
+    if bytes < SMALLEST {
+        reader.bad("store-memory", "must be 8Mi or more");
+    }
+    bytes
+}
+
+fn store_jobs(reader: &mut FlagReader<'_>) -> u8 {
+    let jobs = reader.number("store-jobs", 2);
+    if !(2..=64).contains(&jobs) {
+        reader.bad("store-jobs", "give a number from 2 to 64");
+    }
+    jobs
+}
+
+fn at_least_a_mebibyte(reader: &mut FlagReader<'_>, flag: &str, default: u64) -> u64 {
+    let bytes = reader.size(flag, default);
+    if bytes < 1 << 20 {
+        reader.bad(flag, "must be 1Mi or more");
+    }
+    bytes
 }
 
 fn reads(reader: &mut FlagReader<'_>) -> ReadMode {

@@ -45,7 +45,7 @@ fn without_flags_a_node_uses_the_loopback_address_and_preferred_ports() {
     assert_eq!(config.http.listen, callboard_config::loopback());
     assert_eq!((config.http.max_body, config.http.read_buffer), (4 << 20, 4 << 10));
     assert!(config.http.h2c && config.sync_log);
-    assert_eq!((config.bootstrap.partitions, config.bootstrap.replicas), (16, 3));
+    assert_eq!((config.bootstrap.partitions, config.bootstrap.replicas), (1, 3));
     assert_eq!(
         launch.data,
         data_dir::DataDirChoice::Shared { folder: "/home/u/.local/share/callboard/default".into(), name: "app".into() }
@@ -214,7 +214,7 @@ fn flags_override_the_environment_and_the_environment_overrides_defaults() {
     assert_eq!(from_flag.config.bootstrap.partitions, 8);
     assert_eq!(from_flag.data, data_dir::DataDirChoice::Explicit("/from-flag".into()));
     assert_eq!(from_flag.config.advertise.as_deref(), Some("me"));
-    assert_eq!(launch(&[]).config.bootstrap.partitions, 16);
+    assert_eq!(launch(&[]).config.bootstrap.partitions, 1);
 }
 
 #[test]
@@ -310,6 +310,9 @@ fn all_mistakes_are_reported_together_with_their_flags() {
         ("max-body-size", "big"),
         ("dapr-block-shutdown-duration", "soon"),
         ("reads", "never"),
+        ("transfer-rate", "100Ki"),
+        ("store-memory", "512"),
+        ("store-jobs", "1"),
         ("partitions", "0"),
         ("replicas", "2"),
         ("log-level", "loud"),
@@ -317,8 +320,11 @@ fn all_mistakes_are_reported_together_with_their_flags() {
         ("enable-metrics", "maybe"),
         ("cluster", "../up"),
     ]);
-    assert_eq!(found.len(), 13, "{found:#?}");
+    assert_eq!(found.len(), 16, "{found:#?}");
     for flag in [
+        "--transfer-rate 100Ki",
+        "--store-memory 512",
+        "--store-jobs 1",
         "--app-id a.b",
         "--app-port 70000",
         "--app-protocol soap",

@@ -46,7 +46,7 @@ pub struct FencingToken {
     pub cluster: ClusterId,
     /// Rises when the cluster is recovered. Nodes refuse a token of a lower generation.
     pub recovery_generation: u64,
-    /// The partition of the actor. Epochs of different partitions cannot be compared.
+    /// The partition of the actor at that time. After a split, both halves continue the epochs of their parent.
     pub partition: PartitionId,
     /// The claim of the owner that began the activation.
     pub epoch: Epoch,
@@ -58,5 +58,24 @@ impl FencingToken {
     /// Two tokens of one actor are compared by this: the higher one supersedes the lower one.
     pub const fn rank(&self) -> (u64, Epoch, Activation) {
         (self.recovery_generation, self.epoch, self.activation)
+    }
+}
+
+/// The last epoch in which another partition had the actors of this one. A split has ended that epoch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AncestorEpoch {
+    /// The partition that has split.
+    pub partition: PartitionId,
+    /// The recovery generation at the time of the split.
+    pub recovery_generation: u64,
+    /// Later epochs of `partition` have only the other half of its actors.
+    pub epoch: Epoch,
+}
+
+impl AncestorEpoch {
+    /// Whether the ancestor has given out this token before the split.
+    pub fn has_issued(&self, token: &FencingToken) -> bool {
+        let issued = (token.recovery_generation, token.epoch);
+        token.partition == self.partition && issued <= (self.recovery_generation, self.epoch)
     }
 }

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-/// A fixed slice of the actor key space, and one Raft group. 0-based, below the cluster's partition count (1..=128).
+/// A share of all keys ([`HashRange`](crate::HashRange)), and one Raft group. Partitions are numbered from 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct PartitionId(pub u32);
 

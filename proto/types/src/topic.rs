@@ -8,8 +8,8 @@
 use std::fmt;
 use std::sync::Arc;
 
+use crate::ActorKey;
 use crate::wildcards::filter_covers;
-use crate::{ActorKey, PartitionId};
 
 /// The namespace of the rows of all shards.
 pub const SHARDS_NAMESPACE: &str = "@topics\0\0";
@@ -52,11 +52,6 @@ impl ShardKey {
     /// The shard that has the consumer groups of all topics of a component. It has no events.
     pub fn of_groups(namespace: impl Into<Arc<str>>, pubsub: impl Into<Arc<str>>) -> Self {
         Self { topic: TopicKey::new(namespace, pubsub, ""), number: 0 }
-    }
-
-    /// The partition that has the shard, among `partitions`.
-    pub fn partition(&self, partitions: u32) -> PartitionId {
-        PartitionId(self.number % partitions.max(1))
     }
 
     /// The key under which its rows are stored. The router finds the shard's partition by it.
@@ -131,7 +126,7 @@ mod tests {
     fn the_places_of_shards_and_marks_match_the_golden_vectors() {
         let shard = TopicKey::new("prod", "pubsub", "a\0b").shard(17);
         assert_eq!(shard.place(), ActorKey::new("@topics\0\0", "prod", "pubsub\0a\0b\x0017"));
-        assert_eq!((ShardKey::at(&shard.place()), shard.partition(16)), (Some(shard), PartitionId(1)));
+        assert_eq!(ShardKey::at(&shard.place()), Some(shard));
         let cat = ActorKey::new("prod", "Cat", "pubsub\0a\x001");
         assert_eq!(ShardKey::at(&cat), None);
         let marks = marks_place(&cat);

@@ -18,18 +18,22 @@
 
 use std::collections::BTreeMap;
 
-use callboard_types::PartitionId;
+use callboard_types::{PartitionId, PartitionMap};
 
 /// How many cuts may hold the proposals of a node at the same time.
 const MAX_HOLDS: usize = 8;
 
 /// The last entry that the leader of a log has applied. It is of the leader's own term.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LeaderMark {
     /// A term has one leader, so equal terms mean the same leadership.
     pub term: u64,
     /// The log index of the entry.
     pub index: u64,
+    /// The modulus of the partition at that entry. `None`: it has never split.
+    pub modulus: Option<u32>,
+    /// The entry of its parent's log after which this log begins. `None`: it has no parent.
+    pub forked_at: Option<u64>,
 }
 
 /// The holds of one node, by the id of their cut. `T` is an instant of the node's monotonic clock.
@@ -67,17 +71,25 @@ impl<T: Copy + Ord> ProposalHolds<T> {
     }
 }
 
-/// The last index of each log in the cut. `confirmed` has the marks of step 1, and `released` those of step 3 from the
+/// The last entry of each log in the cut. `confirmed` has the marks of step 1, and `released` those of step 3 from the
 /// nodes whose holds have lasted. `None`: the cut is void.
 pub fn cut_ends(
     confirmed: &BTreeMap<PartitionId, LeaderMark>,
     released: &[(PartitionId, LeaderMark)],
-) -> Option<BTreeMap<PartitionId, u64>> {
+) -> Option<BTreeMap<PartitionId, LeaderMark>> {
     let end_of = |(log, first): (&PartitionId, &LeaderMark)| {
         let (_, last) = released.iter().find(|(other, last)| other == log && last.term == first.term)?;
-        Some((*log, last.index))
+        Some((*log, *last))
     };
     confirmed.iter().map(end_of).collect()
+}
+
+/// Whether the logs of a cut have each key exactly once. They do not if a partition has split, and its child has had no
+/// leader in time. `map` is any map of the cluster.
+pub fn has_all_keys(map: PartitionMap, ends: &BTreeMap<PartitionId, LeaderMark>) -> bool {
+    let of_actors = ends.iter().filter(|(log, _)| log.holds_actors());
+    let ranges: Vec<_> = of_actors.map(|(log, end)| map.range_by(*log, end.modulus)).collect();
+    map.with_count(u32::try_from(ranges.len()).unwrap_or(u32::MAX)).ranges().eq(ranges)
 }
 
 #[cfg(test)]
@@ -110,12 +122,27 @@ mod tests {
 
     #[test]
     fn a_cut_needs_each_log_from_the_leader_that_was_confirmed() {
-        let mark = |log, term, index| (PartitionId(log), LeaderMark { term, index });
+        let mark = |log, term, index| (PartitionId(log), LeaderMark { term, index, ..LeaderMark::default() });
         let confirmed = BTreeMap::from([mark(0, 1, 5), mark(1, 3, 6)]);
-        let ends = BTreeMap::from([(PartitionId(0), 8), (PartitionId(1), 6)]);
+        let ends = BTreeMap::from([mark(0, 1, 8), mark(1, 3, 6)]);
         assert_eq!(cut_ends(&confirmed, &[mark(1, 3, 6), mark(0, 1, 8), mark(2, 1, 1)]), Some(ends));
         assert_eq!(cut_ends(&confirmed, &[mark(0, 1, 8)]), None);
         assert_eq!(cut_ends(&confirmed, &[mark(0, 1, 8), mark(1, 4, 7)]), None);
+    }
+
+    #[test]
+    fn a_cut_needs_both_halves_of_a_partition_that_has_split() {
+        let has_all = |moduli: &[Option<u32>]| {
+            let mark = |(log, modulus): (u32, &Option<u32>)| {
+                (PartitionId(log), LeaderMark { modulus: *modulus, ..LeaderMark::default() })
+            };
+            let registry = (PartitionId::REGISTRY, LeaderMark::default());
+            has_all_keys(PartitionMap::new(2), &(0..).zip(moduli).map(mark).chain([registry]).collect())
+        };
+        assert!(has_all(&[None, None]) && has_all(&[Some(4), None, Some(4)]));
+        assert!(!has_all(&[Some(4), None]), "the child is missing");
+        assert!(!has_all(&[None, None, Some(4)]), "the parent has the child's keys, too");
+        assert!(!has_all(&[None]));
     }
 
     #[derive(Debug, Clone, Copy)]
@@ -180,16 +207,16 @@ mod tests {
                             log.holds.begin(CUT, now, now + HOLD);
                         } else if log.holds.end(CUT) {
                             let (term, index) = (u64::from(log.is_replaced), log.acknowledged.len() as u64);
-                            released.push((PartitionId((messages % LOGS) as u32), LeaderMark { term, index }));
+                            released.push((PartitionId((messages % LOGS) as u32), LeaderMark { term, index, ..LeaderMark::default() }));
                         }
                         messages += 1;
                     }
                 }
             }
             let confirmed: BTreeMap<_, _> =
-                (0..LOGS as u32).map(|log| (PartitionId(log), LeaderMark { term: 0, index: 0 })).collect();
+                (0..LOGS as u32).map(|log| (PartitionId(log), LeaderMark::default())).collect();
             if let Some(ends) = cut_ends(&confirmed, &released) {
-                let ends = || logs.iter().zip(ends.values().map(|end| *end as usize));
+                let ends = || logs.iter().zip(ends.values().map(|end| end.index as usize));
                 let last_sent = ends().flat_map(|(log, end)| &log.sent[..end]).max();
                 let first_left_out = ends().flat_map(|(log, end)| &log.acknowledged[end..]).min();
                 if let Some((sent, acknowledged)) = last_sent.zip(first_left_out) {

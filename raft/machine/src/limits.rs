@@ -54,8 +54,6 @@ pub const MAX_DROP_DATA_BYTES: usize = 4_096;
 /// Entries of the registry's log after which the outcome of a command may be forgotten.
 pub const MAX_OUTCOMES: u64 = 32_768;
 
-/// Partitions of a cluster.
-pub const MAX_PARTITIONS: u32 = 128;
 /// Replicas wanted per partition.
 pub const MAX_REPLICAS: u32 = 7;
 /// Replicas placed for one partition, including those being added or removed.

@@ -4,16 +4,19 @@ use callboard_machine::partition::idempotency::{IdempotencyKey, KeyOp, KeyRefusa
 use callboard_machine::partition::topic::TopicRejection;
 use callboard_machine::partition::{
     ActorCommand, ActorOp, BatchCommand, ClaimCommand, CommandRejection, HoldScope, IntentId, PartitionCommand,
-    PartitionResponse, ReminderSpec, RestoreHold,
+    PartitionLineage, PartitionResponse, ReminderSpec, RestoreHold, SplitCommand,
 };
 use callboard_proto::disk;
-use callboard_types::{Activation, ActorKey, Epoch, FailurePolicy, NodeId, ReplicaId, Timestamp, WriteNumber};
+use callboard_types::{
+    Activation, ActorKey, AncestorEpoch, Epoch, FailurePolicy, NodeId, PartitionId, ReplicaId, Timestamp, WriteNumber,
+};
 
 use super::{FromDisk, Invalid, ReadAs, ToDisk, need, stores, topic};
 
 stores! {
     ActorCommand => ActorCommand,
     RestoreHold => RestoreHold,
+    PartitionLineage => Lineage,
 }
 
 pub fn micros(at: Option<Timestamp>) -> Option<i64> {
@@ -55,6 +58,9 @@ impl ToDisk<disk::PartitionCommand> for PartitionCommand {
                 run: batch.run,
                 commands: batch.commands.iter().map(ActorCommand::to_disk).collect(),
             }),
+            PartitionCommand::Split(SplitCommand { modulus, forks, recovery_generation }) => {
+                Stored::Split(disk::Split { modulus: *modulus, forks: *forks, generation: *recovery_generation })
+            }
             PartitionCommand::Noop { epoch } => Stored::Noop(disk::Noop { epoch: epoch.0 }),
         };
         disk::PartitionCommand { command: Some(command) }
@@ -80,7 +86,49 @@ impl FromDisk<disk::PartitionCommand> for PartitionCommand {
                 run: batch.run,
                 commands: batch.commands.into_iter().map(ActorCommand::from_disk).collect::<Result<_, _>>()?,
             }),
+            Stored::Split(disk::Split { modulus, forks, generation }) => PartitionCommand::Split(SplitCommand {
+                modulus: checked(modulus)?,
+                forks,
+                recovery_generation: generation,
+            }),
             Stored::Noop(noop) => PartitionCommand::Noop { epoch: Epoch(noop.epoch) },
+        })
+    }
+}
+
+fn checked(modulus: u32) -> Result<u32, Invalid> {
+    let is_valid = (2..=callboard_types::MAX_PARTITIONS).contains(&modulus);
+    if is_valid { Ok(modulus) } else { Err(Invalid::OutOfRange { what: "modulus", value: modulus.into() }) }
+}
+
+impl ToDisk<disk::Lineage> for PartitionLineage {
+    fn to_disk(&self) -> disk::Lineage {
+        let ancestor = |ancestor: &AncestorEpoch| disk::AncestorEpoch {
+            partition: ancestor.partition.0,
+            generation: ancestor.recovery_generation,
+            epoch: ancestor.epoch.0,
+        };
+        disk::Lineage {
+            modulus: self.modulus,
+            ended_epoch: self.ended_epoch.0,
+            forked_at: self.forked_at,
+            ancestors: self.ancestors.iter().map(ancestor).collect(),
+        }
+    }
+}
+
+impl FromDisk<disk::Lineage> for PartitionLineage {
+    fn from_disk(lineage: disk::Lineage) -> Result<Self, Invalid> {
+        let ancestor = |ancestor: disk::AncestorEpoch| AncestorEpoch {
+            partition: PartitionId(ancestor.partition),
+            recovery_generation: ancestor.generation,
+            epoch: Epoch(ancestor.epoch),
+        };
+        Ok(Self {
+            modulus: lineage.modulus.map(checked).transpose()?,
+            ended_epoch: Epoch(lineage.ended_epoch),
+            forked_at: lineage.forked_at,
+            ancestors: lineage.ancestors.into_iter().map(ancestor).collect(),
         })
     }
 }

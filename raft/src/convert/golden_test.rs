@@ -11,18 +11,18 @@ use callboard_machine::meta::{
 };
 use callboard_machine::partition::{
     ActorCommand, ActorOp, ClaimCommand, CommandRejection, DroppedFiring, LastWrite, PartitionCommand,
-    PartitionOwnership, PartitionResponse, ReminderSpec, StoredReminder,
+    PartitionLineage, PartitionOwnership, PartitionResponse, ReminderSpec, SplitCommand, StoredReminder,
 };
 use callboard_storage::StateTable;
 use callboard_types::{
-    Activation, ActorKey, ClusterId, Epoch, FailurePolicy, GroupId, NodeId, PartitionId, ReplicaId, Timestamp,
-    WriteNumber,
+    Activation, ActorKey, AncestorEpoch, ClusterId, Epoch, FailurePolicy, GroupId, NodeId, PartitionId, ReplicaId,
+    Timestamp, WriteNumber,
 };
 use proptest::prelude::*;
 
 use super::{
-    ClockRecord, CopyRecord, DroppedCount, ReplicaRecord, SnapshotChunk, Storable, decode_meta_row, encode_meta_key,
-    encode_meta_row,
+    ClockRecord, CopyRecord, DroppedCount, ReplicaPrefixes, ReplicaRecord, SnapshotChunk, Storable, decode_meta_row,
+    encode_meta_key, encode_meta_row,
 };
 use crate::type_config::{
     EntryPayload, GroupMembership, LeaderId, LogId, LogProposal, RaftEntry, ReplicaMember, StoredMembership, Vote,
@@ -65,6 +65,8 @@ fn settings() -> ClusterSettings {
         name: "default".into(),
         partitions: 16,
         replicas: 3,
+        target_partitions: 0,
+        auto_split: true,
         hash_version: 1,
         ring_version: 2,
         host_lease_ms: 600,
@@ -189,8 +191,14 @@ fn every_payload() -> Vec<EntryPayload> {
 }
 
 fn every_meta_row() -> Vec<MetaRow> {
-    let record =
-        PartitionRecord { version: 5, replicas: vec![placement()], initialized: true, settled: 0, former: Vec::new() };
+    let record = PartitionRecord {
+        version: 5,
+        replicas: vec![placement()],
+        initialized: true,
+        settled: 0,
+        former: Vec::new(),
+        is_splitting: false,
+    };
     let moving = PartitionRecord { replicas: vec![placement(), learner()], settled: 4, ..record.clone() };
     let cluster = |generation| MetaRow::Cluster {
         operator_secret: None,
@@ -242,8 +250,8 @@ fn add_raft(records: &mut Records) {
     records.add("vote", &Vote { leader_id: LeaderId { term: 3, voted_for: 1 }, committed: true });
     records.add("membership", &StoredMembership::new(Some(log_id(3, 300)), membership()));
     records.add("no membership", &StoredMembership::default());
-    records.add("replica", &ReplicaRecord { replica: 3, row_prefix: 5, dropped: false });
-    records.add("dropped replica", &ReplicaRecord { replica: 3, row_prefix: 5, dropped: true });
+    records.add("replica", &ReplicaRecord { replica: 3, prefixes: ReplicaPrefixes::single(5), dropped: false });
+    records.add("dropped replica", &ReplicaRecord { replica: 3, prefixes: ReplicaPrefixes::single(5), dropped: true });
 }
 
 fn add_partition(records: &mut Records) {
@@ -323,6 +331,31 @@ fn a_change_of_the_number_of_replicas_keeps_its_bytes() {
     let mut records = Records::default();
     records.add("set replicas", &MetaCommand::SetReplicas { replicas: 5 });
     assert_eq!(records.0, "set replicas 016a020805\n");
+}
+
+#[test]
+fn the_records_of_a_split_keep_their_bytes() {
+    let mut records = Records::default();
+    records.add("target", &MetaCommand::SetPartitions { partitions: 8 });
+    records.add("begin", &MetaCommand::BeginSplit { partition: PartitionId(1), version: 2 });
+    records.add("finish", &MetaCommand::FinishSplit { child: PartitionId(3) });
+    let split = PartitionCommand::Split(SplitCommand { modulus: 4, forks: true, recovery_generation: 2 });
+    let payload = EntryPayload::Normal(LogProposal::Partition(Arc::new(split)));
+    records.add("split", &RaftEntry { log_id: log_id(3, 300), payload });
+    let ancestors = vec![AncestorEpoch { partition: PartitionId(1), recovery_generation: 2, epoch: Epoch(3) }];
+    records
+        .add("lineage", &PartitionLineage { modulus: Some(4), ended_epoch: Epoch(3), forked_at: Some(7), ancestors });
+    let prefixes = ReplicaPrefixes { data: 5, system: 6 };
+    records.add("child", &ReplicaRecord { replica: 3, prefixes, dropped: false });
+    let expected = [
+        "target 0172020808",
+        "begin 017a0408011002",
+        "finish 018201020803",
+        "split 010a05080310ac0222082a06080410011802",
+        "lineage 010804100318072206080110021803",
+        "child 01080310052006",
+    ];
+    assert_eq!(records.0.lines().collect::<Vec<_>>(), expected);
 }
 
 #[test]

@@ -176,6 +176,8 @@ impl ToDisk<disk::Settings> for ClusterSettings {
         disk::Settings {
             name: self.name.clone(),
             partitions: self.partitions,
+            target_partitions: self.target_partitions,
+            splits_only_on_request: !self.auto_split,
             replicas: self.replicas,
             hash_version: self.hash_version,
             ring_version: self.ring_version,
@@ -191,6 +193,8 @@ impl FromDisk<disk::Settings> for ClusterSettings {
         Ok(Self {
             name: settings.name,
             partitions: settings.partitions,
+            target_partitions: settings.target_partitions,
+            auto_split: !settings.splits_only_on_request,
             replicas: settings.replicas,
             hash_version: settings.hash_version,
             ring_version: settings.ring_version,
@@ -280,6 +284,7 @@ impl ToDisk<disk::PartitionRecord> for PartitionRecord {
             initialized: self.initialized,
             settled: self.settled,
             former: self.former.iter().map(ReplicaPlacement::to_disk).collect(),
+            is_splitting: self.is_splitting,
         }
     }
 }
@@ -292,6 +297,7 @@ impl FromDisk<disk::PartitionRecord> for PartitionRecord {
             initialized: record.initialized,
             settled: record.settled,
             former: placements(record.former)?,
+            is_splitting: record.is_splitting,
         })
     }
 }
@@ -337,6 +343,13 @@ impl ToDisk<disk::MetaCommand> for MetaCommand {
                 Out::Settled(disk::Settled { group: group.to_u32(), version: *version })
             }
             MetaCommand::SetReplicas { replicas } => Out::SetReplicas(disk::SetReplicas { replicas: *replicas }),
+            MetaCommand::SetPartitions { partitions } => {
+                Out::SetPartitions(disk::SetPartitions { partitions: *partitions })
+            }
+            MetaCommand::BeginSplit { partition, version } => {
+                Out::BeginSplit(disk::BeginSplit { partition: partition.0, version: *version })
+            }
+            MetaCommand::FinishSplit { child } => Out::FinishSplit(disk::FinishSplit { child: child.0 }),
             MetaCommand::RaiseGeneration { generation } => {
                 Out::RaiseGeneration(disk::RaiseGeneration { generation: *generation })
             }
@@ -385,6 +398,11 @@ impl FromDisk<disk::MetaCommand> for MetaCommand {
                 MetaCommand::Settled { group: GroupId::from_u32(settled.group), version: settled.version }
             }
             In::SetReplicas(set) => MetaCommand::SetReplicas { replicas: set.replicas },
+            In::SetPartitions(set) => MetaCommand::SetPartitions { partitions: set.partitions },
+            In::BeginSplit(begin) => {
+                MetaCommand::BeginSplit { partition: PartitionId(begin.partition), version: begin.version }
+            }
+            In::FinishSplit(finish) => MetaCommand::FinishSplit { child: PartitionId(finish.child) },
             In::RaiseGeneration(raise) => MetaCommand::RaiseGeneration { generation: raise.generation },
             In::FinishUpgrade(finish) => MetaCommand::FinishUpgrade { protocol: finish.protocol },
             In::SetKeys(set) => MetaCommand::SetKeys {

@@ -1,16 +1,14 @@
 //! Messages between replicas.
 //!
 //! [`ReplicaRequest`] is a message as its receiver gets it: it is decoded as a whole, and refused as a whole if any
-//! part is not valid. The sender builds the parts (`network/client.rs`), since an append is cut to size while it is
-//! encoded.
+//! part is not valid. The sender builds the parts (`network`).
 
 use bytes::Bytes;
 use callboard_proto::raft;
 use callboard_storage::Error;
 use callboard_types::GroupId;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 
 use super::{FromDisk, Invalid, ReadAs, Storable, Stored, ToDisk, corrupt, need};
@@ -38,9 +36,10 @@ pub struct GroupHeartbeat {
 }
 
 /// A request of one replica to another. `acknowledged`: the last entry that the receiver has confirmed to this leader.
+/// `is_pipelined`: the append may have overtaken the one before it.
 #[derive(Debug)]
 pub enum ReplicaRequest {
-    Append { request: AppendEntriesRequest<TypeConfig>, acknowledged: u64 },
+    Append { request: AppendEntriesRequest<TypeConfig>, acknowledged: u64, is_pipelined: bool },
     Vote(VoteRequest<TypeConfig>),
     PreVote(VoteRequest<TypeConfig>),
     TransferLeader(TransferLeaderRequest<TypeConfig>),
@@ -49,10 +48,24 @@ pub enum ReplicaRequest {
     SnapshotEnd { transfer: u64, chunks: u64 },
 }
 
+/// The receiver's answer to an append.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AppendAnswer {
+    /// The entries are on its disk.
+    Success,
+    /// It lacks the entry before them. `log_end` is the index after its last entry.
+    Conflict {
+        log_end: u64,
+    },
+    HigherVote(Vote),
+}
+
 /// The receiver's answer to one step of a snapshot transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SnapshotReceipt {
     GoOn,
+    /// As `GoOn`, to an offer: the receiver has had another snapshot or a part of one, and has not caught up since.
+    Replaces,
     /// The receiver's vote, which ends the transfer.
     Vote(Vote),
 }
@@ -61,7 +74,7 @@ pub enum SnapshotReceipt {
 #[derive(Debug)]
 pub enum ReplicaResponse {
     /// To an append or a heartbeat.
-    Appended(AppendEntriesResponse<TypeConfig>),
+    Appended(AppendAnswer),
     /// To a vote or a pre-vote.
     Voted(VoteResponse<TypeConfig>),
     /// To the request to take over the leadership.
@@ -117,7 +130,7 @@ pub fn decode_message(body: &[u8]) -> Result<PeerMessage, Error> {
                 entries,
                 leader_commit: log_id(append.committed).map_err(invalid)?,
             };
-            ReplicaRequest::Append { request, acknowledged: append.acknowledged }
+            ReplicaRequest::Append { request, acknowledged: append.acknowledged, is_pipelined: append.pipelined }
         }
         In::Vote(request) => ReplicaRequest::Vote(vote_request(request).map_err(invalid)?),
         In::PreVote(request) => ReplicaRequest::PreVote(vote_request(request).map_err(invalid)?),
@@ -173,6 +186,7 @@ pub fn append_out(request: &AppendEntriesRequest<TypeConfig>, entries: Vec<Bytes
         entries,
         committed: log_id_out(request.leader_commit.as_ref()),
         acknowledged: 0,
+        pipelined: false,
     }
 }
 
@@ -216,6 +230,7 @@ impl ReplicaResponse {
             ReplicaResponse::Received(received) => {
                 let result = match received {
                     SnapshotReceipt::GoOn => raft::received::Result::GoOn(raft::Nothing {}),
+                    SnapshotReceipt::Replaces => raft::received::Result::Replaces(raft::Nothing {}),
                     SnapshotReceipt::Vote(vote) => raft::received::Result::Vote(vote.to_disk()),
                 };
                 Body::Received(raft::Received { result: Some(result) })
@@ -235,15 +250,14 @@ impl ReplicaResponse {
     }
 }
 
-fn appended_out(response: &AppendEntriesResponse<TypeConfig>) -> raft::Appended {
+fn appended_out(answer: &AppendAnswer) -> raft::Appended {
     use raft::appended::Result as Out;
-    let result = match response {
-        // A receiver never answers `PartialSuccess`. Only the network code of the sender reports it.
-        AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_) => Out::Success(raft::Nothing {}),
-        AppendEntriesResponse::Conflict => Out::Conflict(raft::Nothing {}),
-        AppendEntriesResponse::HigherVote(vote) => Out::Higher(vote.to_disk()),
+    let (result, log_end) = match answer {
+        AppendAnswer::Success => (Out::Success(raft::Nothing {}), 0),
+        AppendAnswer::Conflict { log_end } => (Out::Conflict(raft::Nothing {}), *log_end),
+        AppendAnswer::HigherVote(vote) => (Out::Higher(vote.to_disk()), 0),
     };
-    raft::Appended { result: Some(result) }
+    raft::Appended { result: Some(result), log_end }
 }
 
 fn transferred_out(response: &TransferLeaderResponse<TypeConfig>) -> raft::Transferred {
@@ -264,9 +278,9 @@ fn decode_response(answer: raft::Answer) -> Result<ReplicaResponse, Invalid> {
         Body::Appended(appended) => {
             use raft::appended::Result as In;
             ReplicaResponse::Appended(match need("result", appended.result)? {
-                In::Success(raft::Nothing {}) => AppendEntriesResponse::Success,
-                In::Conflict(raft::Nothing {}) => AppendEntriesResponse::Conflict,
-                In::Higher(vote) => AppendEntriesResponse::HigherVote(vote.read()?),
+                In::Success(raft::Nothing {}) => AppendAnswer::Success,
+                In::Conflict(raft::Nothing {}) => AppendAnswer::Conflict { log_end: appended.log_end },
+                In::Higher(vote) => AppendAnswer::HigherVote(vote.read()?),
             })
         }
         Body::Voted(voted) => {
@@ -292,6 +306,7 @@ fn decode_response(answer: raft::Answer) -> Result<ReplicaResponse, Invalid> {
             use raft::received::Result as In;
             ReplicaResponse::Received(match need("result", received.result)? {
                 In::GoOn(raft::Nothing {}) => SnapshotReceipt::GoOn,
+                In::Replaces(raft::Nothing {}) => SnapshotReceipt::Replaces,
                 In::Vote(vote) => SnapshotReceipt::Vote(vote.read()?),
             })
         }

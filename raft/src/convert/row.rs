@@ -22,26 +22,54 @@ stores! {
     SnapshotChunk => SnapshotChunk,
 }
 
-/// A replica of this node and the prefix of its rows, or the last dropped replica of its group.
+/// Where the rows of a replica are in the state store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ReplicaPrefixes {
+    /// The row prefix of its values and reminders. The halves of a split share it.
+    pub data: u64,
+    /// The row prefix of its system rows. No other replica has system rows there.
+    pub system: u64,
+}
+
+impl ReplicaPrefixes {
+    /// For a replica that has begun empty, or with a snapshot.
+    pub const fn single(row_prefix: u64) -> Self {
+        Self { data: row_prefix, system: row_prefix }
+    }
+
+    /// The row prefix in one table.
+    pub const fn of(self, table: StateTable) -> u64 {
+        match table {
+            StateTable::State | StateTable::Reminder => self.data,
+            StateTable::System => self.system,
+        }
+    }
+}
+
+/// A replica of this node and the prefixes of its rows, or the last dropped replica of its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReplicaRecord {
     /// The id under which it votes.
     pub replica: u64,
-    /// The prefix of its rows in the state store. An installed snapshot changes it.
-    pub row_prefix: u64,
+    /// An installed snapshot changes them.
+    pub prefixes: ReplicaPrefixes,
     /// Its log and rows are deleted or about to be. The record stays, so that the id is never used again.
     pub dropped: bool,
 }
 
 impl ToDisk<disk::Replica> for ReplicaRecord {
     fn to_disk(&self) -> disk::Replica {
-        disk::Replica { replica: self.replica, incarnation: self.row_prefix, dropped: self.dropped }
+        let ReplicaPrefixes { data, system } = self.prefixes;
+        let system_prefix = (system != data).then_some(system);
+        disk::Replica { replica: self.replica, incarnation: data, system_prefix, dropped: self.dropped }
     }
 }
 
 impl FromDisk<disk::Replica> for ReplicaRecord {
     fn from_disk(record: disk::Replica) -> Result<Self, Invalid> {
-        Ok(Self { replica: record.replica, row_prefix: record.incarnation, dropped: record.dropped })
+        let prefixes =
+            ReplicaPrefixes { data: record.incarnation, system: record.system_prefix.unwrap_or(record.incarnation) };
+        Ok(Self { replica: record.replica, prefixes, dropped: record.dropped })
     }
 }
 

@@ -8,14 +8,12 @@ use callboard_machine::meta::{MetaCommand, MetaRejection, MetaResponse, MetaRow,
 use callboard_proto::raft::message::Body;
 use callboard_proto::raft::{SnapshotChunk, SnapshotEnd};
 use callboard_types::{GroupId, NodeId, PartitionId, ReplicaId};
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest, VoteRequest, VoteResponse,
-};
+use openraft::raft::{AppendEntriesRequest, TransferLeaderError, TransferLeaderRequest, VoteRequest, VoteResponse};
 
 use super::Storable;
 use super::follow::MetaUpdate;
 use super::peer::{
-    PeerMessage, ReplicaRequest, ReplicaResponse, SnapshotReceipt, append_out, begin_out, decode_message,
+    AppendAnswer, PeerMessage, ReplicaRequest, ReplicaResponse, SnapshotReceipt, append_out, begin_out, decode_message,
     encode_message, transfer_out, vote_out,
 };
 use crate::type_config::{
@@ -74,14 +72,16 @@ fn answers() -> Vec<(&'static str, ReplicaResponse)> {
     let changed = TransferLeaderError::VoteChanged { expected: vote(), actual: vote() };
     let behind = TransferLeaderError::LogNotFlushed { expected: None, actual: Some(log_id(3, 299)) };
     vec![
-        ("appended", ReplicaResponse::Appended(AppendEntriesResponse::Success)),
-        ("conflict", ReplicaResponse::Appended(AppendEntriesResponse::Conflict)),
-        ("higher vote", ReplicaResponse::Appended(AppendEntriesResponse::HigherVote(vote()))),
+        ("appended", ReplicaResponse::Appended(AppendAnswer::Success)),
+        ("conflict", ReplicaResponse::Appended(AppendAnswer::Conflict { log_end: 0 })),
+        ("conflict with a log", ReplicaResponse::Appended(AppendAnswer::Conflict { log_end: 7 })),
+        ("higher vote", ReplicaResponse::Appended(AppendAnswer::HigherVote(vote()))),
         ("voted", ReplicaResponse::Voted(VoteResponse::new(vote(), Some(log_id(3, 300)), true))),
         ("transferred", ReplicaResponse::Transferred(Ok(()))),
         ("not transferred: vote", ReplicaResponse::Transferred(Err(changed))),
         ("not transferred: log", ReplicaResponse::Transferred(Err(behind))),
         ("go on", ReplicaResponse::Received(SnapshotReceipt::GoOn)),
+        ("replaces", ReplicaResponse::Received(SnapshotReceipt::Replaces)),
         ("installed", ReplicaResponse::Received(SnapshotReceipt::Vote(vote()))),
     ]
 }
@@ -89,8 +89,14 @@ fn answers() -> Vec<(&'static str, ReplicaResponse)> {
 fn updates() -> Vec<(&'static str, MetaUpdate)> {
     let command = |generation| Arc::new(MetaCommand::RaiseGeneration { generation });
     let placed = ReplicaPlacement { node: NodeId(7), replica: ReplicaId(3), learner: true };
-    let record =
-        PartitionRecord { version: 2, replicas: vec![placed], initialized: true, settled: 1, former: Vec::new() };
+    let record = PartitionRecord {
+        version: 2,
+        replicas: vec![placed],
+        initialized: true,
+        settled: 1,
+        former: Vec::new(),
+        is_splitting: false,
+    };
     vec![
         ("nothing", MetaUpdate::Entries { after: 5, entries: Vec::new(), upto: 5 }),
         ("entries", MetaUpdate::Entries { after: 5, entries: vec![(6, command(1)), (9, command(2))], upto: 10 }),
@@ -153,7 +159,7 @@ fn every_message_is_decoded_to_what_was_sent() {
         let PeerMessage::Request { group, to, request: ask } = decoded else { panic!("{decoded:?}") };
         assert_eq!((group, to), (GROUP, 5));
         let meant = match (name, &ask) {
-            ("append", ReplicaRequest::Append { request, acknowledged: 0 }) => {
+            ("append", ReplicaRequest::Append { request, acknowledged: 0, is_pipelined: false }) => {
                 request.entries == [entry(301), entry(302)] && request.vote == vote()
             }
             ("heartbeat", ReplicaRequest::Append { request, .. }) => {

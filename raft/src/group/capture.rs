@@ -16,6 +16,8 @@ use futures_util::future::join_all;
 use super::groups::Groups;
 use super::replica::GroupReplica;
 use crate::state::captured_rows::scan_page;
+use crate::state::group_state::AppliedState;
+use crate::state::range_view::RangeView;
 use crate::type_config::term_of;
 
 /// How long a leader waits for its quorum in a step of a cut.
@@ -69,12 +71,16 @@ impl Groups {
     ) -> Result<Option<BackupRows>, Error> {
         let replica = self.log_replica(log).filter(|replica| replica.state.applied_index() >= Some(not_before));
         let Some(replica) = replica else { return Ok(None) };
-        let (db, row_prefix) = (self.inner.stores.state.clone(), replica.state.row_prefix());
-        // A view leaves the cache of the store alone.
-        let page = tokio::task::spawn_blocking(move || scan_page(&*db.view()?, row_prefix, &cursor));
+        let (db, prefixes) = (self.inner.stores.state.clone(), replica.state.prefixes());
+        let page = tokio::task::spawn_blocking(move || {
+            // A view leaves the cache of the store alone.
+            let view = db.view()?;
+            let range = AppliedState::read(&*view, prefixes.system)?.lineage.range(log);
+            scan_page(&RangeView::new(view, range), prefixes.data, &cursor)
+        });
         let page = page.await.map_err(|_| Error::Stopped)??;
         // Otherwise a snapshot or a move has deleted the rows meanwhile, and the page may lack some.
-        let is_whole = replica.state.row_prefix() == row_prefix && !replica.is_leaving();
+        let is_whole = replica.state.prefixes() == prefixes && !replica.is_leaving();
         Ok(is_whole.then_some(page))
     }
 
@@ -110,5 +116,7 @@ async fn confirmed_mark(replica: &GroupReplica) -> Option<LeaderMark> {
 }
 
 fn applied_mark(replica: &GroupReplica) -> Option<LeaderMark> {
-    replica.state.last_applied().map(|last| LeaderMark { term: term_of(&last), index: last.index })
+    let AppliedState { last, lineage, .. } = replica.state.applied();
+    let (modulus, forked_at) = (lineage.modulus, lineage.forked_at);
+    last.map(|last| LeaderMark { term: term_of(&last), index: last.index, modulus, forked_at })
 }

@@ -6,14 +6,16 @@
 //! is purged. So after a crash the log always has every entry that the state lacks.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use callboard_storage::{Error, StateDb};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::replica::GroupReplica;
 use crate::log::log_store::LogMeter;
 use crate::log::marked_log::MarkedLog;
+use crate::state::shared_rows;
 
 /// When the state is flushed, and what is kept of a log.
 #[derive(Debug, Clone, Copy)]
@@ -25,7 +27,8 @@ pub struct FlushPolicy {
     /// If these entries are larger than this, fewer are kept. Entries from before the start of the process are not
     /// measured, so a log may have twice as much.
     pub keep_bytes: u64,
-    /// If all logs together would keep more bytes than this, the largest ones keep fewer.
+    /// If all logs together would keep more bytes than this, the largest ones keep fewer. This is the only limit for
+    /// the entries that a state transfer needs.
     pub keep_total: u64,
     /// A purge of fewer entries than this is not worth its cost.
     pub min_purge: u64,
@@ -40,7 +43,7 @@ impl FlushPolicy {
         }
     }
 
-    /// The bytes that each of the logs with these sizes may keep. Small logs leave their share to the large ones (max-min
+    /// The bytes that each of the logs with these sizes may take. Small logs leave their share to the large ones (max-min
     /// fairness).
     fn share(&self, mut sizes: Vec<u64>) -> u64 {
         sizes.sort_unstable();
@@ -48,11 +51,11 @@ impl FlushPolicy {
         for (at, size) in sizes.iter().enumerate() {
             let share = left / (sizes.len() - at) as u64;
             if *size > share {
-                return share.min(self.keep_bytes);
+                return share;
             }
             left -= size;
         }
-        self.keep_bytes
+        u64::MAX
     }
 }
 
@@ -97,21 +100,26 @@ impl StateFlusher {
         let replicas = self.replicas.borrow().clone();
         // A damaged store makes nothing more durable, so the logs keep all that it lacks. The node is still needed to vote.
         self.flush(&replicas).await.or_else(|error| if error.is_damage() { Ok(()) } else { Err(error) })?;
-        let keep_bytes = self.policy.share(replicas.iter().map(|replica| replica.log.measured_bytes()).collect());
+        let share = self.policy.share(replicas.iter().map(|replica| replica.log.measured_bytes()).collect());
         for replica in &replicas {
-            self.purge(replica, keep_bytes).await;
+            self.purge(replica, share).await;
         }
         let log = self.log.clone();
         tokio::task::spawn_blocking(move || log.sync_marks()).await.map_err(|_| Error::Stopped)?
     }
 
     async fn flush(&self, replicas: &[Arc<GroupReplica>]) -> Result<(), Error> {
-        let applied: Vec<_> =
-            replicas.iter().map(|replica| (replica.state.row_prefix(), replica.state.applied())).collect();
+        let applied: Vec<_> = replicas.iter().map(|replica| replica.state.applied()).collect();
         let db = self.db.clone();
-        tokio::task::spawn_blocking(move || db.flush()).await.map_err(|_| Error::Stopped)??;
-        self.db.set_clocks(applied.iter().map(|(row_prefix, applied)| (*row_prefix, applied.clock)).collect());
-        for (replica, (_, applied)) in replicas.iter().zip(applied) {
+        let flush = tokio::task::spawn_blocking(move || {
+            let clocks = db.view().and_then(|view| shared_rows::clocks(&*view));
+            db.flush()?;
+            // If a clock cannot be read, the earlier ones stay. They only remove fewer values.
+            clocks.into_iter().for_each(|clocks| db.set_clocks(clocks));
+            Ok::<_, Error>(())
+        });
+        flush.await.map_err(|_| Error::Stopped)??;
+        for (replica, applied) in replicas.iter().zip(applied) {
             replica.state.set_durable(applied);
         }
         Ok(())
@@ -119,12 +127,13 @@ impl StateFlusher {
 
     /// Makes the flushed state openraft's snapshot and purges the log before it. A group that has stopped needs
     /// neither.
-    async fn purge(&self, replica: &GroupReplica, keep_bytes: u64) {
+    async fn purge(&self, replica: &GroupReplica, share: u64) {
         let Some(durable) = replica.state.durable().last else { return };
+        let keep_bytes = share.min(self.policy.keep_bytes);
         let keep = if replica.is_alone() { 0 } else { self.policy.keep_entries };
         let large = replica.log.before_last(keep_bytes).map(|index| index.min(durable.index));
         let Some(upto) = durable.index.checked_sub(keep).max(large) else { return };
-        let upto = replica.pins.lowest(Instant::now()).map_or(upto, |pinned| upto.min(pinned));
+        let upto = replica.transfers.limit_purge(upto, replica.log.before_last(share), Instant::now());
         let purged = replica.log.purged().map_or(0, |purged| purged.index);
         let is_worth_it =
             upto.saturating_sub(purged) >= self.policy.min_purge || large.is_some_and(|index| index > purged);
@@ -151,8 +160,8 @@ mod tests {
 
     #[test]
     fn large_logs_share_what_the_small_ones_leave() {
-        let policy = FlushPolicy { keep_bytes: 32, keep_total: 64, ..FlushPolicy::new(Duration::ZERO) };
-        for (sizes, share) in [(vec![], 32), (vec![90, 0, 1], 32), (vec![40, 4, 40, 40], 20), (vec![9; 16], 4)] {
+        let policy = FlushPolicy { keep_total: 64, ..FlushPolicy::new(Duration::ZERO) };
+        for (sizes, share) in [(vec![], u64::MAX), (vec![90, 0, 1], 63), (vec![40, 4, 40, 40], 20), (vec![9; 16], 4)] {
             assert_eq!(policy.share(sizes.clone()), share, "{sizes:?}");
         }
     }

@@ -6,11 +6,12 @@
 //! Deletions are taken, because they make room in the end. So is everything of the meta group: it is small, and says
 //! which replicas this node is to drop.
 //!
-//! A deletion may wait in the log behind refused entries. Then only a snapshot brings it, so snapshots have their own
-//! limit.
+//! A deletion may wait in the log behind refused entries. Then only a snapshot brings it, so a small one is always
+//! taken.
 //!
 //! A leader admits new entries only as far as the disks have room. Nothing limits the *backlog* of a replica in that way:
-//! the entries that the group has committed without it. It arrives faster than a node measures its disk, so it is counted.
+//! the entries that the group has committed without it. A backlog and a snapshot arrive faster than a node measures its
+//! disk, so both are counted.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -32,8 +33,8 @@ const SMALL_BACKLOG: u64 = 16 << 10;
 pub struct RefusedData {
     /// The groups whose replicas take no entries with new data.
     pub entries: BTreeSet<GroupId>,
-    /// No partition takes a snapshot of more than about 1 MiB.
-    pub snapshots: bool,
+    /// The bytes of snapshots that all partitions together may still take, beside the first MiB of each. `None`: no limit.
+    pub snapshots_beyond: Option<AtomicU64>,
     /// The bytes of backlog that all replicas together may still take. The last message may be larger. `None`: no limit.
     pub backlog_beyond: Option<AtomicU64>,
 }
@@ -50,12 +51,14 @@ impl RefusedData {
                 if self.entries.contains(&group) {
                     entries.any(|entry| adds(&entry.payload))
                 } else {
-                    entries.any(|entry| is_backlog(entry.log_id) && adds(&entry.payload)) && !self.admit_backlog(bytes)
+                    entries.any(|entry| is_backlog(entry.log_id) && adds(&entry.payload))
+                        && bytes > SMALL_BACKLOG
+                        && !take(self.backlog_beyond.as_ref(), bytes)
                 }
             }
             ReplicaRequest::SnapshotChunk { sequence, chunk, .. } => {
                 let so_far = sequence.saturating_add(1).saturating_mul(chunk.len() as u64);
-                self.snapshots && group != GroupId::Meta && so_far > SMALL_SNAPSHOT
+                !take(self.snapshots_beyond.as_ref(), bytes) && group != GroupId::Meta && so_far > SMALL_SNAPSHOT
             }
             ReplicaRequest::Vote(_)
             | ReplicaRequest::PreVote(_)
@@ -65,11 +68,15 @@ impl RefusedData {
         }
     }
 
-    fn admit_backlog(&self, bytes: u64) -> bool {
-        let Some(room) = self.backlog_beyond.as_ref().filter(|_| bytes > SMALL_BACKLOG) else { return true };
-        room.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| (left > 0).then(|| left.saturating_sub(bytes)))
-            .is_ok()
+    pub(crate) fn has_room_for_snapshots(&self) -> bool {
+        take(self.snapshots_beyond.as_ref(), 0)
     }
+}
+
+/// Takes so many bytes from a room, unless it is used up. The last message may be larger than what was left.
+fn take(room: Option<&AtomicU64>, bytes: u64) -> bool {
+    let less = |left: u64| (left > 0).then(|| left.saturating_sub(bytes));
+    room.is_none_or(|room| room.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok())
 }
 
 fn adds(payload: &EntryPayload) -> bool {
@@ -79,7 +86,7 @@ fn adds(payload: &EntryPayload) -> bool {
         LogProposal::Partition(command) => match &**command {
             PartitionCommand::Actor(command) => command.ops.iter().any(|op| op.added_bytes() > 0),
             PartitionCommand::Batch(batch) => !batch.commands.is_empty(),
-            PartitionCommand::Claim(_) | PartitionCommand::Noop { .. } => false,
+            PartitionCommand::Claim(_) | PartitionCommand::Noop { .. } | PartitionCommand::Split(_) => false,
         },
         // A deletion may also write a small row.
         LogProposal::Registry(command) => command.writes.iter().all(|write| matches!(write, RowWrite::Put { .. })),

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use callboard_machine::meta::{ClusterSettings, NodeRecord};
 use callboard_machine::partition::RestoreHold;
 use callboard_storage::{CompactionRoom, DiskPlan, Error, LogDb, LogWrite, StorePair, WriterConfig, WriterStats};
-use callboard_types::{ClusterId, GroupId, NodeId, PartitionId, ReplicaId, Timestamp};
+use callboard_types::{ActorKey, ClusterId, GroupId, NodeId, PartitionId, ReplicaId, Timestamp};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
@@ -28,17 +28,16 @@ use super::partition::PartitionReplica;
 use super::quiescence::HeartbeatCoalescer;
 use super::replica::{GroupReplica, NodeStores};
 use super::status::{DataAlarms, GroupStatus};
-use super::{bootstrap, server, snapshot_transfer};
+use super::{bootstrap, children, server, snapshot_transfer};
 use crate::error::{ChangeError, HoldError, StartError};
 use crate::log::log_store::{LogMeter, LogShared};
 use crate::log::marked_log::MarkedLog;
 use crate::log::tail::TailBudget;
+use crate::network::rate_limit::TransferRate;
 use crate::network::{RaftTransport, ReceiveError};
-use crate::recovery::force_single_voter;
-use crate::state::group_state::{AppliedState, GroupState};
 use crate::state::meta_publisher::MetaPublisher;
 use crate::state::state_machine::ApplyObserver;
-use crate::type_config::ReplicaMember;
+use crate::state::{large_places, shared_rows};
 
 /// Bytes of synced log entries that a node keeps in memory, over all its groups.
 const TAIL_BYTES: usize = 32 << 20;
@@ -112,12 +111,6 @@ impl Groups {
         let meter = Arc::new(LogMeter::new(config.flush_bytes));
         let budget = Arc::new(TailBudget::new(TAIL_BYTES));
         let log = LogShared { db, writer, budget, meter: meter.clone() };
-        for (group, record) in records.iter().filter(|(group, _)| tuning.alone.contains(group)) {
-            let applied = AppliedState::read(&*stores.state, record.row_prefix)?;
-            let state = Arc::new(GroupState::new(*group, record.replica, record.row_prefix, applied));
-            let member = ReplicaMember { node: config.node, address: String::new() };
-            force_single_voter::make_only_voter(&log, state, member).await?;
-        }
         let stores =
             NodeStores { log, state: stores.state, row_prefixes, changes: Arc::default(), gate: Arc::default() };
         let replicas = watch::Sender::new(Vec::new());
@@ -131,6 +124,7 @@ impl Groups {
         });
         let groups = Self {
             inner: Arc::new(GroupsInner {
+                rate: Arc::new(TransferRate::new(config.transfer_rate)),
                 config,
                 stores,
                 observer,
@@ -165,10 +159,17 @@ impl Groups {
             interval: groups.inner.config.heartbeat,
         };
         groups.inner.tasks.lock().spawn(coalescer.run());
-        if let Err(error) = groups.inner.open_replicas(records).await {
+        let changes = groups.inner.stores.row_prefixes.changes();
+        let opened = async {
+            groups.inner.open_replicas(records, &tuning.alone).await?;
+            children::open_at_start(&groups.inner, &tuning.alone).await
+        };
+        if let Err(error) = opened.await {
             groups.shutdown().await;
             return Err(error);
         }
+        groups.inner.tasks.lock().spawn(children::open_after(Arc::downgrade(&groups.inner), changes.clone()));
+        groups.inner.tasks.lock().spawn(shared_rows::sweep_after(groups.inner.stores.state.clone(), changes));
         Ok(groups)
     }
 
@@ -281,10 +282,36 @@ impl Groups {
         *self.inner.full.write() = refused;
     }
 
-    /// The bytes that the next compactions of both stores need beyond the reserve of `plan`.
+    /// Whether snapshots have left any of the room that the last [`Groups::set_full`] has given them.
+    pub fn has_room_for_snapshots(&self) -> bool {
+        self.inner.full.read().has_room_for_snapshots()
+    }
+
+    /// The bytes that the stores will need beyond the reserve of `plan`: for their next compactions, and for entries that
+    /// are not applied yet. The logs go on while the state store stalls.
     pub fn compaction_debt(&self, plan: DiskPlan) -> u64 {
         let stores = &self.inner.stores;
-        plan.debt(stores.log.db.next_compaction_bytes()) + plan.debt(stores.state.next_compaction_bytes())
+        let replicas = self.inner.replicas.borrow().clone();
+        let applying = replicas.iter().filter(|replica| !replica.state.is_witness());
+        let unapplied: u64 =
+            applying.map(|replica| replica.log.bytes_after(replica.state.applied_index().unwrap_or(0))).sum();
+        plan.debt(stores.log.db.next_compaction_bytes())
+            + plan.debt(stores.state.next_compaction_bytes())
+            + unapplied.saturating_sub(plan.flush())
+    }
+
+    /// About how many bytes the values and reminders of a partition take on this node's disk, on average. Rows that are not
+    /// flushed do not count. `None`: that is not known at the moment.
+    pub async fn mean_partition_bytes(&self) -> Option<u64> {
+        let db = self.inner.stores.state.clone();
+        tokio::task::spawn_blocking(move || shared_rows::mean_bytes(&*db.view()?)).await.ok()?.ok()?
+    }
+
+    /// The actors, buckets and shards whose values take more than `limit` bytes of this node's disk, each with its size.
+    /// Rows that are not flushed do not count. `None`: the store cannot be read.
+    pub async fn places_larger_than(&self, limit: u64) -> Option<Vec<(ActorKey, u64)>> {
+        let db = self.inner.stores.state.clone();
+        tokio::task::spawn_blocking(move || large_places::find(&*db.view()?, limit)).await.ok()?.ok()
     }
 
     /// An upper bound for the bytes of rows that the next flush writes.
@@ -448,8 +475,8 @@ impl Groups {
     ///
     /// # Errors
     ///
-    /// `Taken`: another replica of the group is here. `Used`: this id or a later one was dropped here. `Start`: the
-    /// stores have failed.
+    /// `Taken`: another replica of the group is here. `Used`: this id or a later one was dropped here.
+    /// `AwaitsSplit`: a replica here is going to split into this one. `Start`: the stores have failed.
     pub async fn hold(&self, group: GroupId, replica: ReplicaId) -> Result<(), HoldError> {
         holding::hold(&self.inner, group, replica).await
     }

@@ -16,12 +16,13 @@ use callboard_types::{GroupId, ReplicaId};
 
 use super::inner::GroupsInner;
 use super::replica::GroupReplica;
-use crate::convert::{ReplicaRecord, Storable};
+use crate::convert::{ReplicaPrefixes, ReplicaRecord, Storable};
 use crate::error::{HoldError, StartError};
+use crate::state::group_state::AppliedState;
 use crate::state::meta_copy::{self, MetaCopy};
 use crate::state::registry_copy;
 use crate::state::row_prefixes::RowPrefixes;
-use crate::state::snapshot;
+use crate::state::shared_rows;
 
 /// The record of every group that this node has, or had, a replica of.
 pub struct ReplicaHoldings {
@@ -30,9 +31,7 @@ pub struct ReplicaHoldings {
 
 impl ReplicaHoldings {
     fn read(view: &(impl StateView + ?Sized)) -> Result<Self, Error> {
-        let rows = view.scan(StateTable::System, keyspace::pointers_range(), usize::MAX)?;
-        let rows = rows.iter().map(|(key, row)| Ok((keyspace::parse_pointer(key)?, ReplicaRecord::decode(row)?)));
-        Ok(Self { records: rows.collect::<Result<_, Error>>()? })
+        Ok(Self { records: shared_rows::records(view)?.into_iter().collect() })
     }
 
     /// The replicas that are to be opened.
@@ -69,7 +68,6 @@ pub fn prepare(stores: &StorePair) -> Result<PreparedStores, StartError> {
     // After this flush, everything that is read below is on disk.
     stores.state.flush()?;
     let holdings = ReplicaHoldings::read(&*stores.state)?;
-    let held = holdings.held();
     let logs = stores.log.groups()?;
     if let Some(group) = logs.iter().find(|group| !holdings.records.contains_key(group)) {
         return Err(StartError::Quarantined(format!("there is a log of {group}, but no record of a replica")));
@@ -80,10 +78,10 @@ pub fn prepare(stores: &StorePair) -> Result<PreparedStores, StartError> {
         stores.log.commit(&left.into_iter().map(|group| (group, LogWrite::RemoveGroup)).collect::<Vec<_>>())?;
     }
     let copies = [meta_copy::row_prefix(&*stores.state)?, registry_copy::row_prefix(&*stores.state)?];
+    let users = shared_rows::users(&*stores.state)?;
     for row_prefix in keyspace::row_prefixes(&*stores.state)? {
-        if !copies.contains(&Some(row_prefix)) && held.values().all(|record| record.row_prefix != row_prefix) {
-            tracing::info!(row_prefix, "deleting rows that belong to no replica");
-            snapshot::clear(&*stores.state, row_prefix)?;
+        if !copies.contains(&Some(row_prefix)) && users.iter().all(|(_, user)| user.prefixes.system != row_prefix) {
+            shared_rows::clear_unused(&*stores.state, ReplicaPrefixes::single(row_prefix))?;
         }
     }
     let row_prefixes = Arc::new(RowPrefixes::open(stores.state.clone())?);
@@ -100,8 +98,62 @@ pub async fn hold(inner: &GroupsInner, group: GroupId, replica: ReplicaId) -> Re
         Some(dropped) if dropped.replica >= replica.0 => return Err(HoldError::Used { group, replica }),
         Some(_) | None => {}
     }
+    let db = inner.stores.state.clone();
+    let is_awaited = tokio::task::spawn_blocking(move || comes_by_split(&*db.view()?, group, replica));
+    if is_awaited.await.unwrap_or(Err(Error::Stopped)).map_err(StartError::from)? {
+        return Err(HoldError::AwaitsSplit(group));
+    }
     create(inner, &mut holdings, group, replica.0).await?;
     Ok(())
+}
+
+/// Whether a replica here may still split into this one. An empty replica must not take its place: the rows of the child
+/// are safe only because all replicas of the parent that have stored the split also make the child.
+fn comes_by_split(view: &dyn StateView, group: GroupId, replica: ReplicaId) -> Result<bool, Error> {
+    let GroupId::Partition(child) = group else { return Ok(false) };
+    for (other, user) in shared_rows::users(view)? {
+        // Only the halves of a split have the same ids.
+        let is_related = user.replica == replica.0 && other != GroupId::Meta && other <= group;
+        if is_related
+            && AppliedState::read(view, user.prefixes.system)?.range(other).is_none_or(|own| own.covers(child))
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Makes a fork a replica of this node, on disk, or discards it. It is discarded if the parent's replica was no member at
+/// the time of the split, or if the node has had a replica of the child since. Returns whether the caller must open it.
+pub async fn take_fork(
+    inner: &GroupsInner,
+    holdings: &mut ReplicaHoldings,
+    group: GroupId,
+    fork: ReplicaRecord,
+) -> Result<bool, StartError> {
+    let is_new = holdings.records.get(&group).is_none_or(|known| known.dropped && known.replica < fork.replica);
+    let db = inner.stores.state.clone();
+    let take = tokio::task::spawn_blocking(move || {
+        let members = AppliedState::read(&*db, fork.prefixes.system)?.membership;
+        let is_taken = is_new && members.membership().get_node(&fork.replica).is_some();
+        let mut batch = StateBatch::default();
+        batch.delete(StateTable::System, keyspace::fork(group, fork.prefixes.system));
+        if is_taken {
+            write(&*db, batch, group, fork)?;
+        } else {
+            shared_rows::mark_for_sweep(&mut batch, fork.prefixes);
+            db.write(batch)?;
+            shared_rows::clear_unused(&*db, fork.prefixes)?;
+        }
+        Ok::<_, Error>(is_taken)
+    });
+    let is_taken = take.await.map_err(|_| Error::Stopped)??;
+    if is_taken {
+        holdings.records.insert(group, fork);
+    } else {
+        inner.stores.row_prefixes.note_change();
+    }
+    Ok(is_taken)
 }
 
 /// The replica of `group`. Creates it if there is none.
@@ -126,8 +178,9 @@ async fn create(
 ) -> Result<Arc<GroupReplica>, StartError> {
     let (db, row_prefixes) = (inner.stores.state.clone(), inner.stores.row_prefixes.clone());
     let create = tokio::task::spawn_blocking(move || {
-        let record = ReplicaRecord { replica, row_prefix: row_prefixes.allocate()?, dropped: false };
-        write(&*db, group, record)?;
+        let prefixes = ReplicaPrefixes::single(row_prefixes.allocate()?);
+        let record = ReplicaRecord { replica, prefixes, dropped: false };
+        write(&*db, StateBatch::default(), group, record)?;
         Ok::<_, Error>(record)
     });
     let record = create.await.map_err(|_| Error::Stopped)??;
@@ -162,9 +215,10 @@ pub async fn drop_replica(inner: &GroupsInner, group: GroupId, replica: ReplicaI
     }
     inner.stores.log.writer.write(group, LogWrite::RemoveGroup).await.map_err(StartError::from)?;
     let db = inner.stores.state.clone();
-    // The marked record has the last row prefix. Before the mark, a received snapshot may have changed the prefix.
-    let clear = tokio::task::spawn_blocking(move || snapshot::clear(&*db, record.row_prefix));
+    // The marked record has the last row prefixes. Before the mark, a received snapshot may have changed them.
+    let clear = tokio::task::spawn_blocking(move || shared_rows::clear_unused(&*db, record.prefixes));
     clear.await.map_err(|_| StartError::Storage(Error::Stopped))?.map_err(StartError::from)?;
+    inner.stores.row_prefixes.note_change();
     Ok(())
 }
 
@@ -177,21 +231,23 @@ async fn mark(
     let (db, state) = (inner.stores.state.clone(), held.map(|held| held.state.clone()));
     let mut marked = ReplicaRecord { dropped: true, ..record };
     let mark = tokio::task::spawn_blocking(move || {
+        let mut leave = |prefixes| {
+            let mut batch = StateBatch::default();
+            shared_rows::mark_for_sweep(&mut batch, prefixes);
+            marked.prefixes = prefixes;
+            write(&*db, batch, group, marked)
+        };
         match state {
-            None => write(&*db, group, marked)?,
-            Some(state) => state.leave(|| {
-                marked.row_prefix = state.row_prefix();
-                write(&*db, group, marked)
-            })?,
+            None => leave(record.prefixes)?,
+            Some(state) => state.leave(|| leave(state.prefixes()))?,
         }
         Ok::<_, Error>(marked)
     });
     Ok(mark.await.map_err(|_| Error::Stopped)??)
 }
 
-/// Writes a record and flushes it to disk.
-fn write(db: &dyn StateDb, group: GroupId, record: ReplicaRecord) -> Result<(), Error> {
-    let mut batch = StateBatch::default();
+/// Writes a record together with `batch`, and flushes it to disk.
+fn write(db: &dyn StateDb, mut batch: StateBatch, group: GroupId, record: ReplicaRecord) -> Result<(), Error> {
     batch.put(StateTable::System, keyspace::pointer(group), record.encode());
     db.write(batch)?;
     db.flush()

@@ -1,6 +1,6 @@
 //! What the Raft groups of a node share: the stores, and the list of open replicas.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use callboard_machine::meta::MetaState;
@@ -18,6 +18,8 @@ use super::replica::{GroupReplica, NodeStores, ReplicaOptions};
 use crate::convert::ReplicaRecord;
 use crate::error::StartError;
 use crate::network::RaftTransport;
+use crate::network::rate_limit::TransferRate;
+use crate::recovery::force_single_voter;
 use crate::state::group_state::{AppliedState, GroupState};
 use crate::state::meta_copy::MetaCopy;
 use crate::state::meta_publisher::MetaPublisher;
@@ -43,12 +45,13 @@ pub(crate) struct GroupsInner {
     pub(crate) holdings: tokio::sync::Mutex<ReplicaHoldings>,
     /// Permits for snapshots that this node receives.
     pub(super) snapshots: Arc<Semaphore>,
+    pub(super) rate: Arc<TransferRate>,
     pub(crate) changes: watch::Sender<u64>,
     /// What the replicas here do not take, because the disk is full.
     pub(crate) full: RwLock<RefusedData>,
     /// See [`super::status::DataAlarms::kept_stores`].
     pub(super) kept_stores: Mutex<Vec<String>>,
-    /// The flusher, the task that frees the changes of backups, that of coalesced heartbeats, and one follower per group.
+    /// The tasks that [`Groups::open`](super::groups::Groups::open) starts, and one follower per group.
     pub(super) tasks: Mutex<JoinSet<()>>,
     pub(super) failure: watch::Sender<Option<String>>,
     /// One bootstrap at a time.
@@ -69,8 +72,16 @@ impl GroupsInner {
         self.replicas.borrow().iter().find(|replica| replica.group == group).cloned()
     }
 
-    /// Opens the replicas that the node holds, and elects those that are the only voter of their group.
-    pub(super) async fn open_replicas(&self, records: BTreeMap<GroupId, ReplicaRecord>) -> Result<(), StartError> {
+    /// Opens the replicas that the node holds, and elects those that are the only voter of their group. In the groups of
+    /// `alone`, they become that.
+    pub(super) async fn open_replicas(
+        &self,
+        records: BTreeMap<GroupId, ReplicaRecord>,
+        alone: &BTreeSet<GroupId>,
+    ) -> Result<(), StartError> {
+        for (group, record) in records.iter().filter(|(group, _)| alone.contains(group)) {
+            self.make_only_voter(*group, *record).await?;
+        }
         for (group, record) in records {
             self.open_replica(group, record).await?;
         }
@@ -79,14 +90,24 @@ impl GroupsInner {
         Ok(())
     }
 
+    /// Makes a replica that is not open the whole group, in a recovery.
+    pub(super) async fn make_only_voter(&self, group: GroupId, record: ReplicaRecord) -> Result<(), StartError> {
+        let (state, member) = self.stored(group, record)?;
+        force_single_voter::make_only_voter(&self.stores.log, Arc::new(state), member).await
+    }
+
+    fn stored(&self, group: GroupId, record: ReplicaRecord) -> Result<(GroupState, ReplicaMember), StartError> {
+        let applied = AppliedState::read(&*self.stores.state, record.prefixes.system)?;
+        let member = ReplicaMember { node: self.config.node, address: String::new() };
+        Ok((GroupState::new(group, record.replica, record.prefixes, applied), member))
+    }
+
     pub(crate) async fn open_replica(
         &self,
         group: GroupId,
         record: ReplicaRecord,
     ) -> Result<Arc<GroupReplica>, StartError> {
-        let applied = AppliedState::read(&*self.stores.state, record.row_prefix)?;
-        let state = GroupState::new(group, record.replica, record.row_prefix, applied);
-        let member = ReplicaMember { node: self.config.node, address: String::new() };
+        let (state, member) = self.stored(group, record)?;
         let live = LiveHeader::new();
         let (rules, timing) = match group {
             GroupId::Meta => {
@@ -104,6 +125,7 @@ impl GroupsInner {
             stores: &self.stores,
             transport: self.transport.clone(),
             snapshots: self.snapshots.clone(),
+            rate: self.rate.clone(),
             member,
             timing,
             max_proposals: self.config.max_proposals,

@@ -3,6 +3,7 @@
 pub mod bootstrap;
 pub mod capture;
 pub mod changes;
+mod children;
 pub mod config;
 pub mod flusher;
 pub mod full_disk;

@@ -132,14 +132,18 @@ impl OwnerLease {
         let mut checked = self.check();
         let until = TokioInstant::now() + limit;
         while checked.is_err() {
-            let is_over = self.claimed.is_over(&self.inputs(&self.metrics.borrow_watched()));
-            if is_over || TokioInstant::now() >= until {
+            if self.has_ended() || TokioInstant::now() >= until {
                 break;
             }
             tokio::time::sleep(RECHECK_INTERVAL).await;
             checked = self.check();
         }
         checked
+    }
+
+    /// Whether the lease has ended for good, and has not only lapsed.
+    pub fn has_ended(&self) -> bool {
+        self.claimed.is_over(&self.inputs(&self.metrics.borrow_watched()))
     }
 
     fn inputs(&self, metrics: &openraft::RaftMetrics<TypeConfig>) -> LeaseInputs {

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_machine::partition::{self, ClaimCommand, PartitionCommand, PartitionResponse, RestoreHold};
+use callboard_machine::partition::{
+    self, ClaimCommand, PartitionCommand, PartitionLineage, PartitionResponse, RestoreHold, SplitCommand,
+};
 use callboard_storage::{Error, StateDb};
-use callboard_types::{GroupId, NodeId, PartitionId, ReplicaId, Timestamp};
+use callboard_types::{GroupId, HashRange, NodeId, PartitionId, PartitionMap, ReplicaId, Timestamp};
 use tokio::sync::watch;
 
 use super::owner_lease::{LeaseSource, OwnerLease};
@@ -112,6 +114,35 @@ impl PartitionReplica {
         }
     }
 
+    /// Splits the partition, and waits until that has been applied. No epoch of this node may run. Each node opens its
+    /// replica of the child a moment later.
+    ///
+    /// # Errors
+    ///
+    /// As [`PartitionReplica::propose`]. A damaged copy proposes no split, because it could not make the child.
+    pub async fn split(&self, split: SplitCommand) -> Result<(), ProposeError> {
+        if split.forks && self.is_damaged() {
+            return Err(ProposeError::Damaged(format!("this copy of partition {} is damaged", self.id())));
+        }
+        self.propose(PartitionCommand::Split(split)).await.map(drop)
+    }
+
+    /// The splits that this replica has applied, or comes from.
+    pub fn lineage(&self) -> Arc<PartitionLineage> {
+        self.source.live.lineage()
+    }
+
+    /// The keys that this replica has. `map` is any map of the cluster.
+    pub fn range(&self, map: PartitionMap) -> HashRange {
+        map.range_by(self.id(), self.lineage().modulus)
+    }
+
+    /// Says that a write may come soon. A partition that has rested needs a round trip before it takes one, and begins
+    /// that now. This never waits.
+    pub fn expect_write(&self) {
+        self.source.replica.begin_wake();
+    }
+
     /// Waits until a quorum has confirmed, after this call began, that this replica leads, and until everything that
     /// was committed before has been applied here. A witness has skipped some of that, and its reader hides those rows.
     ///
@@ -131,11 +162,11 @@ impl PartitionReplica {
     /// Applies the command to a batch that is never stored. In the log, a command that needs damaged rows would stop all
     /// later writes of this copy, which may be the only one.
     fn dry_run(&self, command: &PartitionCommand) -> Result<(), Error> {
-        let row_prefix = self.source.replica.state.row_prefix();
+        let prefixes = self.source.replica.state.prefixes();
         let index = self.applied_index() + 1;
-        let mut header = PartitionHeader::read(&*self.db, row_prefix)?;
+        let mut header = PartitionHeader::read(&*self.db, prefixes.system)?;
         let mut rows = WriteBatch::new(self.db.clone());
-        let mut tables = PartitionTables { rows: &mut rows, header: &mut header, row_prefix, index };
+        let mut tables = PartitionTables { rows: &mut rows, header: &mut header, prefixes, index };
         partition::apply(&mut tables, index, command).map(drop)
     }
 

@@ -7,7 +7,8 @@
 //!
 //! After a write, or after a beat that a member has not acknowledged, the group has its own heartbeats again: that member
 //! may be down, slow or behind. openraft takes no proposal under a lease that it has not seen, so the
-//! first write to a quiescent group waits for one round of heartbeats ([`GroupReplica::wake`]).
+//! first write to a quiescent group waits for one round of heartbeats ([`GroupReplica::wake`]). A turn begins that round
+//! when it starts, so the round runs while the app works.
 //!
 //! A quorum of acknowledgements is not enough. A replica can become a candidate during its promise, and after a restart it
 //! would ask for votes at once. It gets none only because all the others have promised, too.
@@ -22,8 +23,8 @@ use std::time::Duration;
 use callboard_types::{GroupId, NodeId};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
+use openraft::{Instant as _, RaftMetrics};
 use openraft_rt_tokio::TokioInstant;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -31,7 +32,7 @@ use tokio::time::Instant;
 use super::replica::{GroupReplica, next_beat};
 use crate::convert::peer::{GroupHeartbeat, decode_acknowledged, encode_heartbeats};
 use crate::network::{MessageTarget, RaftLane, RaftTransport};
-use crate::type_config::{LogId, StoredMembership, Vote};
+use crate::type_config::{LogId, StoredMembership, TypeConfig, Vote};
 
 /// A coalesced heartbeat that every member of a group has acknowledged.
 #[derive(Debug, Clone, Copy)]
@@ -168,17 +169,30 @@ impl GroupReplica {
         ack.term == term && self.log.last() == Some(ack.last_log) && ack.sent.elapsed() < self.timing.heartbeat * 3 / 2
     }
 
-    /// If coalesced heartbeats carry the lease, waits until openraft has a lease, too.
+    /// If coalesced heartbeats carry the lease, begins the round of heartbeats that gives openraft a lease, too. Returns
+    /// whether a write has to wait for that.
+    pub fn begin_wake(&self) -> bool {
+        let is_coalesced = self.coalesced.lock().is_some_and(|ack| ack.sent.elapsed() <= self.timing.election_max);
+        let is_resting = is_coalesced && self.lacks_own_lease(&self.raft.metrics().borrow_watched());
+        if is_resting {
+            self.waking.notify_one();
+        }
+        is_resting
+    }
+
+    /// Waits until openraft takes proposals. A round of heartbeats that has begun earlier is enough.
     pub async fn wake(&self) {
-        let lease = self.timing.election_max;
-        if self.coalesced.lock().is_none_or(|ack| ack.sent.elapsed() > lease) {
-            return;
-        }
-        let acked = self.raft.metrics().borrow_watched().last_quorum_acked;
-        if acked.is_none_or(|acked| acked.elapsed() > lease / 2) {
+        if self.begin_wake() {
+            let wait = self.raft.wait(Some(self.timing.election_max));
             // If this fails, openraft refuses the proposal. Boxed: it would be a part of the future of every write.
-            let _ = Box::pin(self.confirm()).await;
+            let _ = Box::pin(wait.metrics(|metrics| !self.lacks_own_lease(metrics), "openraft has a lease")).await;
         }
+    }
+
+    /// Whether this replica leads, and openraft's lease has ended or may end before a proposal gets there.
+    fn lacks_own_lease(&self, metrics: &RaftMetrics<TypeConfig>) -> bool {
+        let fresh_for = self.timing.election_max / 2;
+        metrics.state.is_leader() && metrics.last_quorum_acked.as_ref().is_none_or(|acked| acked.elapsed() > fresh_for)
     }
 
     fn promise_to(&self, term: u64) -> bool {

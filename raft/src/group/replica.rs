@@ -41,7 +41,7 @@ use openraft::errors::{ClientWriteError, Fatal, RaftError};
 use openraft::raft::ClientWriteResponse;
 use openraft::{ReadPolicy, ServerState, StorageHelper};
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 
 use super::log_growth::LogGrowth;
 use super::proposal_gate::ProposalGate;
@@ -50,8 +50,9 @@ use super::snapshot_transfer::{IncomingSnapshot, SnapshotStaging};
 use crate::error::{ProposeError, StartError};
 use crate::log::log_store::{LogShared, LogStore};
 use crate::network::RaftTransport;
-use crate::network::client::GroupNetwork;
-use crate::network::pins::LogPins;
+use crate::network::link::GroupNetwork;
+use crate::network::rate_limit::TransferRate;
+use crate::network::transfers::StateTransfers;
 use crate::recovery::log_repair;
 use crate::state::change_ring::{ChangeRing, ChangeTap};
 use crate::state::group_state::GroupState;
@@ -92,8 +93,8 @@ pub struct GroupReplica {
     pub state: Arc<GroupState>,
     pub timing: ElectionTiming,
     pub incoming: IncomingSnapshot,
-    /// Entries of the log that other replicas are about to need.
-    pub pins: Arc<LogPins>,
+    /// The other replicas that this one brings up to date.
+    pub transfers: Arc<StateTransfers>,
     /// One change of the group's membership at a time.
     pub changing: Arc<tokio::sync::Mutex<()>>,
     /// How the log has grown lately, while this replica leads.
@@ -102,6 +103,8 @@ pub struct GroupReplica {
     pub promise: Arc<Mutex<VotePromise>>,
     /// The last coalesced heartbeat of this replica that all members have acknowledged.
     pub coalesced: Mutex<Option<CoalescedAck>>,
+    /// Asks for heartbeats at once, although the group is quiescent.
+    pub waking: Notify,
     leading: watch::Sender<bool>,
     /// The highest term whose leadership this replica has transferred, or tried to transfer.
     given_up: watch::Sender<u64>,
@@ -134,6 +137,8 @@ pub struct ReplicaOptions<'a> {
     pub transport: Arc<dyn RaftTransport>,
     /// Permits for received snapshots, shared by the whole node.
     pub snapshots: Arc<Semaphore>,
+    /// For what the whole node sends to replicas that are behind.
+    pub rate: Arc<TransferRate>,
     pub member: ReplicaMember,
     pub timing: ElectionTiming,
     pub max_proposals: usize,
@@ -156,7 +161,7 @@ pub async fn next_beat(every: Duration) {
 impl GroupReplica {
     /// Opens the replica's stores and starts its Raft, which does not campaign yet.
     pub async fn open(opening: ReplicaOptions<'_>, state: GroupState, rules: StateMachine) -> Result<Self, StartError> {
-        let ReplicaOptions { stores, transport, snapshots, member, timing, max_proposals } = opening;
+        let ReplicaOptions { stores, transport, snapshots, rate, member, timing, max_proposals } = opening;
         let max_proposals = max_proposals.clamp(1, Semaphore::MAX_PERMITS);
         let state = Arc::new(state);
         let group = state.group;
@@ -169,10 +174,17 @@ impl GroupReplica {
         let config = raft_config(group, timing)?;
         let until = Instant::now() + timing.election_max;
         let former = log.voted_for().map(|leader| FormerLease { leader, until });
-        let pins = Arc::<LogPins>::default();
+        let transfers = Arc::<StateTransfers>::default();
         let promise = Arc::<Mutex<VotePromise>>::default();
-        let network =
-            GroupNetwork { transport, group, replica: state.replica, pins: pins.clone(), promise: promise.clone() };
+        let network = GroupNetwork {
+            transport,
+            group,
+            replica: state.replica,
+            log_end: log.watch_end(),
+            transfers: transfers.clone(),
+            rate,
+            promise: promise.clone(),
+        };
         if let GroupId::Partition(partition) = group {
             machine.capture_into(ChangeTap::new(stores.changes.clone(), partition));
         }
@@ -188,11 +200,12 @@ impl GroupReplica {
             state,
             timing,
             incoming: IncomingSnapshot::new(group, staging),
-            pins,
+            transfers,
             changing: Arc::default(),
             growth: Mutex::default(),
             promise,
             coalesced: Mutex::default(),
+            waking: Notify::new(),
             leading: watch::Sender::new(false),
             given_up: watch::Sender::new(0),
             places: Arc::new(Semaphore::new(max_proposals)),
@@ -506,14 +519,19 @@ impl GroupReplica {
     }
 
     async fn beat(&self) -> Infallible {
+        let mut is_woken = false;
         loop {
             let (term, last) = (self.vote().leader_id.term, self.log.last().map_or(0, |last| last.index));
             self.growth.lock().note(term, last, tokio::time::Instant::now());
-            if !self.is_quiescent(term) {
+            if is_woken || !self.is_quiescent(term) {
                 // This fails when the group has stopped. `follow` notices that.
                 let _ = self.raft.trigger().heartbeat().await;
             }
-            next_beat(self.timing.heartbeat).await;
+            is_woken = tokio::select! {
+                biased;
+                () = self.waking.notified() => true,
+                () = next_beat(self.timing.heartbeat) => false,
+            };
         }
     }
 

@@ -7,17 +7,22 @@
 //! ([`GroupReplica::refuses`]): before it stopped it may have acknowledged a lease of that one. A replica that has lost
 //! entries gives its vote only to a candidate that has them, until it has them again itself.
 
+use std::time::Duration;
+
 use bytes::Bytes;
-use openraft::raft::{AppendEntriesResponse, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
 use tokio::time::Instant;
 
 use super::inner::GroupsInner;
 use super::replica::GroupReplica;
 use crate::convert::peer::{
-    GroupHeartbeat, PeerMessage, ReplicaRequest, ReplicaResponse, decode_message, encode_acknowledged,
+    AppendAnswer, GroupHeartbeat, PeerMessage, ReplicaRequest, ReplicaResponse, decode_message, encode_acknowledged,
 };
 use crate::network::ReceiveError;
-use crate::type_config::{LogId, TypeConfig};
+use crate::type_config::{LogId, TypeConfig, next};
+
+/// How long a pipelined append waits for the entries before it. After that it gets a conflict, and is sent again.
+const REORDERED_WITHIN: Duration = Duration::from_secs(2);
 
 pub async fn receive(inner: &GroupsInner, body: Bytes) -> Result<Bytes, ReceiveError> {
     let (group, to, ask) = match decode_message(&body).map_err(|error| ReceiveError::Malformed(error.to_string()))? {
@@ -48,15 +53,11 @@ fn acknowledge(inner: &GroupsInner, beats: &[GroupHeartbeat]) -> Bytes {
 async fn answer(replica: &GroupReplica, ask: ReplicaRequest) -> Result<ReplicaResponse, ReceiveError> {
     let raft = &replica.raft;
     match ask {
-        ReplicaRequest::Append { request, acknowledged } => {
-            let ids = request.prev_log_id.into_iter().chain(request.entries.iter().map(|entry| entry.log_id));
-            check_leader(replica, request.vote.leader_id.term, ids)?;
-            replica.compare_with_leader(request.vote.leader_id.term, acknowledged);
-            let response = replica.deliver(raft.append_entries(request)).await.map_err(ReceiveError::Stopped)?;
-            if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
-                replica.note_leader_contact();
+        ReplicaRequest::Append { request, acknowledged, is_pipelined } => {
+            if is_pipelined {
+                await_previous(replica, request.prev_log_id).await;
             }
-            Ok(ReplicaResponse::Appended(response))
+            Ok(ReplicaResponse::Appended(append(replica, request, acknowledged).await?))
         }
         ReplicaRequest::Vote(request) => {
             if !request.leadership_transfer {
@@ -94,6 +95,37 @@ async fn answer(replica: &GroupReplica, ask: ReplicaRequest) -> Result<ReplicaRe
             Ok(ReplicaResponse::Received(replica.incoming.end(transfer, chunks, replica).await?))
         }
     }
+}
+
+async fn append(
+    replica: &GroupReplica,
+    request: AppendEntriesRequest<TypeConfig>,
+    acknowledged: u64,
+) -> Result<AppendAnswer, ReceiveError> {
+    let ids = request.prev_log_id.into_iter().chain(request.entries.iter().map(|entry| entry.log_id));
+    check_leader(replica, request.vote.leader_id.term, ids)?;
+    replica.compare_with_leader(request.vote.leader_id.term, acknowledged);
+    let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
+    let is_current = request.leader_commit.is_some() && last >= request.leader_commit;
+    let answer = match replica.deliver(replica.raft.append_entries(request)).await.map_err(ReceiveError::Stopped)? {
+        AppendEntriesResponse::HigherVote(vote) => return Ok(AppendAnswer::HigherVote(vote)),
+        // Only a sender reports a partial success.
+        AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_) => AppendAnswer::Success,
+        AppendEntriesResponse::Conflict => {
+            AppendAnswer::Conflict { log_end: next(replica.log.last()).max(next(replica.state.last_applied())) }
+        }
+    };
+    replica.note_leader_contact();
+    if is_current && answer == AppendAnswer::Success {
+        replica.incoming.note_caught_up();
+    }
+    Ok(answer)
+}
+
+/// Waits until the log has the entry `previous`, or a later one. Raft then decides whether the append fits.
+async fn await_previous(replica: &GroupReplica, previous: Option<LogId>) {
+    let mut log_end = replica.log.watch_end();
+    let _ = tokio::time::timeout(REORDERED_WITHIN, log_end.wait_for(|end| *end >= previous)).await;
 }
 
 /// What openraft itself answers while it respects a lease.

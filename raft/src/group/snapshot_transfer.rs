@@ -1,17 +1,21 @@
 //! Receives a snapshot chunk by chunk, into rows that no record refers to. Raft gets it only when it is complete.
 //!
 //! One thread takes the chunks of a transfer out of a short queue and stages them. A chunk is acknowledged when it is
-//! in the queue, so the sender goes as fast as the disk. A group takes one snapshot at a time: a later transfer ends
+//! in the queue, so the sender goes as fast as the disk. A chunk that has overtaken another one waits for it, and one
+//! that comes twice is only acknowledged. A group takes one snapshot at a time: a later transfer ends
 //! the former, whose sender has given up. A transfer without new chunks ends after a while. A transfer that does not
 //! finish leaves no rows.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_storage::{Error, StateDb};
 use callboard_types::GroupId;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use openraft::raft::AppendEntriesRequest;
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::task::JoinHandle;
 
 use super::replica::GroupReplica;
@@ -45,13 +49,18 @@ pub struct IncomingSnapshot {
     group: GroupId,
     staging: SnapshotStaging,
     transfer: tokio::sync::Mutex<Option<SnapshotTransfer>>,
+    /// The last snapshot that was installed, and the answer to its end. The sender asks again if that answer was lost.
+    installed: Mutex<Option<(u64, Vote)>>,
+    /// The replica has got a snapshot or a part of one, and has not caught up since. The next leader does not know that.
+    is_catching_up: AtomicBool,
 }
 
 struct SnapshotTransfer {
     id: u64,
     vote: Vote,
     meta: SnapshotMeta,
-    next: u64,
+    /// The number of the chunk that is to be staged next.
+    next: watch::Sender<u64>,
     chunks: mpsc::Sender<Bytes>,
     staged: JoinHandle<Result<StagedRows, Error>>,
 }
@@ -67,7 +76,18 @@ impl SnapshotTransfer {
 
 impl IncomingSnapshot {
     pub fn new(group: GroupId, staging: SnapshotStaging) -> Self {
-        Self { group, staging, transfer: tokio::sync::Mutex::new(None) }
+        Self {
+            group,
+            staging,
+            transfer: tokio::sync::Mutex::new(None),
+            installed: Mutex::default(),
+            is_catching_up: AtomicBool::new(false),
+        }
+    }
+
+    /// The replica has all entries that its leader has committed.
+    pub fn note_caught_up(&self) {
+        self.is_catching_up.store(false, Ordering::Relaxed);
     }
 
     fn busy(&self, why: &str) -> ReceiveError {
@@ -94,26 +114,38 @@ impl IncomingSnapshot {
         let place = place.map_err(|_| self.busy("this node receives as many as it takes at once"))?;
         let (chunks, queue) = mpsc::channel(QUEUE);
         let staged = tokio::spawn(stage(self.staging.clone(), meta.last_log_id, queue, place));
-        *slot = Some(SnapshotTransfer { id, vote, meta, next: 0, chunks, staged });
-        Ok(SnapshotReceipt::GoOn)
+        *slot = Some(SnapshotTransfer { id, vote, meta, next: watch::Sender::new(0), chunks, staged });
+        Ok(if self.is_catching_up.load(Ordering::Relaxed) { SnapshotReceipt::Replaces } else { SnapshotReceipt::GoOn })
     }
 
     pub async fn chunk(&self, id: u64, sequence: u64, chunk: Bytes) -> Result<SnapshotReceipt, ReceiveError> {
+        let unknown = || self.busy("no such transfer");
+        let is_own = |transfer: &&SnapshotTransfer| transfer.id == id;
+        let mut next = self.transfer.lock().await.as_ref().filter(is_own).ok_or_else(unknown)?.next.subscribe();
+        let is_due = async { next.wait_for(|next| *next >= sequence).await.is_ok() };
+        if tokio::time::timeout(SILENCE, is_due).await != Ok(true) {
+            return Err(self.busy("an earlier chunk has not come"));
+        }
         let mut slot = self.transfer.lock().await;
-        let transfer = slot.as_mut().filter(|transfer| transfer.id == id && transfer.next == sequence);
-        let transfer = transfer.ok_or_else(|| self.busy("no such transfer"))?;
-        if transfer.chunks.send(chunk).await.is_ok() {
-            transfer.next += 1;
+        let transfer = slot.as_ref().filter(is_own).ok_or_else(unknown)?;
+        if *transfer.next.borrow() > sequence {
             return Ok(SnapshotReceipt::GoOn);
         }
-        let Some(transfer) = slot.take() else { return Err(self.busy("no such transfer")) };
-        Err(self.broken(transfer.staged.await))
+        if transfer.chunks.send(chunk).await.is_ok() {
+            transfer.next.send_modify(|next| *next += 1);
+            self.is_catching_up.store(true, Ordering::Relaxed);
+            return Ok(SnapshotReceipt::GoOn);
+        }
+        Err(self.broken(slot.take().ok_or_else(unknown)?.staged.await))
     }
 
     /// All rows are here: Raft installs them, or refuses them because of a later vote.
     pub async fn end(&self, id: u64, chunks: u64, replica: &GroupReplica) -> Result<SnapshotReceipt, ReceiveError> {
         let mut slot = self.transfer.lock().await;
-        if slot.as_ref().is_none_or(|transfer| transfer.id != id || transfer.next != chunks) {
+        if let Some((_, vote)) = self.installed.lock().filter(|(installed, _)| *installed == id) {
+            return Ok(SnapshotReceipt::Vote(vote));
+        }
+        if slot.as_ref().is_none_or(|transfer| transfer.id != id || *transfer.next.borrow() != chunks) {
             return Err(self.busy("no such transfer"));
         }
         let Some(transfer) = slot.take() else { return Err(self.busy("no such transfer")) };
@@ -122,9 +154,14 @@ impl IncomingSnapshot {
             Ok(Ok(staged)) => staged,
             broken => return Err(self.broken(broken)),
         };
+        if let Some(split) = staged.last_split().map_err(|error| ReceiveError::Malformed(error.to_string()))? {
+            apply_split_first(replica, transfer.vote, split).await?;
+        }
         let snapshot = GroupSnapshot { meta: transfer.meta, snapshot: SnapshotChunks::Staged(staged) };
         let installed = replica.deliver(replica.raft.install_full_snapshot(transfer.vote, snapshot)).await;
-        installed.map(|response| SnapshotReceipt::Vote(response.vote)).map_err(ReceiveError::Stopped)
+        let vote = installed.map_err(ReceiveError::Stopped)?.vote;
+        *self.installed.lock() = Some((id, vote));
+        Ok(SnapshotReceipt::Vote(vote))
     }
 
     /// Ends a running transfer, because the replica ends.
@@ -141,6 +178,23 @@ impl IncomingSnapshot {
             Err(error) => ReceiveError::Stopped(error.to_string()),
         }
     }
+}
+
+/// The rule "a replica that has stored a split makes the child". The snapshot has only the parent's half, and this replica
+/// may be one of the majority on which the other half relies. The snapshot proves that the entry `split` is committed, so
+/// this tells Raft what a heartbeat of the leader would. A replica without that entry answers with a conflict.
+async fn apply_split_first(replica: &GroupReplica, vote: Vote, split: LogId) -> Result<(), ReceiveError> {
+    if replica.state.last_applied() >= Some(split) || replica.log.last() < Some(split) {
+        return Ok(());
+    }
+    let commit =
+        AppendEntriesRequest { vote, prev_log_id: Some(split), entries: Vec::new(), leader_commit: Some(split) };
+    if replica.deliver(replica.raft.append_entries(commit)).await.map_err(ReceiveError::Stopped)?.is_success() {
+        let wait = replica.raft.wait(Some(SILENCE));
+        let applied = wait.applied_index_at_least(Some(split.index), "the split is applied").await;
+        applied.map_err(|error| ReceiveError::Busy(error.to_string()))?;
+    }
+    Ok(())
 }
 
 /// Writes the rows of a snapshot into the store while its chunks arrive. The thread for that begins only after the

@@ -9,6 +9,7 @@ use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 
 use super::replica::{GroupReplica, is_sole_voter};
+use crate::network::transfers::{TransferKey, TransferProgress};
 use crate::type_config::term_of;
 
 /// What a replica is in its group.
@@ -63,6 +64,8 @@ pub struct GroupStatus {
     pub applied: u64,
     /// How much of the leader's log each other replica has; 0 where the leader does not know. Empty on followers.
     pub matched: BTreeMap<ReplicaId, u64>,
+    /// On the leader: the replicas that it brings up to date, with a snapshot or a long backlog.
+    pub transfers: BTreeMap<ReplicaId, TransferProgress>,
     /// On the leader: where its log has ended two seconds ago. A replica that has this entry is nearly current.
     pub expected: u64,
     /// Whether the replica refuses some votes and does not campaign: it has just started, or has lost entries.
@@ -73,6 +76,8 @@ pub struct GroupStatus {
     pub quorum_ack: Option<Duration>,
     /// The leader has transferred its leadership, or tried to: it takes no proposals until another replica leads.
     pub transferring: bool,
+    /// The modulus of the partition at the last applied entry. `None`: the replica knows of no split.
+    pub modulus: Option<u32>,
 }
 
 impl GroupStatus {
@@ -119,10 +124,17 @@ impl GroupReplica {
         let younger = |own: Duration| coalesced.map_or(own, |coalesced| coalesced.min(own));
         // openraft takes the entries that a witness skips for applied.
         let applied = if self.state.is_witness() { self.state.last_applied() } else { metrics.last_applied };
+        let now = tokio::time::Instant::now();
+        let transfer = |replica: &ReplicaId| {
+            let key = TransferKey { term: metrics.current_term, replica: replica.0 };
+            Some((*replica, self.transfers.progress(key, now)?))
+        };
         GroupStatus {
             group: self.group,
+            transfers: members.keys().filter(|_| leads).filter_map(transfer).collect(),
             expected: expected.unwrap_or_else(|| last.as_ref().map_or(0, |last| last.index)),
             restricted,
+            modulus: self.state.range().map(|range| range.modulus),
             replica: ReplicaId(self.state.replica),
             role: match metrics.state {
                 ServerState::Leader => ReplicaRole::Leader,

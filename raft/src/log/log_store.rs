@@ -26,7 +26,7 @@ use futures_util::{Stream, TryStreamExt, stream};
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{OptionalSend, RaftTypeConfig};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use super::mark::contradicts;
 use super::marked_log::MarkedLog;
@@ -35,7 +35,7 @@ use crate::convert::{Storable, corrupt};
 use crate::state::group_state::GroupState;
 use crate::type_config::{LogId, RaftEntry, TypeConfig, Vote, next, term_of};
 
-/// Bytes of one read from the disk.
+/// Bytes of one read from the disk, and of one append to another replica. The last entry may exceed them.
 const READ_BYTES: usize = 1 << 20;
 /// Entries of one step of a stream.
 const STREAM_ENTRIES: u64 = 512;
@@ -88,6 +88,8 @@ pub struct LogStore {
     group: GroupId,
     state: Arc<GroupState>,
     tail: Arc<Mutex<LogTail>>,
+    /// The last entry, as of the latest append or truncation.
+    end: watch::Sender<Option<LogId>>,
 }
 
 impl LogStore {
@@ -102,7 +104,8 @@ impl LogStore {
         tail.vote = slot(LogSlot::Vote)?.map(|record| Vote::decode(&record)).transpose()?;
         tail.committed = slot(LogSlot::Committed)?.map(|record| LogId::decode(&record)).transpose()?;
         tail.saved_committed = tail.committed;
-        Ok(Self { shared, group, state, tail: Arc::new(Mutex::new(tail)) })
+        let end = watch::Sender::new(tail.last());
+        Ok(Self { shared, group, state, tail: Arc::new(Mutex::new(tail)), end })
     }
 
     pub fn purged(&self) -> Option<LogId> {
@@ -119,9 +122,19 @@ impl LogStore {
         self.tail.lock().measured_bytes()
     }
 
+    /// See [`LogTail::bytes_after`].
+    pub fn bytes_after(&self, index: u64) -> u64 {
+        self.tail.lock().bytes_after(index)
+    }
+
     /// The last entry, or the last purged one if the log is empty.
     pub fn last(&self) -> Option<LogId> {
         self.tail.lock().last()
+    }
+
+    /// The last entry. The receiver wakes after each append and truncation.
+    pub fn watch_end(&self) -> watch::Receiver<Option<LogId>> {
+        self.end.subscribe()
     }
 
     /// The replica that got the last vote of this one, or that it has acknowledged as leader since.
@@ -198,10 +211,10 @@ impl LogStore {
         self.shared.writer.submit(group, write, done).await;
     }
 
-    /// Entries of `range` that the log holds: at least one, and then as many as `max_bytes` of disk reads allow.
+    /// Entries of `range` that the log holds: at least one, and then as many as fit into about `max_bytes`.
     async fn read(&self, range: Range<u64>, max_bytes: usize) -> Result<Vec<RaftEntry>, Error> {
         for _ in 0..READ_ATTEMPTS {
-            let found = self.tail.lock().find(range.clone());
+            let found = self.tail.lock().find(range.clone(), max_bytes);
             if found.on_disk.is_empty() {
                 return Ok(found.entries);
             }
@@ -214,12 +227,13 @@ impl LogStore {
                 continue;
             }
             entries.retain(|entry| entry.log_id.index >= first);
-            if next(entries.last().map(|entry| entry.log_id)) == found.on_disk.end {
-                entries.extend(found.entries);
+            if entries.is_empty() && first >= found.on_disk.end {
+                // They were purged meanwhile.
+                return Ok(found.entries);
             }
             let start = found.on_disk.start.max(first);
             check_contiguous(&entries, start)?;
-            if entries.is_empty() && first < found.on_disk.end {
+            if entries.is_empty() {
                 return Err(corrupt("log", format!("entry {start} is missing")));
             }
             return Ok(entries);
@@ -360,29 +374,31 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             .collect();
         let mut written = Vec::with_capacity(encoded.len());
         let mut size = 0;
-        let (upto, generation) = {
+        let (last, generation) = {
             let mut tail = self.tail.lock();
             for (entry, bytes) in encoded {
                 size += bytes.len() as u64;
                 written.push(LogEntry { index: entry.log_id.index, bytes: bytes.clone() });
                 tail.push(entry, bytes.len());
             }
-            (next(tail.last()), tail.generation())
+            (tail.last(), tail.generation())
         };
         let tail = self.tail.clone();
         let done: CommitCallback = Box::new(move |outcome| {
             if outcome.is_ok() {
-                tail.lock().synced(upto, generation);
+                tail.lock().synced(next(last), generation);
             }
             callback.io_completed(outcome.map_err(io::Error::other));
         });
         self.shared.writer.submit(self.group, LogWrite::Append { entries: written }, done).await;
         self.shared.meter.add(size);
+        self.end.send_replace(last);
         Ok(())
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
         self.tail.lock().truncate(last_log_id);
+        self.end.send_replace(last_log_id);
         // Waits for the disk: the entries that replace these may be applied, and their state flushed, before the log is
         // synced.
         let write = LogWrite::Truncate { from: next(last_log_id) };

@@ -122,6 +122,11 @@ impl LogTail {
         self.marks.iter().map(|(_, size)| size).sum::<u64>() + self.unmarked
     }
 
+    /// The same for the entries after `index`.
+    pub fn bytes_after(&self, index: u64) -> u64 {
+        self.marks.iter().rev().take_while(|(last, _)| *last > index).map(|(_, size)| size).sum()
+    }
+
     fn first_in_memory(&self) -> u64 {
         self.entries.front().map_or_else(|| next(self.last), |(entry, _)| entry.log_id.index)
     }
@@ -202,15 +207,24 @@ impl LogTail {
         }
     }
 
-    /// The part of `range` that the log holds: entries in memory, and the range that is on disk.
-    pub fn find(&self, range: Range<u64>) -> TailRead {
+    /// The part of `range` that the log holds: entries in memory, and the range that is on disk. No further entry is
+    /// taken from memory once they have `max_bytes`.
+    pub fn find(&self, range: Range<u64>, max_bytes: usize) -> TailRead {
         let start = range.start.max(self.first);
         let end = range.end.min(next(self.last));
         let memory = self.first_in_memory();
         let on_disk = start..end.min(memory);
         let skip = usize::try_from(start.saturating_sub(memory)).unwrap_or(usize::MAX);
         let wanted = usize::try_from(end.saturating_sub(start.max(memory))).unwrap_or(0);
-        let entries = self.entries.iter().skip(skip).take(wanted).map(|(entry, _)| entry.clone()).collect();
+        let mut entries = Vec::new();
+        let mut bytes = 0;
+        for (entry, held) in self.entries.iter().skip(skip).take(wanted) {
+            if bytes >= max_bytes {
+                break;
+            }
+            bytes += held - ENTRY_OVERHEAD;
+            entries.push(entry.clone());
+        }
         TailRead { on_disk, entries, generation: self.generation }
     }
 }
@@ -242,17 +256,24 @@ mod tests {
     fn an_appended_entry_is_found_before_it_is_synced() {
         let mut tail = tail(0);
         (0..3).for_each(|index| tail.push(entry(1, index), 10));
-        let found = tail.find(1..9);
+        let found = tail.find(1..9, usize::MAX);
         assert_eq!((found.on_disk.is_empty(), indexes(&found)), (true, vec![1, 2]));
+    }
+
+    #[test]
+    fn a_read_ends_with_the_entry_that_reaches_its_bytes() {
+        let mut tail = tail(0);
+        (0..4).for_each(|index| tail.push(entry(1, index), 10));
+        assert_eq!([1, 20, 21].map(|bytes| tail.find(0..9, bytes).entries.len()), [1, 2, 3]);
     }
 
     #[test]
     fn synced_entries_beyond_the_budget_are_read_from_the_disk() {
         let mut tail = tail(2 * (10 + ENTRY_OVERHEAD));
         (0..4).for_each(|index| tail.push(entry(1, index), 10));
-        assert_eq!(indexes(&tail.find(0..9)), [0, 1, 2, 3]);
+        assert_eq!(indexes(&tail.find(0..9, usize::MAX)), [0, 1, 2, 3]);
         tail.synced(3, 0);
-        let found = tail.find(0..9);
+        let found = tail.find(0..9, usize::MAX);
         assert_eq!((found.on_disk.clone(), indexes(&found)), (0..2, vec![2, 3]));
     }
 
@@ -261,7 +282,7 @@ mod tests {
         let mut tail = tail(100_000);
         (0..1_000).for_each(|index| tail.push(entry(1, index), 10));
         tail.synced(1_000, 0);
-        assert!(tail.find(0..1_000).entries.len() < 200);
+        assert!(tail.find(0..1_000, usize::MAX).entries.len() < 200);
     }
 
     #[test]
@@ -284,7 +305,7 @@ mod tests {
         let mut tail = tail(0);
         (0..3).for_each(|index| tail.push(entry(1, index), 10));
         tail.synced(1, 0);
-        assert_eq!(indexes(&tail.find(0..9)), [1, 2]);
+        assert_eq!(indexes(&tail.find(0..9, usize::MAX)), [1, 2]);
     }
 
     #[test]
@@ -295,7 +316,7 @@ mod tests {
         tail.truncate(Some(log_id(1, 1)));
         (2..4).for_each(|index| tail.push(entry(2, index), 10));
         tail.synced(4, before);
-        assert_eq!(indexes(&tail.find(0..9)), [0, 1, 2, 3]);
+        assert_eq!(indexes(&tail.find(0..9, usize::MAX)), [0, 1, 2, 3]);
         assert_eq!(tail.last(), Some(log_id(2, 3)));
     }
 
@@ -305,7 +326,7 @@ mod tests {
         (0..4).for_each(|index| tail.push(entry(1, index), 10));
         tail.synced(4, 0);
         tail.truncate(Some(log_id(1, 1)));
-        let found = tail.find(0..9);
+        let found = tail.find(0..9, usize::MAX);
         assert_eq!((found.on_disk, found.entries), (0..2, vec![]));
     }
 
@@ -316,6 +337,6 @@ mod tests {
         tail.purge(log_id(3, 7));
         assert_eq!((tail.last(), tail.purged()), (Some(log_id(3, 7)), Some(log_id(3, 7))));
         tail.push(entry(3, 8), 10);
-        assert_eq!(indexes(&tail.find(0..99)), [8]);
+        assert_eq!(indexes(&tail.find(0..99, usize::MAX)), [8]);
     }
 }

@@ -25,7 +25,8 @@ pub async fn repair(log: &LogStore, state: &GroupState) -> Result<(), StartError
     let failed = |error: std::io::Error| StartError::Raft { group, why: error.to_string() };
     let mut log = log.clone();
     let last = log.get_log_state().await.map_err(failed)?.last_log_id;
-    if last < applied.last {
+    // The state of a split's child is of term 0, and its log begins after it.
+    if last < applied.last.filter(|applied| term_of(applied) > 0) {
         tracing::warn!(
             %group,
             log = shown(last),
@@ -80,7 +81,7 @@ mod tests {
         let membership = GroupMembership::new(vec![config], nodes);
         let membership = StoredMembership::new(Some(log_id(1, 0)), membership.expect("every voter is known"));
         let applied = AppliedState { last: Some(log_id(2, 7)), membership, ..AppliedState::default() };
-        GroupState::new(GroupId::Partition(PartitionId(0)), OWN, 1, applied)
+        GroupState::new(GroupId::Partition(PartitionId(0)), OWN, crate::convert::ReplicaPrefixes::single(1), applied)
     }
 
     /// Opens an empty log, in which `vote` has been saved, for a state of term 2.

@@ -6,14 +6,16 @@
 
 use std::fmt::Display;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use callboard_machine::partition::PartitionLineage;
 use callboard_storage::{Error, StateTable, StateView, keyspace};
-use callboard_types::{GroupId, Timestamp};
+use callboard_types::{GroupId, HashRange, Timestamp};
 use parking_lot::Mutex;
 
 use super::skipped_writes::SkippedWrites;
-use crate::convert::{ClockRecord, Storable};
+use crate::convert::{ClockRecord, ReplicaPrefixes, Storable};
 use crate::error::StartError;
 use crate::type_config::{LogId, StoredMembership};
 
@@ -24,15 +26,19 @@ pub struct AppliedState {
     pub membership: StoredMembership,
     /// The highest proposer clock seen; the Unix epoch if there was none.
     pub clock: Timestamp,
+    /// Only a partition of actors has another one than the default.
+    pub lineage: Arc<PartitionLineage>,
 }
 
 impl AppliedState {
-    /// Reads it from the rows under `row_prefix`.
+    /// Reads it from the system rows under `row_prefix`.
     pub fn read(view: &(impl StateView + ?Sized), row_prefix: u64) -> Result<Self, Error> {
         let last = view.get(StateTable::System, &keyspace::applied(row_prefix))?;
         let membership = view.get(StateTable::System, &keyspace::membership(row_prefix))?;
         let clock = view.get(StateTable::System, &keyspace::clock(row_prefix))?;
+        let lineage = view.get(StateTable::System, &keyspace::lineage(row_prefix))?;
         Ok(Self {
+            lineage: Arc::new(lineage.map(|row| PartitionLineage::decode(&row)).transpose()?.unwrap_or_default()),
             last: last.map(|row| LogId::decode(&row)).transpose()?,
             membership: membership.map(|row| StoredMembership::decode(&row)).transpose()?.unwrap_or_default(),
             clock: clock
@@ -45,12 +51,21 @@ impl AppliedState {
     pub fn index(&self) -> Option<u64> {
         self.last.map(|last| last.index)
     }
+
+    /// The keys that belong to `group`, which has applied this. `None`: all keys under its row prefix do.
+    pub fn range(&self, group: GroupId) -> Option<HashRange> {
+        match group {
+            GroupId::Meta => None,
+            GroupId::Partition(partition) => self.lineage.range(partition),
+        }
+    }
 }
 
 pub struct GroupState {
     pub group: GroupId,
     pub replica: u64,
     row_prefix: AtomicU64,
+    system_prefix: AtomicU64,
     applied: Mutex<AppliedState>,
     durable: Mutex<AppliedState>,
     /// Whether this node still holds the replica, so that its record may be written.
@@ -65,17 +80,17 @@ pub struct GroupState {
 
 impl GroupState {
     /// `applied` must be on disk.
-    pub fn new(group: GroupId, replica: u64, row_prefix: u64, applied: AppliedState) -> Self {
+    pub fn new(group: GroupId, replica: u64, prefixes: ReplicaPrefixes, applied: AppliedState) -> Self {
         let durable = Mutex::new(applied.clone());
-        let (row_prefix, held) = (AtomicU64::new(row_prefix), Mutex::new(true));
         let has_met_damage = AtomicBool::new(false);
         Self {
             group,
             replica,
-            row_prefix,
+            row_prefix: AtomicU64::new(prefixes.data),
+            system_prefix: AtomicU64::new(prefixes.system),
             applied: Mutex::new(applied),
             durable,
-            held,
+            held: Mutex::new(true),
             has_met_damage,
             is_witness: AtomicBool::new(false),
             skipped: Mutex::default(),
@@ -122,7 +137,16 @@ impl GroupState {
         write()
     }
 
-    /// Prefix of the replica's rows.
+    pub fn prefixes(&self) -> ReplicaPrefixes {
+        ReplicaPrefixes { data: self.row_prefix(), system: self.system_prefix.load(Ordering::Acquire) }
+    }
+
+    /// See [`AppliedState::range`].
+    pub fn range(&self) -> Option<HashRange> {
+        self.applied.lock().range(self.group)
+    }
+
+    /// Prefix of the replica's values and reminders.
     pub fn row_prefix(&self) -> u64 {
         self.row_prefix.load(Ordering::Acquire)
     }
@@ -161,6 +185,7 @@ impl GroupState {
         let mut durable = self.durable.lock();
         let mut current = self.applied.lock();
         self.row_prefix.store(row_prefix, Ordering::Release);
+        self.system_prefix.store(row_prefix, Ordering::Release);
         *durable = applied.clone();
         *current = applied;
     }

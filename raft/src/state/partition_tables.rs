@@ -10,7 +10,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use callboard_machine::partition::{
-    DroppedFiring, IntentId, LastWrite, PartitionOwnership, PartitionRows, RestoreHold, StateValue, StoredReminder,
+    DroppedFiring, IntentId, LastWrite, PartitionLineage, PartitionOwnership, PartitionRows, RestoreHold, StateValue,
+    StoredReminder,
 };
 use callboard_storage::codec::StoredValue;
 use callboard_storage::keyspace::{self, RowCounter};
@@ -19,7 +20,7 @@ use callboard_types::{ActorKey, Timestamp};
 
 use super::SCAN_STEP;
 use super::write_batch::WriteBatch;
-use crate::convert::{ClockRecord, DroppedCount, Storable};
+use crate::convert::{ClockRecord, DroppedCount, ReplicaPrefixes, Storable};
 
 /// The last writes of actors are kept for the current generation of this many log entries and the one before, so that
 /// their number is limited. A node repeats a write only within seconds.
@@ -33,6 +34,7 @@ pub struct PartitionHeader {
     pub dropped: u64,
     pub revision_offset: u64,
     pub hold: Arc<RestoreHold>,
+    pub lineage: Arc<PartitionLineage>,
 }
 
 impl PartitionHeader {
@@ -46,7 +48,9 @@ impl PartitionHeader {
         let offset = row(keyspace::counter(row_prefix, RowCounter::RevisionOffset))?;
         let offset = offset.map(|row| StoredValue::decode(&row)).transpose()?;
         let hold = row(keyspace::restore_hold(row_prefix))?.map(|row| RestoreHold::decode(&row)).transpose()?;
+        let lineage = row(keyspace::lineage(row_prefix))?.map(|row| PartitionLineage::decode(&row)).transpose()?;
         Ok(Self {
+            lineage: Arc::new(lineage.unwrap_or_default()),
             hold: Arc::new(hold.unwrap_or_default()),
             ownership,
             revision_offset: offset.map_or(0, |offset| offset.revision),
@@ -60,7 +64,7 @@ impl PartitionHeader {
 pub struct PartitionTables<'a> {
     pub rows: &'a mut WriteBatch,
     pub header: &'a mut PartitionHeader,
-    pub row_prefix: u64,
+    pub prefixes: ReplicaPrefixes,
     /// The log index of the entry that is applied.
     pub index: u64,
 }
@@ -73,7 +77,7 @@ impl PartitionTables<'_> {
         if !self.index.is_multiple_of(WRITE_GENERATION) || generation < 2 {
             return Ok(());
         }
-        let old = keyspace::last_writes_before(self.row_prefix, generation - 1);
+        let old = keyspace::last_writes_before(self.prefixes.system, generation - 1);
         old.into_iter().try_for_each(|range| self.rows.delete_range(StateTable::System, range))
     }
 
@@ -81,19 +85,19 @@ impl PartitionTables<'_> {
     fn last_write_keys(&self, actor: &ActorKey) -> impl Iterator<Item = Bytes> + use<> {
         let newest = self.index / WRITE_GENERATION;
         let kept = [Some(newest), newest.checked_sub(1)];
-        let (row_prefix, actor) = (self.row_prefix, actor.clone());
+        let (row_prefix, actor) = (self.prefixes.system, actor.clone());
         kept.into_iter().flatten().map(move |generation| keyspace::last_write(row_prefix, generation, &actor))
     }
 
     fn set_dropped(&mut self, dropped: u64) {
         self.header.dropped = dropped;
-        let key = keyspace::counter(self.row_prefix, RowCounter::DroppedFirings);
+        let key = keyspace::counter(self.prefixes.system, RowCounter::DroppedFirings);
         self.rows.put(StateTable::System, key, DroppedCount(dropped).encode());
     }
 
     fn forget_due(&mut self, actor: &ActorKey, name: &str) -> Result<(), Error> {
         if let Some(old) = self.reminder(actor, name)? {
-            self.rows.delete(StateTable::Reminder, keyspace::due(self.row_prefix, old.due, actor, name));
+            self.rows.delete(StateTable::Reminder, keyspace::due(self.prefixes.data, old.due, actor, name));
         }
         Ok(())
     }
@@ -107,7 +111,7 @@ impl PartitionRows for PartitionTables<'_> {
     }
 
     fn set_ownership(&mut self, ownership: PartitionOwnership) -> Result<(), Error> {
-        self.rows.put(StateTable::System, keyspace::ownership(self.row_prefix), ownership.encode());
+        self.rows.put(StateTable::System, keyspace::ownership(self.prefixes.system), ownership.encode());
         self.header.ownership = Some(ownership);
         Ok(())
     }
@@ -117,7 +121,7 @@ impl PartitionRows for PartitionTables<'_> {
     }
 
     fn set_clock(&mut self, clock: Timestamp) -> Result<(), Error> {
-        self.rows.put(StateTable::System, keyspace::clock(self.row_prefix), ClockRecord(clock).encode());
+        self.rows.put(StateTable::System, keyspace::clock(self.prefixes.system), ClockRecord(clock).encode());
         self.header.clock = clock;
         Ok(())
     }
@@ -127,8 +131,18 @@ impl PartitionRows for PartitionTables<'_> {
     }
 
     fn set_hold(&mut self, hold: RestoreHold) -> Result<(), Error> {
-        self.rows.put(StateTable::System, keyspace::restore_hold(self.row_prefix), hold.encode());
+        self.rows.put(StateTable::System, keyspace::restore_hold(self.prefixes.system), hold.encode());
         self.header.hold = Arc::new(hold);
+        Ok(())
+    }
+
+    fn lineage(&self) -> &PartitionLineage {
+        &self.header.lineage
+    }
+
+    fn set_lineage(&mut self, lineage: PartitionLineage) -> Result<(), Error> {
+        self.rows.put(StateTable::System, keyspace::lineage(self.prefixes.system), lineage.encode());
+        self.header.lineage = Arc::new(lineage);
         Ok(())
     }
 
@@ -138,18 +152,18 @@ impl PartitionRows for PartitionTables<'_> {
 
     fn set_revision_offset(&mut self, offset: u64) -> Result<(), Error> {
         let row = StoredValue { expires_at: None, revision: offset, value: Bytes::new() }.encode();
-        self.rows.put(StateTable::System, keyspace::counter(self.row_prefix, RowCounter::RevisionOffset), row);
+        self.rows.put(StateTable::System, keyspace::counter(self.prefixes.system, RowCounter::RevisionOffset), row);
         self.header.revision_offset = offset;
         Ok(())
     }
 
     fn state(&self, actor: &ActorKey, key: &str) -> Result<Option<StateValue>, Error> {
-        let row = self.rows.get(StateTable::State, keyspace::actor_state(self.row_prefix, actor, key))?;
+        let row = self.rows.get(StateTable::State, keyspace::actor_state(self.prefixes.data, actor, key))?;
         row.map(|row| state_value(&row)).transpose()
     }
 
     fn first_state_key(&self, actor: &ActorKey, keys: Range<String>) -> Result<Option<String>, Error> {
-        let range = keyspace::actor_keys_range(self.row_prefix, actor, &keys);
+        let range = keyspace::actor_keys_range(self.prefixes.data, actor, &keys);
         let Some(key) = self.rows.first_key(StateTable::State, range)? else { return Ok(None) };
         let (_, _, key) = keyspace::parse_actor_state(&key)?;
         Ok(Some(key))
@@ -158,30 +172,30 @@ impl PartitionRows for PartitionTables<'_> {
     fn put_state(&mut self, actor: &ActorKey, key: &str, value: StateValue) -> Result<(), Error> {
         let StateValue { value, expires_at, revision } = value;
         let row = StoredValue { expires_at, revision, value }.encode();
-        self.rows.put(StateTable::State, keyspace::actor_state(self.row_prefix, actor, key), row);
+        self.rows.put(StateTable::State, keyspace::actor_state(self.prefixes.data, actor, key), row);
         Ok(())
     }
 
     fn delete_state(&mut self, actor: &ActorKey, key: &str) -> Result<(), Error> {
-        self.rows.delete(StateTable::State, keyspace::actor_state(self.row_prefix, actor, key));
+        self.rows.delete(StateTable::State, keyspace::actor_state(self.prefixes.data, actor, key));
         Ok(())
     }
 
     fn delete_all_state(&mut self, actor: &ActorKey) -> Result<(), Error> {
-        self.rows.delete_range(StateTable::State, keyspace::actor_range(self.row_prefix, actor))
+        self.rows.delete_range(StateTable::State, keyspace::actor_range(self.prefixes.data, actor))
     }
 
     fn delete_state_range(&mut self, actor: &ActorKey, keys: Range<String>) -> Result<(), Error> {
-        self.rows.delete_values(keyspace::actor_keys_range(self.row_prefix, actor, &keys))
+        self.rows.delete_values(keyspace::actor_keys_range(self.prefixes.data, actor, &keys))
     }
 
     fn reminder(&self, actor: &ActorKey, name: &str) -> Result<Option<StoredReminder>, Error> {
-        let row = self.rows.get(StateTable::Reminder, keyspace::reminder(self.row_prefix, actor, name))?;
+        let row = self.rows.get(StateTable::Reminder, keyspace::reminder(self.prefixes.data, actor, name))?;
         row.map(|row| StoredReminder::decode(&row)).transpose()
     }
 
     fn reminders(&self, actor: &ActorKey) -> Result<Vec<(String, StoredReminder)>, Error> {
-        let mut range = keyspace::actor_reminders_range(self.row_prefix, actor);
+        let mut range = keyspace::actor_reminders_range(self.prefixes.data, actor);
         let mut reminders = Vec::new();
         loop {
             let rows = self.rows.scan(StateTable::Reminder, range.clone(), SCAN_STEP)?;
@@ -198,14 +212,14 @@ impl PartitionRows for PartitionTables<'_> {
 
     fn put_reminder(&mut self, actor: &ActorKey, name: &str, reminder: StoredReminder) -> Result<(), Error> {
         self.forget_due(actor, name)?;
-        self.rows.put(StateTable::Reminder, keyspace::due(self.row_prefix, reminder.due, actor, name), Bytes::new());
-        self.rows.put(StateTable::Reminder, keyspace::reminder(self.row_prefix, actor, name), reminder.encode());
+        self.rows.put(StateTable::Reminder, keyspace::due(self.prefixes.data, reminder.due, actor, name), Bytes::new());
+        self.rows.put(StateTable::Reminder, keyspace::reminder(self.prefixes.data, actor, name), reminder.encode());
         Ok(())
     }
 
     fn delete_reminder(&mut self, actor: &ActorKey, name: &str) -> Result<(), Error> {
         self.forget_due(actor, name)?;
-        self.rows.delete(StateTable::Reminder, keyspace::reminder(self.row_prefix, actor, name));
+        self.rows.delete(StateTable::Reminder, keyspace::reminder(self.prefixes.data, actor, name));
         Ok(())
     }
 
@@ -219,7 +233,7 @@ impl PartitionRows for PartitionTables<'_> {
     }
 
     fn set_last_write(&mut self, actor: &ActorKey, write: LastWrite) -> Result<(), Error> {
-        let key = keyspace::last_write(self.row_prefix, self.index / WRITE_GENERATION, actor);
+        let key = keyspace::last_write(self.prefixes.system, self.index / WRITE_GENERATION, actor);
         self.rows.put(StateTable::System, key, write.encode());
         Ok(())
     }
@@ -234,13 +248,13 @@ impl PartitionRows for PartitionTables<'_> {
     }
 
     fn push_dropped(&mut self, index: u64, position: u32, firing: DroppedFiring) -> Result<(), Error> {
-        self.rows.put(StateTable::System, keyspace::dropped(self.row_prefix, index, position), firing.encode());
+        self.rows.put(StateTable::System, keyspace::dropped(self.prefixes.system, index, position), firing.encode());
         self.set_dropped(self.header.dropped + 1);
         Ok(())
     }
 
     fn pop_oldest_dropped(&mut self) -> Result<(), Error> {
-        let oldest = self.rows.scan(StateTable::System, keyspace::dropped_range(self.row_prefix), 1)?;
+        let oldest = self.rows.scan(StateTable::System, keyspace::dropped_range(self.prefixes.system), 1)?;
         if let Some((key, _)) = oldest.into_iter().next() {
             self.rows.delete(StateTable::System, key);
             self.set_dropped(self.header.dropped.saturating_sub(1));
@@ -249,7 +263,7 @@ impl PartitionRows for PartitionTables<'_> {
     }
 
     fn set_intent(&mut self, id: IntentId, record: Option<Bytes>) -> Result<(), Error> {
-        let key = keyspace::intent(self.row_prefix, id.epoch.0, id.number);
+        let key = keyspace::intent(self.prefixes.system, id.epoch.0, id.number);
         match record {
             Some(record) => self.rows.put(StateTable::System, key, record),
             None => self.rows.delete(StateTable::System, key),
@@ -276,7 +290,7 @@ mod tests {
     fn the_offset_of_revisions_is_read_again_after_a_start() {
         let (db, header) = (MemoryDisk::new().open().state, &mut PartitionHeader::default());
         let rows = &mut WriteBatch::new(db.clone());
-        let mut tables = PartitionTables { rows, header, row_prefix: 1, index: 0 };
+        let mut tables = PartitionTables { rows, header, prefixes: ReplicaPrefixes::single(1), index: 0 };
         tables.set_revision_offset(1 << 50).expect("writes");
         db.write(tables.rows.take()).expect("stores");
         assert_eq!(PartitionHeader::read(&*db.view().expect("a view"), 1).expect("reads").revision_offset, 1 << 50);
@@ -286,7 +300,7 @@ mod tests {
     fn the_last_write_of_an_actor_is_known_for_a_generation_and_then_forgotten() {
         let (db, header) = (MemoryDisk::new().open().state, &mut PartitionHeader::default());
         let (rows, actor) = (&mut WriteBatch::new(db), ActorKey::new("default", "Cat", "felix"));
-        let mut tables = PartitionTables { rows, header, row_prefix: 1, index: 0 };
+        let mut tables = PartitionTables { rows, header, prefixes: ReplicaPrefixes::single(1), index: 0 };
         let response = PartitionResponse::Done;
         let write = LastWrite { epoch: Epoch(1), activation: Activation(1), number: WriteNumber(1), response };
         for begin in [0, 5] {

@@ -17,12 +17,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use callboard_machine::partition::{DroppedFiring, IntentId, StateValue, StoredReminder, visible};
-use callboard_storage::{CacheLookup, Error, KeyValue, StateDb, StateTable, keyspace};
-use callboard_types::{ActorKey, Epoch, Timestamp};
+use callboard_storage::{CacheLookup, Error, KeyValue, ScanReach, StateDb, StateTable, StateView, keyspace};
+use callboard_types::{ActorKey, Epoch, HashRange, Timestamp};
 
 use super::SCAN_STEP;
 use super::group_state::GroupState;
 use super::partition_tables::{PartitionHeader, state_value};
+use super::range_view::RangeView;
 use super::state_machine::LiveHeader;
 use crate::convert::{Storable, corrupt};
 
@@ -105,11 +106,23 @@ pub struct PartitionReader {
     db: Arc<dyn StateDb>,
     state: Arc<GroupState>,
     live: Arc<LiveHeader>,
+    /// See [`PartitionReader::within`].
+    within: Option<HashRange>,
 }
 
 impl PartitionReader {
     pub(crate) fn new(db: Arc<dyn StateDb>, state: Arc<GroupState>, live: Arc<LiveHeader>) -> Self {
-        Self { db, state, live }
+        Self { db, state, live, within: None }
+    }
+
+    /// The same reader, whose lists have only the actors of `range`, even if this copy is from before that split.
+    #[must_use]
+    pub fn within(&self, range: HashRange) -> Self {
+        Self { within: Some(range), ..self.clone() }
+    }
+
+    fn range(&self) -> Option<HashRange> {
+        self.state.range().into_iter().chain(self.within).max_by_key(|range| range.modulus)
     }
 
     /// The highest proposer clock applied. Values that have expired by it are never returned.
@@ -127,7 +140,7 @@ impl PartitionReader {
     ///
     /// The store cannot be read, or a row is damaged.
     pub fn revision(&self) -> Result<u64, Error> {
-        let header = PartitionHeader::read(&*self.db.view()?, self.state.row_prefix())?;
+        let header = PartitionHeader::read(&*self.db.view()?, self.state.prefixes().system)?;
         Ok(header.revision_offset.saturating_add(self.state.applied_index().unwrap_or(0)))
     }
 
@@ -190,6 +203,35 @@ impl PartitionReader {
             Ok(is_visible)
         })?;
         Ok(rows)
+    }
+
+    /// All visible rows of one actor, in key order. `None` if the store has more than `max_keys` rows or about
+    /// `max_bytes` for it, including expired ones. A miss: see [`callboard_storage::StateView::visit_short`].
+    ///
+    /// # Errors
+    ///
+    /// The store cannot be read, or a row is damaged.
+    pub fn small_state(
+        &self,
+        actor: &ActorKey,
+        (max_keys, max_bytes): (usize, usize),
+        reach: ScanReach,
+        now: Timestamp,
+    ) -> Result<CacheLookup<Option<Vec<StateRow>>>, Error> {
+        let clock = now.max(self.live.clock());
+        let range = keyspace::actor_range(self.state.row_prefix(), actor);
+        let mut pairs = Vec::new();
+        let mut bytes = 0;
+        let mut is_small = true;
+        let ended = self.current()?.visit_short(StateTable::State, range, reach, &mut |key, row| {
+            bytes += row.len();
+            is_small = pairs.len() < max_keys && bytes <= max_bytes;
+            if is_small {
+                pairs.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(row)));
+            }
+            is_small
+        })?;
+        ended.try_map(|()| is_small.then(|| visible_rows(pairs, clock)).transpose())
     }
 
     /// One reminder with its data; `None`: the actor has none of this name.
@@ -296,7 +338,7 @@ impl PartitionReader {
     ) -> Result<Vec<R>, Error> {
         let row_prefix = self.state.row_prefix();
         // One view for both reads, so that a reminder whose due time changes meanwhile is found in exactly one place.
-        let view = self.current()?.view()?;
+        let view = self.view()?;
         let after = after.map(|cursor| keyspace::due(row_prefix, cursor.due, &cursor.actor, &cursor.name));
         let range = from(keyspace::due_all(row_prefix), after);
         let keys = view.scan(StateTable::Reminder, range, limit.min(MAX_SCAN))?;
@@ -317,7 +359,7 @@ impl PartitionReader {
     ///
     /// The store cannot be read, or a row is damaged.
     pub fn dropped(&self, limit: usize) -> Result<Vec<DroppedFiring>, Error> {
-        let range = keyspace::dropped_range(self.state.row_prefix());
+        let range = keyspace::dropped_range(self.state.prefixes().system);
         let rows = self.current()?.scan_back(StateTable::System, range, limit.min(MAX_SCAN))?;
         rows.iter().map(|(_, row)| DroppedFiring::decode(row)).collect()
     }
@@ -328,7 +370,7 @@ impl PartitionReader {
     ///
     /// The store cannot be read, or a key is damaged.
     pub fn intents(&self, ids: Range<IntentId>) -> Result<Vec<(IntentId, Bytes)>, Error> {
-        let key = |id: IntentId| keyspace::intent(self.state.row_prefix(), id.epoch.0, id.number);
+        let key = |id: IntentId| keyspace::intent(self.state.prefixes().system, id.epoch.0, id.number);
         let mut intents = Vec::new();
         for (key, record) in self.current()?.scan(StateTable::System, key(ids.start)..key(ids.end), SCAN_STEP)? {
             let (_, epoch, number) = keyspace::parse_intent(&key)?;
@@ -344,7 +386,7 @@ impl PartitionReader {
     /// The store cannot be read, or a row is damaged.
     pub fn scan_actors(&self, query: &ActorQuery<'_>, now: Timestamp) -> Result<Vec<ActorRow>, Error> {
         let clock = now.max(self.live.clock());
-        let mut seek = ActorSeek::new(self.current()?.view()?, self.state.row_prefix(), query);
+        let mut seek = ActorSeek::new(Box::new(self.view()?), self.state.row_prefix(), query);
         let (mut rows, mut bytes) = (Vec::new(), 0);
         while rows.len() < query.limit.min(MAX_SCAN) && bytes < SCAN_BYTES {
             let Some(actor) = seek.next()? else { break };
@@ -360,6 +402,11 @@ impl PartitionReader {
     /// The store, unless this replica has skipped entries.
     fn current(&self) -> Result<&dyn StateDb, Error> {
         if self.state.is_witness() { Err(outdated()) } else { Ok(&*self.db) }
+    }
+
+    /// The rows of the partition's own actors, at one moment.
+    fn view(&self) -> Result<RangeView<Box<dyn StateView>>, Error> {
+        Ok(RangeView::new(self.current()?.view()?, self.range()))
     }
 
     /// Fails if a skipped entry may have changed this key.
@@ -395,7 +442,7 @@ impl PartitionReader {
     /// The first rows of `range`: [`SCAN_STEP`] of them, or as many as reach [`SCAN_BYTES`].
     fn step(&self, table: StateTable, range: Range<Bytes>) -> Result<Vec<KeyValue>, Error> {
         let (mut pairs, mut bytes) = (Vec::new(), 0);
-        self.current()?.visit(table, range, &mut |key, value| {
+        RangeView::new(self.current()?, self.range()).visit(table, range, &mut |key, value| {
             pairs.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
             bytes += key.len() + value.len();
             pairs.len() < SCAN_STEP && bytes < SCAN_BYTES
@@ -411,6 +458,17 @@ fn outdated() -> Error {
 fn visible_value(row: Option<Bytes>, clock: Timestamp) -> Result<Option<StateValue>, Error> {
     let value = row.map(|row| state_value(&row)).transpose()?;
     Ok(value.filter(|value| visible(value, clock)))
+}
+
+fn visible_rows(pairs: Vec<KeyValue>, clock: Timestamp) -> Result<Vec<StateRow>, Error> {
+    let mut rows = Vec::with_capacity(pairs.len());
+    for (key, row) in pairs {
+        if let Some(value) = visible_value(Some(row), clock)? {
+            let (_, actor, key) = keyspace::parse_actor_state(&key)?;
+            rows.push(StateRow { actor, key, value });
+        }
+    }
+    Ok(rows)
 }
 
 /// The part of `all` after the key `after`.

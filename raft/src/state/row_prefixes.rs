@@ -5,12 +5,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use callboard_storage::{Error, StateBatch, StateDb, StateTable, keyspace};
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use crate::convert::corrupt;
 
 pub struct RowPrefixes {
     db: Arc<dyn StateDb>,
     next: Mutex<u64>,
+    changes: watch::Sender<()>,
 }
 
 impl RowPrefixes {
@@ -19,7 +21,17 @@ impl RowPrefixes {
         let mark = db.get(StateTable::System, &keyspace::next_row_prefix())?.map(|row| decode(&row)).transpose()?;
         let highest = keyspace::row_prefixes(&*db)?.last().copied().unwrap_or(keyspace::NODE);
         let next = mark.unwrap_or(1).max(highest + 1);
-        Ok(Self { db, next: Mutex::new(next) })
+        Ok(Self { db, next: Mutex::new(next), changes: watch::Sender::new(()) })
+    }
+
+    /// A split has given a prefix one more user, or a replica has left one.
+    pub fn note_change(&self) {
+        self.changes.send_replace(());
+    }
+
+    /// Wakes after each [`RowPrefixes::note_change`].
+    pub fn changes(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
     }
 
     /// A prefix without rows. The new value of the counter is flushed together with the rows under the prefix.

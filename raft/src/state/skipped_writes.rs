@@ -23,7 +23,7 @@ pub struct SkippedWrites {
 impl SkippedWrites {
     pub fn add(&mut self, command: &PartitionCommand) {
         match command {
-            PartitionCommand::Claim(_) | PartitionCommand::Noop { .. } => {}
+            PartitionCommand::Claim(_) | PartitionCommand::Noop { .. } | PartitionCommand::Split(_) => {}
             PartitionCommand::Actor(command) => self.add_ops(command),
             // A restore has begun or ended, and the header does not show that.
             PartitionCommand::Batch(batch) if batch.hold.is_some() => self.add_all(),

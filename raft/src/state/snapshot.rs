@@ -20,22 +20,29 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use callboard_storage::{Error, KeyValue, StateBatch, StateDb, StateTable, StateView, keyspace};
+use callboard_types::GroupId;
 
 use super::group_state::{AppliedState, GroupState};
+use super::range_view::RangeView;
 use super::row_prefixes::RowPrefixes;
-use crate::convert::{ReplicaRecord, SnapshotChunk, Storable, corrupt};
+use super::shared_rows;
+use crate::convert::{ReplicaPrefixes, ReplicaRecord, SnapshotChunk, Storable, corrupt};
 use crate::type_config::{LogId, TypeConfig};
 
-/// Rows of one chunk.
-const CHUNK_ROWS: usize = 256;
 /// A chunk gets no further row when its keys and values have this size. The sender has each chunk in memory several
 /// times, so large rows go one by one.
-const CHUNK_BYTES: usize = 256 << 10;
+const CHUNK_BYTES: usize = 128 << 10;
+/// The size of a table is estimated from this many of its first bytes.
+const SAMPLE_BYTES: u64 = 2 << 20;
+/// The most that the store is believed to compress. Rows of the sample that are only in memory look like more.
+const MAX_COMPRESSION: f64 = 32.0;
 
 pub type GroupSnapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotChunks>;
 
 /// The data of a snapshot: encoded chunks, in order; or rows that are staged here already.
 pub enum SnapshotChunks {
+    /// The rows of the store, which are read when the chunks are taken.
+    Rows(RowChunks),
     /// Each item is one encoded chunk. The last chunk has the number of rows.
     Chunks(Box<dyn Iterator<Item = Result<Bytes, Error>> + Send>),
     /// A snapshot from another node, complete and checked.
@@ -52,6 +59,20 @@ impl SnapshotChunks {
     pub fn none() -> Self {
         Self::new(std::iter::empty())
     }
+
+    /// About how many bytes the chunks have that are still to be read from the store. Blocks.
+    ///
+    /// # Errors
+    ///
+    /// The store cannot be read.
+    pub fn estimate_bytes(&self) -> Result<u64, Error> {
+        match self {
+            SnapshotChunks::Rows(rows) => {
+                rows.left.iter().map(|(table, range)| rows.estimate_bytes(*table, range)).sum()
+            }
+            SnapshotChunks::Chunks(_) | SnapshotChunks::Staged(_) => Ok(0),
+        }
+    }
 }
 
 impl Iterator for SnapshotChunks {
@@ -60,6 +81,7 @@ impl Iterator for SnapshotChunks {
     /// Staged rows are never sent to another node: an export reads the state.
     fn next(&mut self) -> Option<Self::Item> {
         match self {
+            SnapshotChunks::Rows(rows) => rows.next(),
             SnapshotChunks::Chunks(chunks) => chunks.next(),
             SnapshotChunks::Staged(_) => None,
         }
@@ -73,6 +95,14 @@ pub struct StagedRows {
     row_prefix: u64,
     applied: AppliedState,
     switched: bool,
+}
+
+impl StagedRows {
+    /// The entry by which the partition has last split.
+    pub fn last_split(&self) -> Result<Option<LogId>, Error> {
+        let row = self.db.get(StateTable::System, &keyspace::last_split(self.row_prefix))?;
+        row.map(|row| LogId::decode(&row)).transpose()
+    }
 }
 
 impl Drop for StagedRows {
@@ -115,15 +145,16 @@ pub struct SnapshotExport {
 /// # Errors
 ///
 /// The store cannot be read. A later failure is an item of the chunks.
-pub fn export(db: &dyn StateDb, row_prefix: u64) -> Result<SnapshotExport, Error> {
+pub fn export(db: &dyn StateDb, group: GroupId, prefixes: ReplicaPrefixes) -> Result<SnapshotExport, Error> {
     let view = db.view()?;
-    let applied = AppliedState::read(&*view, row_prefix)?;
-    let chunks = SnapshotChunks::new(RowChunks::new(view, row_prefix));
+    let applied = AppliedState::read(&*view, prefixes.system)?;
+    let chunks = SnapshotChunks::Rows(RowChunks::new(RangeView::new(view, applied.range(group)), prefixes));
     Ok(SnapshotExport { applied, chunks })
 }
 
-struct RowChunks {
-    view: Box<dyn StateView>,
+/// The rows of a group at one moment, as chunks.
+pub struct RowChunks {
+    view: RangeView<Box<dyn StateView>>,
     /// The part of each table that is still to be read.
     left: VecDeque<(StateTable, Range<Bytes>)>,
     rows: u64,
@@ -131,9 +162,25 @@ struct RowChunks {
 }
 
 impl RowChunks {
-    fn new(view: Box<dyn StateView>, row_prefix: u64) -> Self {
-        let left = StateTable::ALL.into_iter().map(|table| (table, keyspace::prefix_range(row_prefix)));
+    fn new(view: RangeView<Box<dyn StateView>>, prefixes: ReplicaPrefixes) -> Self {
+        let left = StateTable::ALL.into_iter().map(|table| (table, keyspace::prefix_range(prefixes.of(table))));
         Self { view, left: left.collect(), rows: 0, ended: false }
+    }
+
+    /// Counts the first rows, and takes the others from their size on disk. To count all would read the table twice.
+    fn estimate_bytes(&self, table: StateTable, range: &Range<Bytes>) -> Result<u64, Error> {
+        let mut counted = 0;
+        let mut rest = None;
+        self.view.visit(table, range.clone(), &mut |key, value| {
+            counted += (key.len() + value.len()) as u64;
+            rest = (counted >= SAMPLE_BYTES).then(|| keyspace::after(key));
+            rest.is_none()
+        })?;
+        let Some(rest) = rest else { return Ok(counted) };
+        let sample_on_disk = self.view.stored_bytes(table, range.start.clone()..rest.clone())?;
+        let rest_on_disk = self.view.stored_bytes(table, rest..range.end.clone())?;
+        let compression = (counted as f64 / sample_on_disk.max(1) as f64).min(MAX_COMPRESSION);
+        Ok(counted + (rest_on_disk as f64 * compression) as u64)
     }
 
     /// The next rows of the first table that has any.
@@ -143,7 +190,7 @@ impl RowChunks {
             self.view.visit(*table, range.clone(), &mut |key, value| {
                 bytes += key.len() + value.len();
                 rows.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
-                bytes < CHUNK_BYTES && rows.len() < CHUNK_ROWS
+                bytes < CHUNK_BYTES
             })?;
             match rows.last() {
                 Some((key, _)) => {
@@ -189,23 +236,25 @@ impl Iterator for RowChunks {
 /// returns, and the former rows are deleted last. The caller then reads the header of the new rows.
 pub fn install(state: &GroupState, mut staged: StagedRows) -> Result<(), Error> {
     let (db, row_prefix) = (staged.db.clone(), staged.row_prefix);
-    let former = state.row_prefix();
-    let record = ReplicaRecord { replica: state.replica, row_prefix, dropped: false };
+    let former = state.prefixes();
+    let record =
+        ReplicaRecord { replica: state.replica, prefixes: ReplicaPrefixes::single(row_prefix), dropped: false };
     // A replica that is dropped meanwhile must not come back.
     state.while_held(|| {
         let mut switch = StateBatch::default();
         switch.put(StateTable::System, keyspace::pointer(state.group), record.encode());
+        shared_rows::mark_for_sweep(&mut switch, former);
         db.write(switch)?;
         db.flush()?;
         state.switch(row_prefix, staged.applied.clone());
         Ok(())
     })?;
     staged.switched = true;
-    clear(&*db, former)
+    shared_rows::clear_unused(&*db, former)
 }
 
 /// Deletes every row under a prefix that no record refers to.
-pub fn clear(db: &dyn StateDb, row_prefix: u64) -> Result<(), Error> {
+fn clear(db: &dyn StateDb, row_prefix: u64) -> Result<(), Error> {
     let mut batch = StateBatch::default();
     delete_rows(&mut batch, row_prefix);
     db.write(batch)

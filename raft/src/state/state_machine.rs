@@ -9,7 +9,9 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use callboard_machine::meta::{MetaCommand, MetaKey, MetaState};
-use callboard_machine::partition::{self, PartitionCommand, PartitionEffect, PartitionOwnership, RestoreHold};
+use callboard_machine::partition::{
+    self, PartitionCommand, PartitionEffect, PartitionLineage, PartitionOwnership, RestoreHold,
+};
 use callboard_machine::registry::{self, RegistryCommand};
 use callboard_storage::{Error, StateTable, StateView, keyspace};
 use callboard_types::{Epoch, PartitionId, Timestamp};
@@ -21,7 +23,7 @@ use super::partition_tables::{PartitionHeader, PartitionTables};
 use super::registry_feed::RegistryFeed;
 use super::registry_tables::RegistryTables;
 use super::write_batch::WriteBatch;
-use crate::convert::{corrupt, decode_meta_row, encode_meta_key, encode_meta_row};
+use crate::convert::{ReplicaPrefixes, corrupt, decode_meta_row, encode_meta_key, encode_meta_row};
 use crate::type_config::{LogProposal, ProposalAnswer};
 
 /// Gets the effects of every applied entry of every partition, in order. It runs on the apply path, so it must be quick
@@ -37,6 +39,7 @@ pub struct LiveHeader {
     clock: AtomicI64,
     revision_offset: AtomicU64,
     hold: RwLock<Arc<RestoreHold>>,
+    lineage: RwLock<Arc<PartitionLineage>>,
     ownership: watch::Sender<Option<PartitionOwnership>>,
 }
 
@@ -47,6 +50,7 @@ impl LiveHeader {
             clock: AtomicI64::new(0),
             revision_offset: AtomicU64::new(0),
             hold: RwLock::default(),
+            lineage: RwLock::default(),
             ownership: watch::Sender::new(None),
         })
     }
@@ -66,6 +70,11 @@ impl LiveHeader {
         self.hold.read().clone()
     }
 
+    /// The splits that the partition comes from. A witness knows them, too.
+    pub fn lineage(&self) -> Arc<PartitionLineage> {
+        self.lineage.read().clone()
+    }
+
     /// The epoch of the last applied claim.
     pub fn epoch(&self) -> Epoch {
         self.ownership.borrow().map_or(Epoch::NONE, |owner| owner.epoch)
@@ -80,6 +89,7 @@ impl LiveHeader {
         self.clock.store(header.clock.as_micros(), Ordering::Release);
         self.revision_offset.store(header.revision_offset, Ordering::Release);
         self.hold.write().clone_from(&header.hold);
+        self.lineage.write().clone_from(&header.lineage);
         self.ownership.send_if_modified(|owner| {
             let changed = *owner != header.ownership;
             *owner = header.ownership;
@@ -116,7 +126,8 @@ impl RegistryRules {
 
 /// What a partition keeps between entries: its header, and the effects of the batch that is not stored yet.
 pub struct PartitionRules {
-    partition: PartitionId,
+    /// Whose entries these are.
+    pub partition: PartitionId,
     /// Includes the changes of the batch that is not stored yet.
     pub header: PartitionHeader,
     effects: Vec<PartitionEffect>,
@@ -148,7 +159,7 @@ impl MetaRules {
 }
 
 impl StateMachine {
-    /// Reads the header from the rows under `row_prefix`, which are of log `index`, at start and after an installed
+    /// Reads the header from the system rows under `row_prefix`, which are of log `index`, at start and after an installed
     /// snapshot.
     ///
     /// # Errors
@@ -188,13 +199,13 @@ impl StateMachine {
     pub fn apply(
         &mut self,
         rows: &mut WriteBatch,
-        row_prefix: u64,
+        prefixes: ReplicaPrefixes,
         index: u64,
         proposal: &LogProposal,
     ) -> Result<ProposalAnswer, Error> {
         match (self, proposal) {
             (StateMachine::Partition(rules), LogProposal::Partition(command)) => {
-                let mut tables = PartitionTables { rows, header: &mut rules.header, row_prefix, index };
+                let mut tables = PartitionTables { rows, header: &mut rules.header, prefixes, index };
                 tables.forget_old_writes()?;
                 let outcome = partition::apply(&mut tables, index, command)?;
                 rules.effects.extend(outcome.effects);
@@ -204,7 +215,7 @@ impl StateMachine {
                 let (response, changed) = rules.state.apply(command);
                 rules.commands.push((index, command.clone()));
                 for key in changed {
-                    match meta_row(&rules.state, row_prefix, &key) {
+                    match meta_row(&rules.state, prefixes.system, &key) {
                         (key, Some(value)) => rows.put(StateTable::System, key, value),
                         (key, None) => rows.delete(StateTable::System, key),
                     }
@@ -212,7 +223,7 @@ impl StateMachine {
                 Ok(ProposalAnswer::Meta(response))
             }
             (StateMachine::Registry(rules), LogProposal::Registry(command)) => {
-                let mut tables = RegistryTables { rows, row_prefix, forgotten: &mut rules.forgotten };
+                let mut tables = RegistryTables { rows, row_prefix: prefixes.data, forgotten: &mut rules.forgotten };
                 let (response, changed) = registry::apply(&mut tables, index, command)?;
                 if changed {
                     rules.commands.push((index, command.clone()));
@@ -226,7 +237,7 @@ impl StateMachine {
     }
 
     /// For a witness: answers a command that needs no rows, and changes only the header in memory. So a witness counts
-    /// the same epochs as every other replica. The caller never stores `rows`.
+    /// the same epochs and splits as every other replica, but it makes no child. The caller never stores `rows`.
     ///
     /// # Errors
     ///
@@ -234,7 +245,7 @@ impl StateMachine {
     pub fn apply_in_memory(
         &mut self,
         rows: &mut WriteBatch,
-        row_prefix: u64,
+        prefixes: ReplicaPrefixes,
         index: u64,
         command: &PartitionCommand,
     ) -> Result<Option<ProposalAnswer>, Error> {
@@ -242,7 +253,7 @@ impl StateMachine {
         if !needs_no_rows(command) {
             return Ok(None);
         }
-        let mut tables = PartitionTables { rows, header: &mut rules.header, row_prefix, index };
+        let mut tables = PartitionTables { rows, header: &mut rules.header, prefixes, index };
         let outcome = partition::apply(&mut tables, index, command)?;
         rules.live.publish(&rules.header);
         Ok(Some(ProposalAnswer::Partition(outcome.response)))
@@ -270,7 +281,7 @@ impl StateMachine {
 /// Whether the command reads and writes only the header of its partition.
 pub fn needs_no_rows(command: &PartitionCommand) -> bool {
     match command {
-        PartitionCommand::Claim(_) | PartitionCommand::Noop { .. } => true,
+        PartitionCommand::Claim(_) | PartitionCommand::Noop { .. } | PartitionCommand::Split(_) => true,
         PartitionCommand::Actor(_) | PartitionCommand::Batch(_) => false,
     }
 }

@@ -3,7 +3,7 @@
 //! [`StateMachine`] decides what an entry does. This file collects the rows of many entries in one batch and stores
 //! them together with the id of the last entry. Nothing is synced: after a crash the log replays what the store has
 //! lost. Answers and effects go out only after the batch is stored. The writes run on the async thread, because without
-//! a write-ahead log they take microseconds.
+//! a write-ahead log they take microseconds. One that must wait leaves the thread's other tasks to another thread.
 //!
 //! Invariants: the rows under a prefix always reflect exactly the entries up to their applied id; an answer is never
 //! sent before its rows can be read.
@@ -12,13 +12,15 @@ use std::io;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use callboard_storage::{Error, StateDb, StateTable, keyspace};
+use callboard_machine::partition::PartitionCommand;
+use callboard_storage::{Error, StateDb, StateTable, block_in_place, keyspace};
 use callboard_types::Timestamp;
 use futures_util::{Stream, StreamExt};
 use openraft::OptionalSend;
 use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 
 use super::change_ring::ChangeTap;
+use super::fork;
 use super::group_state::{AppliedState, GroupState};
 use super::row_prefixes::RowPrefixes;
 use super::snapshot::{self, GroupSnapshot, SnapshotChunks};
@@ -43,6 +45,8 @@ pub struct StateStore {
     has_snapshot: bool,
     /// `None` in the meta group.
     tap: Option<ChangeTap>,
+    /// Whether the batch that is not stored yet makes the child of a split.
+    has_fork: bool,
 }
 
 /// The answers of a batch, kept until it is stored.
@@ -56,8 +60,8 @@ impl StateStore {
         mut rules: StateMachine,
     ) -> Result<Self, Error> {
         let applied = state.applied_index();
-        rules.load(&*db, state.row_prefix(), applied.unwrap_or(0))?;
-        Ok(Self { db, row_prefixes, state, rules, has_snapshot: applied.is_some(), tap: None })
+        rules.load(&*db, state.prefixes().system, applied.unwrap_or(0))?;
+        Ok(Self { db, row_prefixes, state, rules, has_snapshot: applied.is_some(), tap: None, has_fork: false })
     }
 
     /// While a backup runs, `tap` gets the changes of all entries.
@@ -86,8 +90,7 @@ impl StateStore {
             EntryPayload::Normal(LogProposal::Partition(command)) => {
                 self.state.skipped.lock().add(command);
                 let mut rows = WriteBatch::new(self.db.clone());
-                let answer =
-                    self.rules.apply_in_memory(&mut rows, self.state.row_prefix(), entry.log_id.index, command);
+                let answer = self.rules.apply_in_memory(&mut rows, self.state.prefixes(), entry.log_id.index, command);
                 answer.map_err(|error| self.state.io_error(error))
             }
         }
@@ -104,14 +107,40 @@ impl StateStore {
             EntryPayload::Blank => ProposalAnswer::Blank,
             EntryPayload::Membership(membership) => {
                 applied.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
-                let key = keyspace::membership(self.state.row_prefix());
+                let key = keyspace::membership(self.state.prefixes().system);
                 rows.put(StateTable::System, key, applied.membership.encode());
                 ProposalAnswer::Blank
             }
-            EntryPayload::Normal(proposal) => self.apply_command(rows, entry.log_id.index, proposal)?,
+            EntryPayload::Normal(proposal) => {
+                let answer = self.apply_command(rows, entry.log_id.index, proposal)?;
+                self.follow_split(rows, applied, entry.log_id, proposal)?;
+                answer
+            }
         };
         applied.last = Some(entry.log_id);
         Ok(answer)
+    }
+
+    /// If the entry `id` has split the partition, adds the child to the same batch.
+    fn follow_split(
+        &mut self,
+        rows: &mut WriteBatch,
+        applied: &mut AppliedState,
+        id: LogId,
+        proposal: &LogProposal,
+    ) -> Result<(), Error> {
+        let (StateMachine::Partition(parent), LogProposal::Partition(command)) = (&self.rules, proposal) else {
+            return Ok(());
+        };
+        let PartitionCommand::Split(split) = &**command else { return Ok(()) };
+        if split.forks && parent.header.lineage != applied.lineage {
+            // Another thread may hold the lock of the prefixes in a stalled write, and so that of `while_held` below.
+            let system_prefix = block_in_place(|| self.row_prefixes.allocate())?;
+            fork::write(rows, (&self.state, parent), &applied.membership, (id, split), system_prefix)?;
+            self.has_fork = true;
+        }
+        applied.lineage.clone_from(&parent.header.lineage);
+        Ok(())
     }
 
     fn apply_command(
@@ -123,7 +152,7 @@ impl StateStore {
         if self.tap.as_ref().is_some_and(ChangeTap::is_on) {
             rows.begin_capture();
         }
-        let answer = self.rules.apply(rows, self.state.row_prefix(), index, proposal)?;
+        let answer = self.rules.apply(rows, self.state.prefixes(), index, proposal)?;
         if let Some(tap) = &mut self.tap {
             let writes = rows.end_capture();
             let clock = match proposal {
@@ -158,10 +187,16 @@ impl StateStore {
         answers: &mut BatchAnswers,
     ) -> Result<(), Error> {
         if let Some(last) = &applied.last {
-            rows.put(StateTable::System, keyspace::applied(self.state.row_prefix()), last.encode());
+            rows.put(StateTable::System, keyspace::applied(self.state.prefixes().system), last.encode());
         }
         applied.clock = self.rules.clock();
-        self.db.write(rows.take())?;
+        if std::mem::take(&mut self.has_fork) {
+            // The rows of a dropped replica may be deleted already, so it must leave no child.
+            block_in_place(|| self.state.while_held(|| self.db.write(rows.take())))?;
+            self.row_prefixes.note_change();
+        } else {
+            self.db.write(rows.take())?;
+        }
         if let Some(tap) = &mut self.tap {
             tap.stored(self.state.applied_index().unwrap_or(0), applied.index().unwrap_or(0));
         }
@@ -258,14 +293,17 @@ impl RaftStateMachine<TypeConfig> for StateStore {
         let install = tokio::task::spawn_blocking(move || {
             let staged = match snapshot {
                 SnapshotChunks::Staged(staged) => staged,
-                SnapshotChunks::Chunks(chunks) => snapshot::stage(db, &row_prefixes, expected, chunks)?,
+                chunks @ (SnapshotChunks::Rows(_) | SnapshotChunks::Chunks(_)) => {
+                    snapshot::stage(db, &row_prefixes, expected, chunks)?
+                }
             };
             snapshot::install(&state, staged)
         });
         install.await.map_err(io::Error::other)?.map_err(io::Error::other)?;
+        self.row_prefixes.note_change();
         self.has_snapshot = true;
         let index = self.state.applied_index().unwrap_or(0);
-        self.rules.load(&*self.db, self.state.row_prefix(), index).map_err(io::Error::other)
+        self.rules.load(&*self.db, self.state.prefixes().system, index).map_err(io::Error::other)
     }
 
     /// The export contains the present rows, which may be newer than the last built snapshot.
@@ -273,7 +311,7 @@ impl RaftStateMachine<TypeConfig> for StateStore {
         if !self.has_snapshot {
             return Ok(None);
         }
-        let export = snapshot::export(&*self.db, self.state.row_prefix());
+        let export = snapshot::export(&*self.db, self.state.group, self.state.prefixes());
         let export = export.map_err(|error| self.state.io_error(error))?;
         Ok(Some(GroupSnapshot { meta: Self::meta(export.applied), snapshot: export.chunks }))
     }

@@ -177,10 +177,14 @@ impl WriteBatch {
     pub fn scan(&self, table: StateTable, range: Range<Bytes>, limit: usize) -> Result<Vec<KeyValue>, Error> {
         let written: BTreeMap<Bytes, Option<Bytes>> =
             self.written(table, &range).map(|(key, write)| (key.clone(), write.clone())).collect();
-        // Each written key hides one stored row at most, so this many stored rows are enough.
-        let stored = self.db.scan(table, range, limit.saturating_add(written.len()))?;
-        let visible = stored.into_iter().filter(|(key, _)| !self.is_cleared(table, key));
-        let mut merged: BTreeMap<Bytes, Option<Bytes>> = visible.map(|(key, value)| (key, Some(value))).collect();
+        let mut merged = BTreeMap::new();
+        self.db.visit(table, range, &mut |key, value| {
+            let key = Bytes::copy_from_slice(key);
+            if !self.is_cleared(table, &key) && !written.contains_key(&key) {
+                merged.insert(key, Some(Bytes::copy_from_slice(value)));
+            }
+            merged.len() < limit
+        })?;
         merged.extend(written);
         Ok(merged.into_iter().filter_map(|(key, value)| value.map(|value| (key, value))).take(limit).collect())
     }

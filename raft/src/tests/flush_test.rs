@@ -1,16 +1,16 @@
 //! What a flush has written to disk, and what may be purged after it.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use callboard_machine::partition::PartitionResponse;
-use callboard_storage::{Error, KeyValue, StateBatch, StateDb, StateTable, StateView};
+use callboard_storage::{Error, KeyValue, ReplicaClock, StateBatch, StateDb, StateTable, StateView};
 use openraft::storage::RaftLogStorage;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::*;
+use crate::type_config::{LogId, TypeConfig};
 
 /// Long enough for what must happen.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -22,6 +22,8 @@ struct Late {
     late: Arc<AtomicBool>,
     /// Gets a message when the flush is done; the flush returns when the answer is dropped.
     flushed: mpsc::UnboundedSender<oneshot::Sender<()>>,
+    /// Writes wait while a test holds it, as in a write stall of RocksDB.
+    stall: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl StateView for Late {
@@ -45,6 +47,7 @@ impl StateView for Late {
 
 impl StateDb for Late {
     fn write(&self, batch: StateBatch) -> Result<(), Error> {
+        drop(tokio::task::block_in_place(|| self.stall.blocking_lock()));
         self.db.write(batch)
     }
 
@@ -62,7 +65,7 @@ impl StateDb for Late {
         self.db.unflushed_bytes()
     }
 
-    fn set_clocks(&self, clocks: BTreeMap<u64, Timestamp>) {
+    fn set_clocks(&self, clocks: Vec<ReplicaClock>) {
         self.db.set_clocks(clocks);
     }
 
@@ -87,7 +90,7 @@ async fn an_entry_that_is_applied_during_a_flush_does_not_count_as_flushed() {
     let (memory, late) = (MemoryDisk::new(), Arc::new(AtomicBool::new(false)));
     let (flushed, mut flushes) = mpsc::unbounded_channel();
     let StorePair { log, marks, state, paired } = memory.open();
-    let state = Arc::new(Late { db: state, late: late.clone(), flushed });
+    let state = Arc::new(Late { db: state, late: late.clone(), flushed, stall: Arc::default() });
     let groups = start(StorePair { log, marks, state, paired }, 1).await;
     let partition = first(&groups);
     let lease = claim(&partition).await;
@@ -126,5 +129,39 @@ async fn a_log_keeps_unflushed_entries_even_if_openraft_asks_to_purge_them() {
     let mut log = partition.replica().log.clone();
     log.purge(applied).await.unwrap();
     assert_eq!(log.purged().map(|purged| purged.index), Some(partition.durable_index()));
+    groups.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_goes_on_while_its_state_store_stalls_and_counts_what_it_has_not_applied() {
+    const WRITES: usize = 1_000;
+    let (stall, StorePair { log, marks, state, paired }) = (Arc::default(), MemoryDisk::new().open());
+    let flushed = mpsc::unbounded_channel().0;
+    let state = Arc::new(Late { db: state, late: Arc::default(), flushed, stall: Arc::clone(&stall) });
+    let config = GroupsConfig { max_proposals: WRITES, ..config() };
+    let groups = open_with(config, StorePair { log, marks, state, paired }).await.unwrap();
+    groups.bootstrap(settings(1), node_record(), NOW).await.unwrap();
+    let partition = first(&groups);
+    let epoch = claim(&partition).await.epoch();
+    let (stalled, mut writes) = (stall.lock().await, Vec::new());
+    for _ in 0..WRITES {
+        let (proposer, next) = (partition.clone(), partition.replica().status().last_log + 1);
+        writes.push(tokio::spawn(async move {
+            proposer.propose(command(epoch, actor("tom"), vec![upsert("k", "x".repeat(10_000))])).await
+        }));
+        let wait = partition.replica().raft.wait(Some(TIMEOUT));
+        let is_committed = |metrics: &openraft::RaftMetrics<TypeConfig>| {
+            metrics.local_committed.is_some_and(|id: LogId| id.index >= next)
+        };
+        wait.metrics(is_committed, "the entry is committed").await.expect("Raft goes on");
+    }
+    // The entries will need their room once more. The flush of the smallest disk has 8 MiB.
+    let debt = || groups.compaction_debt(callboard_storage::DiskPlan::of(0));
+    assert!((1 << 20..2 << 20).contains(&debt()), "{}", debt());
+    drop(stalled);
+    for write in writes {
+        assert_eq!(write.await.unwrap().unwrap(), PartitionResponse::Done);
+    }
+    assert_eq!(debt(), 0);
     groups.shutdown().await;
 }

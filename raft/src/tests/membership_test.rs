@@ -129,7 +129,7 @@ async fn an_interrupted_snapshot_leaves_no_rows_and_is_sent_again() {
     };
     sent(5).await;
     // A lost answer ends the transfer; the next one starts again and deletes the rows of the former.
-    cluster.mesh.swallow(node(1), node(2), 1);
+    cluster.mesh.fail_answers(node(1), node(2), crate::RaftLane::Bulk, 1, crate::TransportError::TimedOut);
     cluster.mesh.delay(node(1), node(2), Duration::ZERO);
     cluster.caught_up(P0, replica).await;
     cluster.await_keys(2, 0..40).await;
@@ -187,7 +187,7 @@ async fn a_drop_that_a_power_cut_interrupted_is_finished_by_the_next_start() {
     let pointer = keyspace::pointer(P0);
     let record = crate::convert::ReplicaRecord {
         replica: replica.0,
-        row_prefix: cluster.partition(2).replica().state.row_prefix(),
+        prefixes: cluster.partition(2).replica().state.prefixes(),
         dropped: true,
     };
     let mut batch = callboard_storage::StateBatch::default();
@@ -282,8 +282,10 @@ async fn the_log_after_a_snapshot_is_kept_until_the_receiver_has_caught_up() {
     let learner = cluster.hold(P0, 2).await;
     cluster.mesh.stall(node(1), node(2), crate::RaftLane::Bulk);
     cluster.groups(1).add_learner(P0, learner, node(2), String::new()).await.unwrap();
-    let pins = cluster.partition(1).replica().pins.clone();
-    let at = eventually("the snapshot is being sent", || pins.lowest(std::time::Instant::now())).await;
+    let transfers = cluster.partition(1).replica().transfers.clone();
+    let pinned =
+        || Some(transfers.limit_purge(u64::MAX, None, tokio::time::Instant::now())).filter(|at| *at < u64::MAX);
+    let at = eventually("the snapshot is being sent", pinned).await;
     cluster.write(50..80).await;
     cluster.groups(1).flush().await.unwrap();
     // When openraft has answered two more requests, it has done what the flush asked for.

@@ -48,6 +48,20 @@ async fn a_quiescent_group_keeps_its_leader_and_its_lease_and_takes_the_next_wri
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_quiescent_group_wakes_when_a_write_is_expected() {
+    let cluster = Cluster::of_voters(3).await;
+    let (leader, _) = cluster.claim().await;
+    quiescent(&cluster, leader, P0).await;
+    let partition = cluster.partition(leader);
+    let expected = openraft_rt_tokio::TokioInstant::now();
+    partition.expect_write();
+    let acked = || partition.replica().raft.metrics().borrow_watched().last_quorum_acked;
+    eventually("openraft has a lease", || acked().filter(|acked| **acked >= expected)).await;
+    quiescent(&cluster, leader, P0).await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_replica_of_a_quiescent_group_votes_for_another_leader() {
     let cluster = Cluster::of_voters(3).await;
     let (leader, lease) = cluster.claim().await;

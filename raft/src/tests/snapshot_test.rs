@@ -7,7 +7,7 @@ use callboard_types::{GroupId, keys_place};
 use openraft::storage::RaftStateMachine;
 
 use super::*;
-use crate::convert::{SnapshotChunk, Storable};
+use crate::convert::{ReplicaPrefixes, SnapshotChunk, Storable};
 use crate::state::group_state::{AppliedState, GroupState};
 use crate::state::row_prefixes::RowPrefixes;
 use crate::state::snapshot::{self, SnapshotChunks};
@@ -21,7 +21,7 @@ async fn filled(stores: StorePair) -> Groups {
     let partition = first(&groups);
     let lease = claim(&partition).await;
     for n in 0..600 {
-        let write = command(lease.epoch(), actor("tom"), vec![upsert(&format!("key-{n:04}"), "fish")]);
+        let write = command(lease.epoch(), actor("tom"), vec![upsert(&format!("key-{n:04}"), "fish".repeat(128))]);
         assert_eq!(partition.propose(write).await.unwrap(), PartitionResponse::Done);
     }
     let large = vec![upsert("large", vec![7; 3 << 20]), put_reminder("feed", NOW)];
@@ -39,7 +39,12 @@ struct Target {
 fn target(stores: StorePair) -> Target {
     let row_prefixes = Arc::new(RowPrefixes::open(stores.state.clone()).unwrap());
     let group = GroupId::Partition(PartitionId(0));
-    let state = Arc::new(GroupState::new(group, 9, row_prefixes.allocate().unwrap(), AppliedState::default()));
+    let state = Arc::new(GroupState::new(
+        group,
+        9,
+        ReplicaPrefixes::single(row_prefixes.allocate().unwrap()),
+        AppliedState::default(),
+    ));
     let live = LiveHeader::new();
     let rules = StateMachine::Partition(PartitionRules::new(PartitionId(0), live.clone(), Arc::new(Seen::default())));
     let store = StateStore::open(stores.state.clone(), row_prefixes, state.clone(), rules).unwrap();
@@ -47,8 +52,7 @@ fn target(stores: StorePair) -> Target {
 }
 
 fn export(groups: &Groups, stores: &StorePair) -> (AppliedState, Vec<Bytes>) {
-    let row_prefix = first(groups).replica().state.row_prefix();
-    let export = snapshot::export(&*stores.state, row_prefix).unwrap();
+    let export = snapshot::export(&*stores.state, cluster::P0, first(groups).replica().state.prefixes()).unwrap();
     (export.applied, export.chunks.map(|chunk| chunk.unwrap()).collect())
 }
 
@@ -191,7 +195,7 @@ async fn an_export_shows_the_state_at_one_moment() {
     let partition = first(&groups);
     let row_prefix = partition.replica().state.row_prefix();
     let expected = rows(&*memory.open().state, row_prefix);
-    let export = snapshot::export(&*memory.open().state, row_prefix).unwrap();
+    let export = snapshot::export(&*memory.open().state, cluster::P0, partition.replica().state.prefixes()).unwrap();
     let lease = claim(&partition).await;
     let later = command(lease.epoch(), actor("zoe"), vec![upsert("food", "fish")]);
     partition.propose(later).await.unwrap();

@@ -9,6 +9,7 @@ use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
 
 use super::Seen;
+use crate::convert::ReplicaPrefixes;
 use crate::log::log_store::{LogMeter, LogShared, LogStore};
 use crate::log::marked_log::MarkedLog;
 use crate::log::tail::TailBudget;
@@ -23,7 +24,8 @@ fn replica(stores: StorePair, tail_bytes: usize) -> (LogWriter, LogStore, StateS
     let partition = PartitionId(0);
     let row_prefixes = Arc::new(RowPrefixes::open(stores.state.clone()).unwrap());
     let row_prefix = row_prefixes.allocate().unwrap();
-    let state = GroupState::new(GroupId::Partition(partition), 1, row_prefix, AppliedState::default());
+    let state =
+        GroupState::new(GroupId::Partition(partition), 1, ReplicaPrefixes::single(row_prefix), AppliedState::default());
     let state = Arc::new(state);
     // The suite purges logs whose entries it never applies.
     state.set_durable(AppliedState { last: Some(log_id(u64::MAX, u64::MAX)), ..AppliedState::default() });

@@ -7,14 +7,12 @@
 //!
 //! See the page "Compaction Filter" of RocksDB's wiki.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use callboard_types::Timestamp;
 use parking_lot::RwLock;
 
-use crate::{codec, keyspace};
+use crate::{ReplicaClock, codec, keyspace};
 
 /// How long a row is kept after its expiry, in microseconds.
 const GRACE: i64 = 3_600 * 1_000_000;
@@ -23,8 +21,7 @@ pub struct ExpiryFilter {
     wall_clock: Arc<AtomicI64>,
     /// The wall clock at the last sweep, or when the store was opened.
     swept_at: AtomicI64,
-    /// By row prefix.
-    log_clocks: RwLock<BTreeMap<u64, Timestamp>>,
+    log_clocks: RwLock<Vec<ReplicaClock>>,
 }
 
 impl ExpiryFilter {
@@ -44,7 +41,7 @@ impl ExpiryFilter {
         is_due
     }
 
-    pub fn set_clocks(&self, clocks: BTreeMap<u64, Timestamp>) {
+    pub fn set_clocks(&self, clocks: Vec<ReplicaClock>) {
         *self.log_clocks.write() = clocks;
     }
 
@@ -52,9 +49,14 @@ impl ExpiryFilter {
     pub fn is_over(&self, key: &[u8], row: &[u8]) -> bool {
         let Ok(Some(at)) = codec::state_value_expiry(row) else { return false };
         let is_past = |clock: i64| at.as_micros() < clock.saturating_sub(GRACE);
-        is_past(self.wall_clock.load(Ordering::Relaxed))
-            && keyspace::split_prefix(key).is_ok_and(|(row_prefix, _)| {
-                self.log_clocks.read().get(&row_prefix).is_some_and(|clock| is_past(clock.as_micros()))
-            })
+        if !is_past(self.wall_clock.load(Ordering::Relaxed)) {
+            return false;
+        }
+        let Ok((row_prefix, actor, _)) = keyspace::parse_actor_state(key) else { return false };
+        // The halves of a split share a prefix, and the clock of an idle one stands still.
+        let has_row = |clock: &&ReplicaClock| {
+            clock.row_prefix == row_prefix && clock.range.is_none_or(|range| range.contains(&actor))
+        };
+        self.log_clocks.read().iter().filter(has_row).map(|clock| clock.at.as_micros()).min().is_some_and(is_past)
     }
 }

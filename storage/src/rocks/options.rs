@@ -18,7 +18,7 @@ use rocksdb::{
 };
 
 use super::expiry::ExpiryFilter;
-use crate::DiskPlan;
+use crate::{DiskPlan, ScanReach};
 
 pub const LOG: &str = "log";
 pub const META: &str = "meta";
@@ -27,7 +27,8 @@ pub const REMINDERS: &str = "reminders";
 pub const SYSTEM: &str = "sys";
 
 const MIB: usize = 1 << 20;
-const BACKGROUND_JOBS: i32 = 2;
+/// One flush and one compaction. The log store needs no more, because its entries are soon deleted.
+const FEWEST_JOBS: i32 = 2;
 const LOG_WRITE_BUFFERS: i32 = 3;
 /// There are few slots, and they are overwritten all the time.
 const META_WRITE_BUFFER: usize = 4 * MIB;
@@ -66,7 +67,7 @@ fn common(memory: &StoreMemory, open_files: Option<usize>, own: &str) -> Options
     options.set_write_buffer_manager(&memory.rows);
     options.create_if_missing(true);
     options.create_missing_column_families(true);
-    options.set_max_background_jobs(BACKGROUND_JOBS);
+    options.set_max_background_jobs(FEWEST_JOBS);
     options.set_bytes_per_sync(BYTES_PER_SYNC);
     // Each of the two instances gets half.
     options.set_max_open_files(open_files.and_then(|both| i32::try_from(both / 2).ok()).unwrap_or(-1));
@@ -121,8 +122,18 @@ pub fn log_families(memory: &StoreMemory, is_paused: bool) -> Vec<ColumnFamilyDe
     vec![family(LOG, memory.disk.write_buffer() as usize, LOG_WRITE_BUFFERS), family(META, META_WRITE_BUFFER, 2)]
 }
 
-pub fn state_db(memory: &StoreMemory, open_files: Option<usize>) -> Options {
-    let mut options = common(memory, open_files, "");
+/// How many flushes and how many compactions the state store runs at once. As in RocksDB, a quarter of the jobs flush.
+pub fn state_jobs(background_jobs: u8, disk: DiskPlan) -> (u8, u8) {
+    let flushes = (background_jobs / 4).max(1);
+    let has_room = u8::try_from(disk.most_compactions()).unwrap_or(u8::MAX);
+    (flushes, background_jobs.saturating_sub(flushes).clamp(1, has_room))
+}
+
+pub fn state_db(memory: &StoreMemory, open_files: Option<usize>, (flushes, compactions): (u8, u8)) -> Options {
+    let jobs = format!("max_background_flushes={flushes};max_background_compactions={compactions};");
+    let mut options = common(memory, open_files, &jobs);
+    // Only one compaction at a time can leave level 0, and writes stall when that level is full.
+    options.set_max_subcompactions(compactions.into());
     options.set_atomic_flush(true);
     options
 }
@@ -180,10 +191,17 @@ pub fn log_write(sync: bool) -> WriteOptions {
     options
 }
 
-/// Options for all writes of the state store.
+/// Options for a write of the state store that waits for the end of a write stall.
 pub fn state_write() -> WriteOptions {
     let mut options = WriteOptions::default();
     options.disable_wal(true);
+    options
+}
+
+/// The same for a write that fails as `Incomplete` instead.
+pub fn immediate_state_write() -> WriteOptions {
+    let mut options = state_write();
+    options.set_no_slowdown(true);
     options
 }
 
@@ -203,6 +221,17 @@ pub fn flush() -> FlushOptions {
 pub fn ingest() -> IngestExternalFileOptions {
     let mut options = IngestExternalFileOptions::default();
     options.set_move_files(true);
+    options
+}
+
+/// Makes an iterator fail with `Incomplete` instead of working for long.
+pub fn short(mut options: ReadOptions, reach: ScanReach) -> ReadOptions {
+    /// How many deleted rows and old versions it passes on its way to one row.
+    const SKIPPED_ROWS: u64 = 128;
+    options.set_max_skippable_internal_keys(SKIPPED_ROWS);
+    if reach == ScanReach::Memory {
+        options.set_read_tier(ReadTier::BlockCache);
+    }
     options
 }
 

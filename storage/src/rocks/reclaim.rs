@@ -55,10 +55,7 @@ impl DeletedRanges {
     /// Compacts the noted ranges if that is worth it. It blocks until the files are replaced.
     pub fn compact(&self, db: &DB, family: &ColumnFamily) {
         let noted = self.ranges.lock().clone();
-        let size = |range: &Range<Bytes>| -> u64 {
-            let range = rocksdb::Range::new(&range.start, &range.end);
-            db.get_approximate_sizes_cf(family, &[range]).into_iter().sum()
-        };
+        let size = |range: &Range<Bytes>| bytes_in_files(db, family, range);
         let sizes: Vec<u64> = noted.values().map(size).collect();
         if sizes.iter().sum::<u64>() < WORTH_A_ROUND {
             return;
@@ -69,6 +66,11 @@ impl DeletedRanges {
             db.compact_range_cf(family, Some(&range.start), Some(&range.end));
         }
     }
+}
+
+/// About how many bytes the keys of `range` take in the files of a column family.
+pub fn bytes_in_files(db: &DB, family: &ColumnFamily, range: &Range<Bytes>) -> u64 {
+    db.get_approximate_sizes_cf(family, &[rocksdb::Range::new(&range.start, &range.end)]).into_iter().sum()
 }
 
 /// Merges all levels of a column family into the last one, which drops deleted and replaced rows. It works in steps,
@@ -113,10 +115,15 @@ pub fn next_compaction_bytes(db: &DB, family: &ColumnFamily) -> u64 {
     (table.lines().filter_map(merged_mib).sum::<u64>() << 20) + number("rocksdb.cur-size-all-mem-tables")
 }
 
+/// The size of the files of a column family.
+pub fn live_bytes(db: &DB, family: &ColumnFamily) -> u64 {
+    db.property_int_value_cf(family, "rocksdb.live-sst-files-size").ok().flatten().unwrap_or(0)
+}
+
 /// Whether the largest step of a compaction is expected to fit. It writes only live rows. If that decides, this counts
 /// them, and assumes that all files have the same share of them.
 fn fits(db: &DB, family: &ColumnFamily, room: CompactionRoom, go_on: &dyn Fn() -> bool) -> bool {
-    let on_disk = db.property_int_value_cf(family, "rocksdb.live-sst-files-size").ok().flatten().unwrap_or(0);
+    let on_disk = live_bytes(db, family);
     let step = next_compaction_bytes(db, family).max(room.plan.compaction().min(on_disk));
     let usable = room.free / 4 * 3;
     if step <= usable {

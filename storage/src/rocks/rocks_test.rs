@@ -1,16 +1,15 @@
 //! The tests that all engines share, on real files, and tests of the data directory.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
-use callboard_types::{ActorKey, GroupId, Timestamp};
+use callboard_types::{ActorKey, GroupId, HashRange, PartitionId, Timestamp};
 use tempfile::TempDir;
 
 use super::*;
 use crate::conformance::{self, ConformanceEngine};
-use crate::{CacheLookup, LogDb, LogEntry, LogSlot, LogWrite, codec};
+use crate::{CacheLookup, LogDb, LogEntry, LogSlot, LogWrite, ReplicaClock, ScanReach, codec};
 
 /// Simulates a crash: copies the files while the stores are open, and continues with the copy. As after `kill -9`, data
 /// that the process had not written to the system is lost, and nothing is flushed at the end.
@@ -408,7 +407,7 @@ fn a_compaction_removes_rows_that_expired_over_an_hour_ago_by_both_clocks() {
         rows.iter().map(|(key, _)| keyspace::parse_actor_state(key).unwrap().2).collect::<Vec<_>>()
     };
     let all = ["at", "before", "broken", "lasts"];
-    let set_log_clock = |row_prefix, at| state.set_clocks(BTreeMap::from([(row_prefix, at)]));
+    let set_log_clock = |row_prefix, at| state.set_clocks(vec![ReplicaClock { row_prefix, range: None, at }]);
     let late = Timestamp::from_secs(9 * hour);
     assert_eq!(left(), all, "no clock has been set");
     set_log_clock(1, late);
@@ -418,7 +417,17 @@ fn a_compaction_removes_rows_that_expired_over_an_hour_ago_by_both_clocks() {
     assert_eq!(left(), all, "only the log of another replica has this clock");
     set_log_clock(1, Timestamp::from_secs(2 * hour));
     assert_eq!(left(), ["at", "broken", "lasts"]);
-    set_log_clock(1, Timestamp::from_micros(2 * hour * 1_000_000 + 1));
+    let set_halves = |own, other| {
+        let clock = |half: HashRange| ReplicaClock {
+            row_prefix: 1,
+            range: Some(half),
+            at: if half.contains(&actor) { own } else { other },
+        };
+        state.set_clocks(HashRange { partition: PartitionId(0), modulus: 1 }.halves().map(clock).into());
+    };
+    set_halves(Timestamp::default(), late);
+    assert_eq!(left(), ["at", "broken", "lasts"], "only the other half of a split has this clock");
+    set_halves(Timestamp::from_micros(2 * hour * 1_000_000 + 1), Timestamp::default());
     assert_eq!(left(), ["broken", "lasts"]);
 }
 
@@ -453,6 +462,37 @@ fn a_row_that_is_only_on_disk_is_a_miss_until_it_was_read() {
     assert_eq!(cached(), CacheLookup::Miss);
     assert_eq!(state.get(StateTable::State, &key).unwrap(), Some(value.clone()));
     assert_eq!(cached(), CacheLookup::Hit(Some(value)));
+}
+
+#[test]
+fn a_short_scan_gives_up_at_the_disk_and_at_many_deleted_rows() {
+    let dir = tempfile::tempdir().unwrap();
+    let state = open(dir.path(), &OpenOptions::default()).unwrap().state;
+    let actor = ActorKey::new("default", "Cat", "felix");
+    let count = |reach| {
+        let mut rows = 0;
+        let ended = state.visit_short(StateTable::State, keyspace::actor_range(1, &actor), reach, &mut |_, _| {
+            rows += 1;
+            true
+        });
+        ended.unwrap().try_map(|()| Ok(rows)).unwrap()
+    };
+    for _version in 0..1_000 {
+        let mut batch = StateBatch::default();
+        batch.put(StateTable::State, keyspace::actor_state(1, &actor, "food"), Bytes::from_static(b"fish"));
+        state.write(batch).unwrap();
+    }
+    assert_eq!(count(ScanReach::Memory), CacheLookup::Hit(1), "old versions of a row do not end the scan");
+    state.flush().unwrap();
+    assert_eq!(count(ScanReach::Memory), CacheLookup::Miss);
+    assert_eq!(count(ScanReach::Disk), CacheLookup::Hit(1));
+    assert_eq!(count(ScanReach::Memory), CacheLookup::Hit(1));
+    let mut batch = StateBatch::default();
+    for number in 0..1_000 {
+        batch.delete(StateTable::State, keyspace::actor_state(1, &actor, &format!("mouse-{number}")));
+    }
+    state.write(batch).unwrap();
+    assert_eq!(count(ScanReach::Disk), CacheLookup::Miss);
 }
 
 #[test]
@@ -563,4 +603,51 @@ fn reading_everything_finds_a_changed_byte() {
     let error = stores.state.verify(&mut |_| true).unwrap_err().to_string();
     assert!(error.contains(&*largest.file_name().unwrap().to_string_lossy()), "{error}");
     assert!(crate::damaged_places() > 0);
+}
+
+#[test]
+fn a_stalled_write_holds_up_no_other_task_of_its_thread() {
+    let (dir, options) = (tempfile::tempdir().unwrap(), OpenOptions::default());
+    let directory = Arc::new(LockedDirectory::claim(dir.path()).unwrap());
+    let memory = StoreMemory::new(options.memory_bytes, options.disk);
+    let state = Arc::new(RocksState::open(directory, &memory, &options).unwrap());
+    let put = |value: &'static str| {
+        let mut batch = StateBatch::default();
+        batch.put(StateTable::State, Bytes::from("key"), Bytes::from(value));
+        batch
+    };
+    for value in ["first", "second"] {
+        state.write(put(value)).and_then(|()| state.flush()).unwrap();
+    }
+    state.stall_writes(true);
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
+    let ((beat, beats), writer) = (std::sync::mpsc::channel(), state.clone());
+    let write = runtime.spawn(async move {
+        // The only worker can run this task only when the write lets go of it.
+        tokio::spawn(async move { beat.send(()) });
+        writer.write(put("third"))
+    });
+    let heartbeat = beats.recv_timeout(std::time::Duration::from_secs(30));
+    let before = state.get(StateTable::State, b"key").unwrap();
+    state.stall_writes(false);
+    runtime.block_on(write).unwrap().unwrap();
+    assert_eq!((heartbeat, before), (Ok(()), Some("second".into())));
+    assert_eq!(state.get(StateTable::State, b"key").unwrap(), Some("third".into()));
+}
+
+#[test]
+fn the_jobs_of_the_state_store_follow_the_option_and_the_room_on_the_disk() {
+    for (background_jobs, gib, flushes, compactions) in
+        [(0, 500, 1, 1), (2, 500, 1, 1), (16, 500, 4, 12), (16, 8, 4, 1)]
+    {
+        let dir = tempfile::tempdir().unwrap();
+        let options = OpenOptions { background_jobs, disk: DiskPlan::of(gib << 30), ..OpenOptions::default() };
+        drop(open(dir.path(), &options).unwrap());
+        let log = fs::read_to_string(dir.path().join("state/LOG")).unwrap();
+        for line in
+            [format!("max_background_flushes: {flushes}\n"), format!("max_background_compactions: {compactions}\n")]
+        {
+            assert!(log.contains(&line), "{background_jobs} jobs, {gib} GiB: {line}");
+        }
+    }
 }

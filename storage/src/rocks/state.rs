@@ -4,9 +4,12 @@
 //! keys is deleted key by key. A range tombstone would slow down all later reads of the table until a compaction
 //! removes it, and many actors are deleted one by one.
 //!
-//! See the pages "Atomic flush" and "DeleteRange" of RocksDB's wiki.
+//! Writes come from async tasks, and take microseconds. But RocksDB stalls them when its flushes or compactions are
+//! behind, and during an ingest. So a write first tries without waiting. Before it waits, it gives the other tasks of its
+//! thread to another thread: the heartbeats of the groups are among them.
+//!
+//! See the pages "Atomic flush", "DeleteRange" and "Write Stalls" of RocksDB's wiki.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -14,16 +17,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
-use callboard_types::Timestamp;
-use parking_lot::Mutex;
-use rocksdb::{BottommostLevelCompaction, ColumnFamily, DB, ReadOptions, SstFileWriter, WriteBatch, WriteOptions};
+use parking_lot::{Mutex, RwLock};
+use rocksdb::{
+    BottommostLevelCompaction, ColumnFamily, DB, ErrorKind, ReadOptions, SstFileWriter, WriteBatch, WriteOptions,
+};
 
 use super::directory::{LockedDirectory, unopened};
 use super::expiry::ExpiryFilter;
-use super::reclaim::{DeletedRanges, compact_family, next_compaction_bytes, set_paused};
+use super::reclaim::{DeletedRanges, compact_family, live_bytes, next_compaction_bytes, set_paused};
 use super::view::StateSnapshot;
 use super::{OpenOptions, options, verify};
-use crate::{CacheLookup, CompactionRoom, Error, KeyValue, StateBatch, StateDb, StateTable, StateView, keyspace};
+use crate::{
+    CacheLookup, CompactionRoom, Error, KeyValue, ReplicaClock, ScanReach, StateBatch, StateDb, StateTable, StateView,
+    block_in_place, keyspace,
+};
 
 /// Up to this number of keys, a range is deleted key by key.
 const POINT_DELETES: usize = 256;
@@ -41,11 +48,15 @@ pub struct RocksState {
     /// Allows only one flush at a time, so that each subtracts only its own bytes.
     flushing: Mutex<()>,
     ingests: AtomicU64,
+    /// An ingest holds it for writing. RocksDB makes all writes wait for an ingest, even those that may not wait.
+    ingesting: RwLock<()>,
+    /// The bytes that all compactions but one may write at the same time.
+    parallel_compactions: u64,
     deleted: DeletedRanges,
     has_damage_mark: AtomicBool,
     /// See [`StateDb::pause_compactions`]. The lock also orders the changes of that option.
     is_paused: Mutex<bool>,
-    write: WriteOptions,
+    immediate_write: WriteOptions,
 }
 
 /// The part that views keep alive. The database closes before the directory is unlocked.
@@ -76,8 +87,10 @@ impl RocksState {
         let expiry = Arc::new(ExpiryFilter::new(open.wall_clock.clone()));
         let is_damaged = directory.state().join(DAMAGE_MARK).exists();
         let families = options::state_families(memory, &expiry, is_damaged || open.pauses_compactions);
-        let db = DB::open_cf_descriptors(&options::state_db(memory, open.open_files), directory.state(), families)
-            .map_err(|error| unopened("open the state store", &directory.state(), error))?;
+        let jobs @ (_, compactions) = options::state_jobs(open.background_jobs, open.disk);
+        let db =
+            DB::open_cf_descriptors(&options::state_db(memory, open.open_files, jobs), directory.state(), families)
+                .map_err(|error| unopened("open the state store", &directory.state(), error))?;
         let (read, cached_read) = (ReadOptions::default(), options::cached_read());
         Ok(Self {
             inner: Arc::new(RocksStateInner { db, read, cached_read, _directory: directory.clone() }),
@@ -87,10 +100,12 @@ impl RocksState {
             unflushed: AtomicU64::new(0),
             flushing: Mutex::new(()),
             ingests: AtomicU64::new(0),
+            ingesting: RwLock::new(()),
+            parallel_compactions: u64::from(compactions - 1) * open.disk.compaction(),
             deleted: DeletedRanges::default(),
             has_damage_mark: AtomicBool::new(is_damaged),
             is_paused: Mutex::new(open.pauses_compactions),
-            write: options::state_write(),
+            immediate_write: options::immediate_state_write(),
         })
     }
 
@@ -116,6 +131,38 @@ impl RocksState {
             None => batch.delete_range_cf(family, range.start, range.end),
         }
         Ok(())
+    }
+
+    fn write_batch(&self, batch: &StateBatch, bytes: u64) -> Result<WriteBatch, Error> {
+        let mut writes = options::write_batch(bytes as usize, batch.puts.len() + batch.deletes.len());
+        for (table, range) in &batch.delete_ranges {
+            if *table == StateTable::State {
+                self.deleted.note(range);
+            }
+            self.empty_range(&mut writes, *table, range.clone())?;
+        }
+        let [state, reminder, system] = StateTable::ALL.map(|table| self.inner.family(table));
+        let family = |table: &StateTable| match table {
+            StateTable::State => state,
+            StateTable::Reminder => reminder,
+            StateTable::System => system,
+        };
+        for (table, key) in &batch.deletes {
+            writes.delete_cf(family(table), key);
+        }
+        for (table, key, value) in &batch.puts {
+            writes.put_cf(family(table), key, value);
+        }
+        Ok(writes)
+    }
+
+    /// `None`: nothing is written, because the write would have to wait.
+    fn write_at_once(&self, writes: WriteBatch) -> Option<Result<(), rocksdb::Error>> {
+        let _no_ingest = self.ingesting.try_read()?;
+        match self.inner.db.write_opt(writes, &self.immediate_write) {
+            Err(error) if error.kind() == ErrorKind::Incomplete => None,
+            written => Some(written),
+        }
     }
 
     /// Writes the pairs into files that can be moved into the store.
@@ -168,6 +215,16 @@ impl StateView for RocksState {
         self.inner.visit(table, range, take)
     }
 
+    fn visit_short(
+        &self,
+        table: StateTable,
+        range: Range<Bytes>,
+        reach: ScanReach,
+        take: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<CacheLookup<()>, Error> {
+        self.inner.visit_short(table, range, reach, take)
+    }
+
     fn scan_back(&self, table: StateTable, range: Range<Bytes>, limit: usize) -> Result<Vec<KeyValue>, Error> {
         self.inner.scan_back(table, range, limit)
     }
@@ -176,26 +233,14 @@ impl StateView for RocksState {
 impl StateDb for RocksState {
     fn write(&self, batch: StateBatch) -> Result<(), Error> {
         let bytes = batch.bytes();
-        let mut writes = options::write_batch(bytes as usize, batch.puts.len() + batch.deletes.len());
-        for (table, range) in batch.delete_ranges {
-            if table == StateTable::State {
-                self.deleted.note(&range);
+        let written = match self.write_at_once(self.write_batch(&batch, bytes)?) {
+            Some(written) => written,
+            None => {
+                let writes = self.write_batch(&batch, bytes)?;
+                block_in_place(|| self.inner.db.write_opt(writes, &options::state_write()))
             }
-            self.empty_range(&mut writes, table, range)?;
-        }
-        let [state, reminder, system] = StateTable::ALL.map(|table| self.inner.family(table));
-        let family = |table: StateTable| match table {
-            StateTable::State => state,
-            StateTable::Reminder => reminder,
-            StateTable::System => system,
         };
-        for (table, key) in batch.deletes {
-            writes.delete_cf(family(table), key);
-        }
-        for (table, key, value) in batch.puts {
-            writes.put_cf(family(table), key, value);
-        }
-        self.inner.db.write_opt(writes, &self.write).map_err(|error| Error::io("write state", error))?;
+        written.map_err(|error| Error::io("write state", error))?;
         self.unflushed.fetch_add(bytes, Ordering::Relaxed);
         Ok(())
     }
@@ -238,9 +283,9 @@ impl StateDb for RocksState {
     }
 
     fn next_compaction_bytes(&self) -> u64 {
-        // The store runs one compaction at a time.
-        let sizes = StateTable::ALL.map(|table| next_compaction_bytes(&self.inner.db, self.inner.family(table)));
-        sizes.into_iter().max().unwrap_or(0)
+        let (db, families) = (&self.inner.db, StateTable::ALL.map(|table| self.inner.family(table)));
+        let largest = families.iter().map(|family| next_compaction_bytes(db, family)).max().unwrap_or(0);
+        largest + self.parallel_compactions.min(families.iter().map(|family| live_bytes(db, family)).sum())
     }
 
     fn pause_compactions(&self, is_paused: bool) {
@@ -265,7 +310,7 @@ impl StateDb for RocksState {
         self.unflushed.load(Ordering::Relaxed)
     }
 
-    fn set_clocks(&self, clocks: BTreeMap<u64, Timestamp>) {
+    fn set_clocks(&self, clocks: Vec<ReplicaClock>) {
         self.expiry.set_clocks(clocks);
     }
 
@@ -278,11 +323,12 @@ impl StateDb for RocksState {
         fs::create_dir_all(&dir).map_err(|error| Error::io("make the ingest directory", error))?;
         let loaded = self.write_files(&dir, pairs).and_then(|files| match files.is_empty() {
             true => Ok(()),
-            false => self
-                .inner
-                .db
-                .ingest_external_file_cf_opts(self.inner.family(table), &options::ingest(), files)
-                .map_err(|error| Error::io("ingest state", error)),
+            false => {
+                let _ingesting = self.ingesting.write();
+                let family = self.inner.family(table);
+                let ingested = self.inner.db.ingest_external_file_cf_opts(family, &options::ingest(), files);
+                ingested.map_err(|error| Error::io("ingest state", error))
+            }
         });
         // If this fails, the next start removes the files.
         if let Err(error) = fs::remove_dir_all(&dir) {
@@ -299,6 +345,15 @@ impl StateDb for RocksState {
 
 #[cfg(test)]
 impl RocksState {
+    /// Begins or ends a write stall. It needs two files in level 0 of the actors' state.
+    pub fn stall_writes(&self, is_stalled: bool) {
+        let most_files = if is_stalled { "2" } else { "36" };
+        let options = [("level0_slowdown_writes_trigger", most_files), ("level0_stop_writes_trigger", most_files)];
+        self.inner.db.set_options_cf(self.inner.family(StateTable::State), &options).unwrap();
+        let is_stopped = self.inner.db.property_int_value("rocksdb.is-write-stopped").unwrap();
+        assert_eq!(is_stopped, Some(is_stalled.into()));
+    }
+
     /// Compacts all rows of actor state, so that the filter sees each of them.
     pub fn filter_all(&self) {
         let mut options = rocksdb::CompactOptions::default();

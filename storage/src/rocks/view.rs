@@ -10,9 +10,9 @@ use bytes::Bytes;
 use rocksdb::{DBRawIterator, ErrorKind, ReadOptions, Snapshot};
 use self_cell::self_cell;
 
-use super::options;
 use super::state::RocksStateInner;
-use crate::{CacheLookup, Error, KeyValue, StateTable, StateView};
+use super::{options, reclaim};
+use crate::{CacheLookup, Error, KeyValue, ScanReach, StateTable, StateView};
 
 self_cell!(
     struct ViewCell {
@@ -55,6 +55,11 @@ impl StateView for StateSnapshot {
         let (inner, snapshot) = (self.0.borrow_owner(), self.0.borrow_dependent());
         scan_back(&range, limit, |read| snapshot.raw_iterator_cf_opt(inner.family(table), read))
     }
+
+    fn stored_bytes(&self, table: StateTable, range: Range<Bytes>) -> Result<u64, Error> {
+        let inner = self.0.borrow_owner();
+        Ok(reclaim::bytes_in_files(&inner.db, inner.family(table), &range))
+    }
 }
 
 impl StateView for RocksStateInner {
@@ -78,6 +83,20 @@ impl StateView for RocksStateInner {
         visit(&range, take, |read| self.db.raw_iterator_cf_opt(self.family(table), read))
     }
 
+    fn visit_short(
+        &self,
+        table: StateTable,
+        range: Range<Bytes>,
+        reach: ScanReach,
+        take: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<CacheLookup<()>, Error> {
+        let open = |read| self.db.raw_iterator_cf_opt(self.family(table), options::short(read, reach));
+        match iterate(&range, take, open) {
+            Err(error) if error.kind() == ErrorKind::Incomplete => Ok(CacheLookup::Miss),
+            ended => ended.map(CacheLookup::Hit).map_err(|error| Error::io("scan state", error)),
+        }
+    }
+
     fn scan_back(&self, table: StateTable, range: Range<Bytes>, limit: usize) -> Result<Vec<KeyValue>, Error> {
         scan_back(&range, limit, |read| self.db.raw_iterator_cf_opt(self.family(table), read))
     }
@@ -92,6 +111,14 @@ fn visit<'a>(
     take: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     open: impl FnOnce(ReadOptions) -> DBRawIterator<'a>,
 ) -> Result<(), Error> {
+    iterate(range, take, open).map_err(|error| Error::io("scan state", error))
+}
+
+fn iterate<'a>(
+    range: &Range<Bytes>,
+    take: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    open: impl FnOnce(ReadOptions) -> DBRawIterator<'a>,
+) -> Result<(), rocksdb::Error> {
     if range.is_empty() {
         return Ok(());
     }
@@ -102,7 +129,7 @@ fn visit<'a>(
     {
         rows.next();
     }
-    rows.status().map_err(|error| Error::io("scan state", error))
+    rows.status()
 }
 
 fn scan_back<'a>(

@@ -6,16 +6,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 use callboard_machine::meta::{MetaCommand, MetaResponse};
 use callboard_machine::partition::{
-    ActorCommand, DroppedFiring, LastWrite, PartitionEffect, PartitionOwnership, StoredReminder,
+    ActorCommand, DroppedFiring, LastWrite, PartitionEffect, PartitionLineage, PartitionOwnership, StoredReminder,
 };
 use callboard_raft::fuzzing::{
     ClockRecord, CopyRecord, DroppedCount, EntryPayload, LiveHeader, LogId, LogProposal, MetaRules, PartitionRules,
-    RaftEntry, RegistryRules, ReplicaRecord, ReplicaResponse, SnapshotChunk, SnapshotChunks, StateMachine,
-    StoredMembership, Vote, WriteBatch, decode_message, decode_meta_row, encode_meta_row, export, receive,
+    RaftEntry, RegistryRules, ReplicaPrefixes, ReplicaRecord, ReplicaResponse, SnapshotChunk, SnapshotChunks,
+    StateMachine, StoredMembership, Vote, WriteBatch, decode_message, decode_meta_row, encode_meta_row, export,
+    receive,
 };
 use callboard_raft::{ApplyObserver, MetaUpdate, RegistryUpdate, Storable};
 use callboard_storage::{MemoryDisk, StateDb};
-use callboard_types::PartitionId;
+use callboard_types::{GroupId, PartitionId};
 
 /// A decoded record is the same after it is encoded and decoded again.
 pub fn raft_records(data: &[u8]) {
@@ -35,6 +36,7 @@ pub fn raft_records(data: &[u8]) {
     check::<StoredReminder>(data);
     check::<DroppedFiring>(data);
     check::<PartitionOwnership>(data);
+    check::<PartitionLineage>(data);
     check::<ClockRecord>(data);
     check::<DroppedCount>(data);
     check::<LastWrite>(data);
@@ -70,7 +72,8 @@ pub fn raft_snapshot(data: &[u8]) {
     let db: Arc<dyn StateDb> = MemoryDisk::new().open().state;
     let chunks: Vec<_> = pieces(data).map(Ok).collect();
     if receive(&*db, 1, SnapshotChunks::new(chunks.into_iter())).is_ok() {
-        let export = export(&*db, 1).map(|export| export.chunks.map(|chunk| chunk.map(|_| ())).collect::<Vec<_>>());
+        let export = export(&*db, GroupId::Partition(PartitionId(0)), ReplicaPrefixes::single(1));
+        let export = export.map(|export| export.chunks.map(|chunk| chunk.map(|_| ())).collect::<Vec<_>>());
         drop(export);
     }
 }
@@ -101,7 +104,7 @@ pub fn raft_apply(data: &[u8]) {
             LogProposal::Meta(_) => (&mut meta, ROW_PREFIX),
             LogProposal::Registry(_) => (&mut registry, REGISTRY_PREFIX),
         };
-        let answer = rules.apply(&mut rows, row_prefix, index, &proposal);
+        let answer = rules.apply(&mut rows, ReplicaPrefixes::single(row_prefix), index, &proposal);
         assert!(answer.is_ok(), "{answer:?}");
         rules.committed(index);
     }

@@ -74,7 +74,8 @@ function settled() {
     const hosts = (node) => node.role === "gateway" || node.types.length > 0;
     // The plan has the owner at the first copy.
     const isInPlace = ({ owner, replicas }) => owner?.id === replicas[0].id;
-    return status.mayFail === 1 && status.moves === 0 && nodes.every(hosts) && partitions.every(isInPlace);
+    const isStill = status.moves === 0 && !status.partitions.splittingTo;
+    return status.mayFail === 1 && isStill && nodes.every(hosts) && partitions.every(isInPlace);
   });
 }
 

@@ -31,7 +31,7 @@ const OPERATOR_TIMEOUT: Duration = Duration::from_secs(15);
 pub struct SimCluster {
     pub world: Arc<World>,
     pub clients: Arc<Clients>,
-    /// One more than [`Plan::nodes`](crate::plan::Plan::nodes).
+    /// One more than [`Plan::nodes`](crate::plan::Plan::nodes), and then those of the gateways.
     pub machines: Vec<Machine>,
     /// Runs apps, clients and operators.
     outside: Process<()>,
@@ -81,7 +81,7 @@ impl SimCluster {
         disk::KEPT_ENTRIES.store(world.plan.kept_entries, Ordering::Relaxed);
         let drift = || world.dice(|dice| dice.below(41) as i64 - 20) * i64::from(world.plan.has_bad_clocks);
         let machine = |_| Machine { clock: ClockError { drift: drift(), offset: 0 }, ..Machine::default() };
-        let machines = (0..=world.plan.nodes).map(machine).collect();
+        let machines = (0..=world.plan.nodes + world.plan.gateways).map(machine).collect();
         let outside = Process::start(std::future::pending());
         Self { clients: Clients::new(world.clone()), world, machines, outside }
     }
@@ -103,14 +103,15 @@ impl SimCluster {
         }
         tracing::info!("node {host} starts");
         let (plan, ip) = (&self.world.plan, network::ip(host));
-        let role = if host == plan.nodes && plan.joins_as_gateway { "gateway" } else { "storage" };
+        let role = if host > plan.nodes || host == plan.nodes && plan.joins_as_gateway { "gateway" } else { "storage" };
         let usual = format!(
             "daprd --app-id=app --app-port={APP_PORT} --node-name=node-{host} --data-dir={} --standalone --role={role} \
-             --dapr-http-port={API_PORT} --dapr-listen-addresses=127.0.0.1 --enable-metrics=false \
+             --dapr-http-port={API_PORT} --dapr-listen-addresses=127.0.0.1 --enable-metrics=false --store-memory=64Mi \
              --dapr-internal-grpc-port={PEER_PORT} --dapr-internal-grpc-listen-address={ip} \
-             --partitions={} --replicas={} --reads={} --orphan-timeout={ORPHAN_TIMEOUT:?}",
+             --partitions={} --auto-split={} --replicas={} --reads={} --orphan-timeout={ORPHAN_TIMEOUT:?}",
             Self::data_dir(host).display(),
             plan.partitions,
+            plan.auto_split,
             plan.replicas,
             plan.reads,
         );
@@ -297,7 +298,10 @@ impl SimCluster {
 
     /// Each actor must take a write within `limit`, through each of the `ways`. Any node of a way may answer.
     pub fn expect_service(&mut self, ways: &[Vec<Host>], limit: Duration, when: &str) -> Verdict {
-        let end = now() + limit;
+        // A turn takes up to five round trips, and each takes twice as long through a relay. The turns of all clients may
+        // come before that of the probe.
+        let on_the_way = 20 * self.world.plan.delay * (self.world.plan.clients as u32 + 1);
+        let end = now() + limit + 2 * on_the_way;
         let actors = &self.world.plan.actors;
         let probes = ways.iter().flat_map(|way| actors.iter().map(move |actor| (way.clone(), actor.clone())));
         let probes = probes.map(|(way, actor)| {
@@ -305,7 +309,8 @@ impl SimCluster {
             async move {
                 let mut last = Ok(());
                 for host in way.into_iter().cycle().take_while(|_| now() < end) {
-                    last = clients.ask(host, &actor, Operation::Call("append"), ATTEMPT.min(end - now())).await;
+                    let attempt = (ATTEMPT + on_the_way).min(end - now());
+                    last = clients.ask(host, &actor, Operation::Call("append"), attempt).await;
                     if last.is_ok() {
                         break;
                     }

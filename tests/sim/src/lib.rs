@@ -6,7 +6,7 @@
 //! ```text
 //!   seeds      runs each seed in a process of its own, and replays one
 //!   scenarios  what happens in a run, and what must be served in the end     plan     what the seed decides first
-//!   faults     what breaks, and what operators do
+//!   faults     what breaks, and what operators do            splits   in the seeds from `seeds::SPLITS` on
 //!   cluster    machines, their nodes, and the passing of time
 //!   clients    callers                 app      the app beside each node     history  checks what both have seen
 //!   publishers of events, in the seeds from `seeds::EVENTS` on            event_history  checks their events
@@ -26,6 +26,7 @@ mod clients;
 mod cluster;
 mod event_history;
 mod faults;
+mod gateways;
 mod history;
 mod machine;
 mod plan;
@@ -34,6 +35,7 @@ mod random;
 mod request;
 mod scenarios;
 pub mod seeds;
+mod splits;
 mod world;
 
 /// A violation, described in a sentence.

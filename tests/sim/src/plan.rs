@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use callboard_engine::placement::partition::partition_of_key;
-use callboard_types::{ActorKey, PartitionId};
+use callboard_types::{ActorKey, PartitionId, PartitionMap};
 
 use crate::app::ACTOR_TYPE;
 use crate::random::Random;
@@ -11,7 +10,7 @@ use crate::random::Random;
 /// The most by which a fault sets a wall clock, in milliseconds.
 pub const MAX_CLOCK_OFFSET: u64 = 450;
 
-/// See the function of the same name in [`crate::scenarios`].
+/// See the function of the same name in [`crate::scenarios`], [`crate::splits`] or [`crate::gateways`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scenario {
     PlannedMoves,
@@ -24,14 +23,21 @@ pub enum Scenario {
     EmptyFounder,
     LostMajority,
     EventCrashes,
+    SplitCrashes,
+    SleepThroughSplits,
+    Gateways,
     /// Of three nodes; a bit for each direction that is closed: six for TCP, and six for UDP above them.
     ClosedPorts(u16),
 }
 
+/// Seeds from here on stand for [`Scenario::Gateways`]. Their last four digits are the number of gateways.
+pub const GATEWAYS: u64 = 500_000_000;
 /// Seeds from here on stand for [`Scenario::ClosedPorts`].
 pub const CLOSED_PORTS: u64 = 1_000_000_000;
 /// Seeds from here on also have publishers and subscribers. This one stands for [`Scenario::EventCrashes`].
 pub const EVENTS: u64 = 2_000_000_000;
+/// In the seeds from here on, partitions split. Every third one has events.
+pub const SPLITS: u64 = 3_000_000_000;
 
 /// What the publishers of a run send. [`crate::event_history`] describes orders and ones.
 #[derive(Debug, Clone, Copy)]
@@ -52,6 +58,10 @@ impl EventLoad {
     /// It takes about 100 seconds.
     const LARGE: Self = Self { orders: 100_000, ones: 10_000, most_orders: 100, most_ones: 20, fails_one_in: 2_000 };
 }
+
+/// In milliseconds and in one direction: one building, one region, and two continents. Their number has no common factor
+/// with that of the scenarios.
+const DELAYS: [u64; 11] = [0, 0, 0, 10, 0, 0, 0, 75, 0, 0, 30];
 
 /// Any so many seeds in a row have all scenarios.
 const SCENARIOS: [Scenario; 16] = {
@@ -81,13 +91,22 @@ pub struct Plan {
     pub scenario: Scenario,
     /// Nodes that run from the beginning. One more may join later.
     pub nodes: usize,
+    /// Further nodes, which hold no data and have an app.
+    pub gateways: usize,
+    /// At the start.
     pub partitions: u32,
+    /// `--auto-split`.
+    pub auto_split: bool,
+    /// Whether an operator doubles the partitions twice, beside the scenario.
+    pub has_splits: bool,
     pub replicas: u32,
     /// `--reads`.
     pub reads: &'static str,
     /// Logs keep this many applied entries; 0: as many as usual.
     pub kept_entries: u64,
-    /// Each partition has one at least.
+    /// What each message between two nodes takes at least, for the whole run.
+    pub delay: Duration,
+    /// Each partition has one at least, and so has each half after the first two doublings.
     pub actors: Vec<String>,
     pub clients: u64,
     /// The mean pause between two calls of a client.
@@ -114,10 +133,15 @@ pub struct Plan {
 impl Plan {
     pub fn of(seed: u64, dice: &mut Random) -> Self {
         let scenario = match seed {
+            GATEWAYS..CLOSED_PORTS => Scenario::Gateways,
             CLOSED_PORTS..EVENTS => Scenario::ClosedPorts((seed - CLOSED_PORTS) as u16 % (1 << 12)),
             EVENTS => Scenario::EventCrashes,
+            SPLITS.. if seed % 5 == 1 => Scenario::SplitCrashes,
+            SPLITS.. if seed % 10 == 2 => Scenario::SleepThroughSplits,
             _ => SCENARIOS[seed as usize % SCENARIOS.len()],
         };
+        let is_of_splits = matches!(scenario, Scenario::SplitCrashes | Scenario::SleepThroughSplits);
+        let has_events = (EVENTS..SPLITS).contains(&seed) || seed >= SPLITS && seed.is_multiple_of(3);
         let (nodes, replicas) = match scenario {
             Scenario::Storm => *dice.pick(&[(1, 3), (2, 3), (3, 3), (3, 3), (3, 3), (3, 3), (4, 3), (3, 1)]).unwrap(),
             Scenario::OneMayFail => *dice.pick(&[(3, 3), (3, 3), (4, 3), (5, 5)]).unwrap(),
@@ -126,20 +150,26 @@ impl Plan {
         };
         let is_of_ports = matches!(scenario, Scenario::ClosedPorts(_));
         let partitions = if is_of_ports || seed == EVENTS { 3 } else { dice.between(1, 3) as u32 };
+        let partitions = if is_of_splits { 1 } else { partitions };
         let per_partition = dice.between(1, 2) as usize;
-        let actors = (0..partitions).map(PartitionId).flat_map(|partition| {
+        let (ranges, per_partition) = if seed >= SPLITS { (4 * partitions, 1) } else { (partitions, per_partition) };
+        let actors = (0..ranges).map(PartitionId).flat_map(|partition| {
             let is_in = move |id: &String| {
-                partition_of_key(&ActorKey::new("default", ACTOR_TYPE, id.as_str()), partitions) == partition
+                PartitionMap::new(ranges).partition_of(&ActorKey::new("default", ACTOR_TYPE, id.as_str())) == partition
             };
             (0..).map(|number| format!("cat-{number}")).filter(is_in).take(per_partition)
         });
         let plan = Self {
             scenario,
             nodes,
+            gateways: if scenario == Scenario::Gateways { seed as usize % 10_000 } else { 0 },
             partitions,
+            auto_split: seed >= SPLITS && !is_of_splits && seed % 7 < 2,
+            has_splits: seed >= SPLITS && !is_of_splits,
             replicas,
             reads: if dice.one_in(6) { "index" } else { "lease" },
             kept_entries: if dice.one_in(2) { dice.between(1, 40) } else { 0 },
+            delay: Duration::from_millis(DELAYS[seed as usize % DELAYS.len()]),
             actors: actors.collect(),
             clients: if is_of_ports { 1 } else { dice.between(3, 8) },
             pause_millis: if scenario == Scenario::Storm { dice.between(10, 80) } else { dice.between(40, 200) },
@@ -147,13 +177,13 @@ impl Plan {
             drain_timeout: if dice.one_in(3) { dice.millis(600, 3_000) } else { Duration::from_secs(30) },
             joins_as_gateway: dice.one_in(3),
             // A reentrant actor cannot commit an event with its turn.
-            is_reentrant: dice.one_in(3) && seed < EVENTS,
+            is_reentrant: dice.one_in(3) && !has_events,
             commits_at_turn_end: false,
             passes_context: seed % 5 < 2,
             keeps_alive: !dice.one_in(3),
             has_bad_clocks: scenario == Scenario::Storm && dice.one_in(2),
-            events: (seed >= EVENTS).then_some(if seed == EVENTS { EventLoad::LARGE } else { EventLoad::SMALL }),
-            retention: (seed >= EVENTS && seed % 7 < 4).then(|| Duration::from_secs(seed % 7)),
+            events: has_events.then_some(if seed == EVENTS { EventLoad::LARGE } else { EventLoad::SMALL }),
+            retention: (has_events && seed % 7 < 4).then(|| Duration::from_secs(seed % 7)),
         };
         Self { commits_at_turn_end: !plan.is_reentrant && seed.is_multiple_of(3), ..plan }
     }

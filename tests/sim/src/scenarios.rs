@@ -8,20 +8,22 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::Verdict;
 use crate::cluster::{Ending, SimCluster, each_of};
 use crate::faults::{self, Fault, restart};
 use crate::machine::network::{self, Firewall};
 use crate::machine::{Host, disk, now};
 use crate::plan::Scenario;
 use crate::publishers::RunningPublishers;
+use crate::{Verdict, gateways, splits};
 
 /// After a fault has begun or ended, every actor is served again within this time.
-const SERVED_WITHIN: Duration = seconds(10);
+pub const SERVED_WITHIN: Duration = seconds(10);
 /// The status knows of a fault after this time.
 const NOTICED_WITHIN: Duration = seconds(4);
 /// Replicas are where they belong within this time.
 const SETTLES_WITHIN: Duration = seconds(40);
+/// The probes of more nodes would wait too long for each other at one actor.
+const MOST_PROBED: usize = 8;
 
 const fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)
@@ -34,6 +36,7 @@ pub fn run(cluster: &mut SimCluster) -> Verdict {
     let publishers = world.plan.events.map(|load| RunningPublishers::start(cluster, load)).transpose()?;
     let clients: Vec<_> = (0..world.plan.clients).map(|_| cluster.spawn(cluster.clients.clone().run())).collect();
     cluster.pass(world.dice(|dice| dice.millis(200, 1_000)))?;
+    let operator = world.plan.has_splits.then(|| cluster.spawn(splits::split_at_any_time(cluster)));
     match world.plan.scenario {
         Scenario::PlannedMoves => planned_moves(cluster),
         Scenario::Storm => storm(cluster, hosts),
@@ -48,9 +51,14 @@ pub fn run(cluster: &mut SimCluster) -> Verdict {
         Scenario::EmptyFounder => empty_founder(cluster),
         Scenario::LostMajority => lost_majority(cluster),
         Scenario::EventCrashes => event_crashes(cluster, &hosts),
+        Scenario::SplitCrashes => splits::split_crashes(cluster, &hosts),
+        Scenario::SleepThroughSplits => splits::sleep_through_splits(cluster, &hosts),
+        Scenario::Gateways => gateways::gateways(cluster, &hosts),
     }?;
+    cluster.complete(futures_util::future::join_all(operator))?;
     tracing::info!("the faults are over");
-    cluster.expect_service(&each_of(&cluster.running()), SERVED_WITHIN, "after the faults")?;
+    let running: Vec<_> = cluster.running().into_iter().take(MOST_PROBED).collect();
+    cluster.expect_service(&each_of(&running), SERVED_WITHIN, "after the faults")?;
     cluster.clients.stops.store(true, Ordering::Relaxed);
     cluster.complete(futures_util::future::join_all(clients))?;
     let missing = |cluster: &SimCluster| cluster.world.history(|history| history.missing_reminder());
@@ -87,7 +95,7 @@ fn may_fail(status: &Value) -> bool {
 }
 
 /// Waits until nothing moves, and one node may fail if the cluster is large enough.
-fn settle(cluster: &mut SimCluster) -> Verdict {
+pub fn settle(cluster: &mut SimCluster) -> Verdict {
     let (running, replicas) = (cluster.running(), cluster.world.plan.replicas);
     cluster.await_status(running[0], SETTLES_WITHIN, "the cluster settles", |status| {
         let has_spare = status["nodes"]["storage"].as_u64() >= Some(3) && replicas >= 3;
@@ -95,6 +103,7 @@ fn settle(cluster: &mut SimCluster) -> Verdict {
             && status["nodes"]["up"].as_u64().zip(status["nodes"]["leaving"].as_u64()).map(|(up, leaving)| up + leaving)
                 == Some(running.len() as u64)
             && status["moves"] == 0
+            && splits::have_ended(status)
             && status["partitions"]["unowned"] == serde_json::json!([])
             && (may_fail(status) || !has_spare)
     })

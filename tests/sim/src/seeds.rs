@@ -14,7 +14,7 @@ use tracing_subscriber::fmt::format::Writer;
 
 use crate::cluster::SimCluster;
 use crate::machine::{self, OUTSIDE, network, now};
-pub use crate::plan::{CLOSED_PORTS, EVENTS};
+pub use crate::plan::{CLOSED_PORTS, EVENTS, GATEWAYS, SPLITS};
 use crate::world::World;
 use crate::{Verdict, scenarios};
 
@@ -89,6 +89,7 @@ fn simulate(seed: u64) {
     std::panic::set_hook(Box::new(|panic| finish(&format!("at {:?}: {panic}", now()))));
     let world = Arc::new(World::new(seed));
     tracing::info!("{:?}", world.plan);
+    network::state().steady_delay = world.plan.delay;
     let mut cluster = SimCluster::new(world.clone());
     let scenario = world.plan.scenario;
     if let Err(violation) = scenarios::run(&mut cluster) {

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use callboard_sim::seeds::{self, CLOSED_PORTS, EVENTS};
+use callboard_sim::seeds::{self, CLOSED_PORTS, EVENTS, GATEWAYS, SPLITS};
 
 /// The test that runs a seed when it is in a process of its own.
 const CHILD: &str = "all_promises_hold_for_every_seed";
@@ -13,6 +13,10 @@ const FEWEST: u64 = 32;
 const TIME: Duration = Duration::from_secs(60);
 /// The runs with events, if no number is given. Otherwise they are a quarter of that number.
 const WITH_EVENTS: u64 = 6;
+/// The same for the runs with splits.
+const WITH_SPLITS: u64 = 8;
+/// And for the runs with a few gateways.
+const WITH_GATEWAYS: u64 = 3;
 
 fn number(variable: &str) -> Option<u64> {
     std::env::var(variable).ok().map(|text| text.parse().expect("a number"))
@@ -43,6 +47,26 @@ fn events_come_in_order_and_change_an_actor_once_in_the_same_scenarios() {
     let first = EVENTS + number("CALLBOARD_SIM_FROM").unwrap_or(1);
     let count = number("CALLBOARD_SIM_SEEDS").map_or(WITH_EVENTS, |count| count.div_ceil(4));
     expect_no_failure(first..first + count);
+}
+
+#[test]
+fn the_same_promises_hold_while_partitions_split() {
+    let first = SPLITS + number("CALLBOARD_SIM_FROM").unwrap_or(1);
+    let count = number("CALLBOARD_SIM_SEEDS").map_or(WITH_SPLITS, |count| count.div_ceil(4));
+    expect_no_failure(first..first + count);
+}
+
+#[test]
+fn gateways_serve_while_their_home_nodes_fail() {
+    let first = number("CALLBOARD_SIM_FROM").unwrap_or(1);
+    let count = number("CALLBOARD_SIM_SEEDS").map_or(WITH_GATEWAYS, |count| count.div_ceil(8));
+    expect_no_failure((first..first + count).map(|run| GATEWAYS + run % 50_000 * 10_000 + 4));
+}
+
+#[test]
+#[ignore = "make sim"]
+fn so_do_a_hundred_gateways() {
+    println!("{}", seeds::run(CHILD, GATEWAYS + 100, "off").0.unwrap_or_else(|failure| panic!("{failure}")));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Backups of a cluster under load that loses a node, and then all of its disks.
 
 mod million;
-mod transfers;
+pub mod transfers;
 
 use std::fs::File;
 use std::io::{BufRead, BufReader};
@@ -28,7 +28,7 @@ const VARIABLES: [(&str, &str); 3] =
 /// No command may take longer, also with a million actors.
 const COMMAND: Duration = Duration::from_secs(240);
 
-fn backing_up(setup: Setup, url: &str) -> Setup {
+pub fn backing_up(setup: Setup, url: &str) -> Setup {
     VARIABLES.into_iter().fold(setup.arg(format!("--backup-to={url}")), |setup, (name, value)| setup.env(name, value))
 }
 
@@ -64,7 +64,7 @@ async fn exported(node: &Node, kind: &'static str) -> impl Iterator<Item = Value
 }
 
 /// Waits until the status says that a backup has all writes that were acknowledged before this call.
-async fn until_saved(node: &Node, within: Duration) {
+pub async fn until_saved(node: &Node, within: Duration) {
     let since = Instant::now();
     eventually(within, "the backup has the writes so far", async || {
         let passed = since.elapsed().as_secs();
@@ -75,7 +75,7 @@ async fn until_saved(node: &Node, within: Duration) {
 }
 
 /// Restores into a new node with another number of partitions. Also returns the most memory of the command.
-async fn restored(app: &App, args: &[&str]) -> (Node, u64) {
+pub async fn restored(app: &App, args: &[&str]) -> (Node, u64) {
     let node = Setup::default().app(app).arg("--partitions=3").ready().await;
     let (_, peak) = finish(start(&node, &[&["restore"][..], args].concat())).await;
     (node, peak)

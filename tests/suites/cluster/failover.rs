@@ -3,12 +3,12 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use callboard_engine::placement::partition::partition_of;
 use callboard_tests::app::App;
 use callboard_tests::cluster::{Cluster, Told, Writers, acknowledged, ids, until_written};
 use callboard_tests::http::{Session, request};
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::wait::{TIMEOUT, eventually};
+use callboard_types::{ActorKey, PartitionMap};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use serde_json::json;
@@ -159,7 +159,11 @@ async fn partitions_whose_replicas_live_serve_without_a_majority_of_the_meta_gro
         is_there.then_some((owned, u32::try_from(rows.len()).ok()?))
     })
     .await;
-    let of_third = |id: &String| owned.contains(&u64::from(partition_of("default", CAT, id, partitions).0));
+    let of_third = |id: &String| {
+        owned.contains(&u64::from(
+            PartitionMap::new(partitions).partition_of(&ActorKey::new("default", CAT, id.as_str())).0,
+        ))
+    };
     let actors: Vec<_> = ids("own", 96).into_iter().filter(of_third).collect();
     nodes[0].kill();
     nodes[1].kill();

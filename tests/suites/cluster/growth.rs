@@ -27,7 +27,7 @@ pub async fn printed(node: &Node, args: &[&str]) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-async fn fails_with(node: &Node, args: &[&str], text: &str) {
+pub async fn fails_with(node: &Node, args: &[&str], text: &str) {
     let output = output(node, args).await;
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success() && said.contains(text), "{args:?}: {said}");

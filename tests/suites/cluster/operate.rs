@@ -156,7 +156,7 @@ async fn any_node_names_all_nodes_and_where_every_partition_is() {
             assert_eq!(texts(&replicas, "seat"), ["voter"; 3]);
             assert!(replicas.iter().all(|replica| replica["applied"].is_number()), "{partition}");
         }
-        assert_eq!(asked(node, "/cluster/v1/moves").await, json!({ "moves": [] }));
+        assert_eq!(asked(node, "/cluster/v1/moves").await, json!({ "moves": [], "transfers": [] }));
         let status = asked(node, "/cluster/v1/status").await;
         assert_eq!(status["nodes"], json!({"storage": 3, "gateways": 1, "up": 4, "leaving": 0, "down": 0}));
         assert_eq!(status["partitions"], json!({"total": 16, "unowned": [], "withoutQuorum": []}));

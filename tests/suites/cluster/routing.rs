@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use callboard_tests::app::Reply;
 use callboard_tests::cluster::{Cluster, ids, relaying};
+use callboard_tests::node::Node;
 use callboard_tests::wait::{TIMEOUT, eventually, stays};
 use serde_json::{Value, json};
 
 use crate::CAT;
+use crate::growth::MOVED;
 
 const ALL: [usize; 3] = [0, 1, 2];
 /// A large body that must still be forwarded to another node and back.
@@ -188,7 +190,17 @@ async fn each_zone_has_a_copy_of_every_partition_and_a_heavier_node_more_of_them
         (&["--zone=c"], config()),
     ];
     let cluster = Cluster::each_as(&members).await;
-    let table = cluster.node(3).get("/cluster/v1/partitions").send().await.expect(200).json();
+    // The planner moves a few partitions at a time, so the table is also at rest between two of its steps.
+    let is_by_weight = |held: &[u32; 4]| held[1] >= 2 * held[0] && held[0] > 0 && held[2] == held[3];
+    eventually(MOVED, "the heavier node has twice the copies", async || {
+        Some(held_copies(cluster.node(3)).await).filter(is_by_weight)
+    })
+    .await;
+}
+
+/// How many copies each of the four nodes has. Each partition must have one in each zone.
+async fn held_copies(node: &Node) -> [u32; 4] {
+    let table = node.get("/cluster/v1/partitions").send().await.expect(200).json();
     let mut held = [0; 4];
     for row in table["partitions"].as_array().expect("rows") {
         let names = row["replicas"].as_array().expect("replicas").iter().map(|replica| replica["name"].as_str());
@@ -198,5 +210,5 @@ async fn each_zone_has_a_copy_of_every_partition_and_a_heavier_node_more_of_them
         let zones: BTreeSet<_> = places.iter().map(|place| ["a", "a", "b", "c"][*place]).collect();
         assert_eq!(zones.len(), 3, "{row:#}");
     }
-    assert!(held[1] >= 2 * held[0] && held[0] > 0 && held[2] == held[3], "{held:?}");
+    held
 }

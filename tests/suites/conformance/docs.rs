@@ -253,6 +253,15 @@ fn the_bench_measures_a_node_that_it_has_started() {
     assert!(table.lines().any(|line| line.starts_with("noop") && line.contains("closed")), "{table}");
 }
 
+/// A commit cannot be faster than one round trip, unless the nodes have found a way past their relays.
+#[test]
+fn the_bench_measures_a_commit_through_its_relays() {
+    let table = printed(&["bench", "scaling", "--rows=commit", "--round-trip=50ms", "--duration=1s"]);
+    let row = table.lines().find(|line| line.contains("round trips of a commit"));
+    let figure = row.and_then(|row| row.split('|').nth(2)?.split_whitespace().next()?.parse::<f64>().ok());
+    assert!(figure.is_some_and(|round_trips| round_trips >= 1.0), "{table}");
+}
+
 #[test]
 fn the_bench_measures_the_ingress_of_its_node() {
     let kinds = "--scenarios=direct,pass-through,one-callout,five-in-turn,five-at-once";

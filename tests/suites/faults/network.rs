@@ -1,9 +1,10 @@
-//! Bad networks between nodes: slow, lossy, or interrupted again and again. All traffic goes through [`Relays`].
+//! Bad networks between nodes: slow, lossy, or interrupted again and again. All traffic goes through relays.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_bench::relay::{LinkConditions, RelayNetwork};
 use callboard_tests::cluster::Cluster;
-use callboard_tests::relay::{Relays, Weather};
 use callboard_tests::wait::busy;
 use serde_json::json;
 
@@ -11,12 +12,16 @@ use crate::dose::{ROUNDS, dose};
 use crate::register::KIND;
 use crate::scene::{Scene, report};
 
-async fn cluster() -> (Cluster, Relays) {
-    let relays = Relays::default();
-    let relays_of = relays.clone();
+async fn cluster() -> (Cluster, Arc<RelayNetwork>) {
+    let relays = Arc::new(RelayNetwork::start().expect("start the relays"));
+    let network = Arc::clone(&relays);
     let configs = vec![json!({"entities": [KIND]}); 3];
     let loopback = std::net::Ipv4Addr::LOCALHOST.into();
-    let cluster = Cluster::prepared(&configs, loopback, move |at, setup| relays_of.lay(at, setup)).await;
+    let cluster = Cluster::prepared(&configs, loopback, move |_, setup| {
+        let relay = network.add(setup.peer()).expect("open a relay");
+        setup.advertised(relay.address().ip())
+    })
+    .await;
     (cluster, relays)
 }
 
@@ -29,20 +34,20 @@ fn span() -> Duration {
 #[ignore = "make faults"]
 async fn a_slow_and_lossy_network_only_delays_calls() {
     let (mut cluster, relays) = cluster().await;
-    let slow = Weather { delay: Duration::from_millis(100), ..Weather::FINE };
-    let slower = Weather { delay: Duration::from_millis(200), ..Weather::FINE };
-    let lossy = Weather { loss: 0.1, ..Weather::FINE };
-    for (n, (text, weather)) in
+    let slow = LinkConditions { delay: Duration::from_millis(100), ..LinkConditions::FINE };
+    let slower = LinkConditions { delay: Duration::from_millis(200), ..LinkConditions::FINE };
+    let lossy = LinkConditions { loss: 0.1, ..LinkConditions::FINE };
+    for (n, (text, conditions)) in
         [("200 ms there and back", slow), ("400 ms there and back", slower), ("10 % lost", lossy)]
             .into_iter()
             .enumerate()
     {
         let scene = Scene::begin(&mut cluster, &format!("weather-{n}"), &[0, 1, 2], 100.0).await;
-        relays.set_all(weather);
+        relays.set_all(conditions);
         let before = scene.load.answered();
         busy(span()).await;
         let during = scene.load.answered() - before;
-        relays.set_all(Weather::FINE);
+        relays.set_all(LinkConditions::FINE);
         let outcome = scene.end(&cluster, &[0, 1, 2]).await;
         report(
             "connections between all nodes",
@@ -56,14 +61,14 @@ async fn a_slow_and_lossy_network_only_delays_calls() {
 #[ignore = "make faults"]
 async fn a_flapping_link_breaks_no_guarantee() {
     let (mut cluster, relays) = cluster().await;
-    let blocked = Weather { blocked: true, ..Weather::FINE };
+    let blocked = LinkConditions { blocked: true, ..LinkConditions::FINE };
     let scene = Scene::begin(&mut cluster, "flapping", &[0, 1], 200.0).await;
     let rounds = dose(ROUNDS, 10);
     for _ in 0..rounds {
         // Some interruptions are shorter than the leases, and some are longer.
         relays.set(2, blocked);
         busy(Duration::from_millis(rand::random_range(100..1_200))).await;
-        relays.set(2, Weather::FINE);
+        relays.set(2, LinkConditions::FINE);
         busy(Duration::from_millis(rand::random_range(100..1_200))).await;
     }
     let outcome = scene.end(&cluster, &[0, 1, 2]).await;
@@ -75,10 +80,10 @@ async fn a_flapping_link_breaks_no_guarantee() {
 async fn a_crash_on_a_degraded_network_breaks_no_guarantee() {
     let (mut cluster, relays) = cluster().await;
     let scene = Scene::begin(&mut cluster, "both", &[0, 1], 100.0).await;
-    relays.set_all(Weather { delay: Duration::from_millis(25), loss: 0.05, blocked: false });
+    relays.set_all(LinkConditions { delay: Duration::from_millis(25), loss: 0.05, ..LinkConditions::FINE });
     cluster.kill(2);
     busy(span()).await;
-    relays.set_all(Weather::FINE);
+    relays.set_all(LinkConditions::FINE);
     cluster.node_mut(2).restart_ready().await;
     let outcome = scene.end(&cluster, &[0, 1, 2]).await;
     report("two at once: a node dies, connections are bad", "50 ms there and back, 5 % lost", &outcome.text());

@@ -7,10 +7,10 @@ use std::io::Write;
 use std::time::{Duration, Instant};
 
 use callboard_engine::placement::bucket::StateBucket;
-use callboard_engine::placement::partition::partition_of;
 use callboard_tests::cluster::{Cluster, ids};
 use callboard_tests::http::request;
 use callboard_tests::wait::{TIMEOUT, eventually};
+use callboard_types::PartitionMap;
 use futures_util::future::join_all;
 use serde_json::Value;
 
@@ -149,12 +149,18 @@ impl Owners {
     }
 
     pub fn owner(&self, actor: &str) -> Option<usize> {
-        self.by_partition.get(&partition_of("default", KIND, actor, self.partitions).0).copied()
+        self.by_partition
+            .get(
+                &PartitionMap::new(self.partitions)
+                    .partition_of(&callboard_types::ActorKey::new("default", KIND, actor))
+                    .0,
+            )
+            .copied()
     }
 
     pub fn owner_of_bucket(&self, bucket: &StateBucket) -> Option<usize> {
         let key = bucket.place();
-        self.by_partition.get(&partition_of(&key.namespace, &key.actor_type, &key.actor_id, self.partitions).0).copied()
+        self.by_partition.get(&PartitionMap::new(self.partitions).partition_of(&key).0).copied()
     }
 
     /// Those of these actors that a node owns.

@@ -113,6 +113,7 @@ const RIGHTS: &[(&str, &str, [bool; 4])] = &[
     ("GET", "/cluster/v1/status", READERS),
     ("GET", "/cluster/v1/nodes", READERS),
     ("GET", "/cluster/v1/partitions", READERS),
+    ("PUT", "/cluster/v1/partitions", OPERATORS),
     ("GET", "/cluster/v1/moves", READERS),
     ("GET", "/cluster/v1/stats", READERS),
     ("GET", "/cluster/v1/turns", READERS),

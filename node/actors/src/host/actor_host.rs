@@ -10,13 +10,13 @@ use callboard_app::{AppChannel, AppView, Error as AppError};
 use callboard_base::clock;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_engine::actor::actor_config::{ActorTypeConfig, HostedTypes};
-use callboard_engine::actor::fence::{ADOPTED_WITHIN, SealReport, SessionId, WriteToken};
+use callboard_engine::actor::fence::{ADOPTED_WITHIN, CarriedRead, SealReport, SessionId, WriteAnswer, WriteToken};
 use callboard_engine::actor::lease_wait::OwnershipChange;
 use callboard_os::memory_room::MemoryRoom;
 use callboard_proto::Any;
 use callboard_telemetry::stats::CallStats;
 use callboard_telemetry::traces::repeated::RepeatedLine;
-use callboard_types::{ActorKey, Epoch, FencingToken, NodeId, PartitionId};
+use callboard_types::{ActorKey, FencingToken, NodeId, PartitionId};
 use http::{HeaderMap, Response};
 use tokio::sync::watch;
 
@@ -26,6 +26,7 @@ use super::left_actors::LeftActors;
 use super::removal::InstanceRemover;
 use super::timers::HostTimers;
 use crate::counters::HostCounters;
+use crate::protocol::handover::EpochSeal;
 
 /// How long to wait, after a connection to the app broke, for the news that the app has ended.
 const GONE_WITHIN: Duration = Duration::from_millis(250);
@@ -205,20 +206,32 @@ impl ActorHost {
         (table.fence.token_for_write(actor), table.fence.life(actor))
     }
 
+    /// The write that got this token has ended. The caller still holds the lock.
+    pub(crate) fn write_answered(&self, actor: &ActorKey, token: FencingToken, answer: WriteAnswer) {
+        self.table().fence.write_answered(actor, token, answer);
+    }
+
+    /// Answers a read of the app from the state that has come with the running turn, if that is still current.
+    pub(crate) fn read_carried(&self, actor: &ActorKey, key: &str) -> CarriedRead {
+        let read = self.table().fence.read_carried(clock::monotonic(), actor, key);
+        if read != CarriedRead::AskOwner {
+            self.inner.counters.carried_read();
+        }
+        read
+    }
+
     /// Refuses tokens of older epochs from here on, because the partition has a new owner. After an unplanned change,
     /// older instances are removed. After a planned one, the new owner says which of them continue.
-    pub(crate) fn seal(
-        &self,
-        partition: PartitionId,
-        generation: u64,
-        epoch: Epoch,
-        change: OwnershipChange,
-    ) -> SealReport {
+    pub(crate) fn seal(&self, seal: &EpochSeal) -> SealReport {
         let mut table = self.table();
-        if change == OwnershipChange::Planned {
-            table.adopted_by.insert(partition, clock::monotonic().saturating_add(ADOPTED_WITHIN));
+        if seal.change == OwnershipChange::Planned {
+            table.adopted_by.insert(seal.partition, clock::monotonic().saturating_add(ADOPTED_WITHIN));
         }
-        table.fence.succeed(partition, generation, epoch, change)
+        let mut report = table.fence.succeed(seal.partition, seal.recovery_generation, seal.epoch, seal.change);
+        let inherited = table.fence.succeed_ancestors(&seal.ancestors, seal.change);
+        report.activations.extend(inherited.activations);
+        report.running.extend(inherited.running);
+        report
     }
 
     /// Gives an idle instance a token of the next owner. Returns false if the instance does not exist any more or
@@ -237,6 +250,11 @@ impl ActorHost {
     /// another host since. They are removed before they are used again. Returns how many there are.
     pub(crate) fn lapsed(&self, session: SessionId, partition: Option<PartitionId>) -> usize {
         self.table().fence.mark_lapsed(session, partition)
+    }
+
+    /// See [`ActivationFence::needs_leases`](callboard_engine::actor::fence::ActivationFence::needs_leases).
+    pub(crate) fn needs_leases(&self, session: SessionId) -> bool {
+        self.table().fence.needs_leases(session)
     }
 
     /// Updates the table if the app's process has ended.

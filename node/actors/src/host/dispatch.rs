@@ -12,6 +12,7 @@ use callboard_app::Error as AppError;
 use callboard_app::call::{AppCall, OCCURRENCE, REENTRANCY_ID};
 use callboard_base::clock;
 use callboard_engine::Instant;
+use callboard_engine::actor::carried_state::CarriedState;
 use callboard_engine::actor::fence::{
     DeleteAnswer, DispatchHeader, DispatchVerdict, RemovalProgress, SessionId, TurnPass,
 };
@@ -31,7 +32,7 @@ use super::handlers::{HandlerCommits, context_of};
 use super::instances::HostedInstances;
 use crate::counters::Callback;
 use crate::protocol::host_error::Error;
-use crate::protocol::{CrowdedHost, TURN_WAIT, TickRef};
+use crate::protocol::{CrowdedHost, StateWasRead, TURN_WAIT, TickRef};
 
 /// Up to this many actors stay active even if memory is short.
 const FEW: usize = 1_000;
@@ -48,6 +49,8 @@ pub(crate) struct TurnDispatch {
     pub tick: Option<TickRef>,
     /// Whether the owner holds the turn's writes until its end.
     pub is_gated: bool,
+    /// The state that has come from an owner on another node.
+    pub state: Option<Box<CarriedState>>,
     pub call: AppCall,
 }
 
@@ -104,7 +107,16 @@ impl ActorHost {
         };
         let is_crowded = turn.opens && self.is_crowded();
         let instances = self.inner.instances.clone();
-        let in_flight = InFlightTurn { instances, actor: actor.clone(), pass: Some(pass), is_gated: turn.is_gated };
+        let in_flight = InFlightTurn {
+            instances,
+            actor: actor.clone(),
+            pass: Some(pass),
+            is_gated: turn.is_gated,
+            has_remote_owner: turn.session.is_some(),
+        };
+        if let Some(state) = turn.state {
+            self.table().fence.carry(actor, pass, state);
+        }
         if turn.tick.as_ref().is_some_and(|tick| !self.timer_exists(actor, tick)) {
             in_flight.finished(RequestDelivery::No);
             self.inner.counters.dropped(&actor.actor_type);
@@ -169,6 +181,7 @@ struct InFlightTurn {
     actor: ActorKey,
     pass: Option<TurnPass>,
     is_gated: bool,
+    has_remote_owner: bool,
 }
 
 impl InFlightTurn {
@@ -205,6 +218,7 @@ impl InFlightTurn {
             handler.end(&answer);
         }
         record.end(&answer);
+        let answer = answer.map(|response| self.mark_read(response));
         self.finished(match &answer {
             Err(
                 AppError::NotInitialized
@@ -234,6 +248,15 @@ impl InFlightTurn {
             | AppError::Invalid(_)
             | AppError::TooLarge { .. }) => Error::App(error),
         })
+    }
+
+    /// Tells an owner on another node that the app has read the state.
+    fn mark_read(&self, mut response: Response<Bytes>) -> Response<Bytes> {
+        let has_read = |pass| self.instances.table().fence.has_read(&self.actor, pass);
+        if self.has_remote_owner && self.pass.is_some_and(has_read) {
+            response.extensions_mut().insert(StateWasRead);
+        }
+        response
     }
 
     fn finished(mut self, reached: RequestDelivery) {

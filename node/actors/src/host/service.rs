@@ -4,10 +4,9 @@ use std::sync::Arc;
 
 use callboard_base::clock;
 use callboard_engine::actor::fence::{DeleteAnswer, SessionId};
-use callboard_engine::actor::lease_wait::OwnershipChange;
 use callboard_network::peer::{PeerFailure, PeerId};
 use callboard_proto::{Any, calls as wire};
-use callboard_types::{ClusterId, Epoch, PartitionId};
+use callboard_types::{ClusterId, NodeId};
 
 use super::actor_host::ActorHost;
 use super::dispatch::TurnDispatch;
@@ -58,6 +57,7 @@ impl HostService {
             session: Some(session),
             tick: message.tick.map(convert::decode_tick),
             is_gated: message.gated,
+            state: message.state.map(convert::decode_carried).map(Box::new),
             call,
         };
         let answer = if self.sessions.confirmed(session, token.partition).await {
@@ -84,10 +84,15 @@ impl HostService {
     }
 
     /// Refuses tokens of older epochs from here on, and reports the partition's activations and running turns.
-    pub fn seal(&self, message: wire::Seal) -> wire::SealReport {
-        let change = if message.planned { OwnershipChange::Planned } else { OwnershipChange::Unplanned };
-        let report = self.host.seal(PartitionId(message.partition), message.generation, Epoch(message.epoch), change);
-        convert::encode_seal_report(&report, clock::monotonic())
+    pub fn seal(&self, owner: NodeId, message: wire::Seal) -> wire::SealReport {
+        let report = self.host.seal(&convert::decode_seal(message));
+        if !report.activations.is_empty() || !report.running.is_empty() {
+            self.sessions.wake(owner);
+        }
+        wire::SealReport {
+            session: self.sessions.number(owner),
+            ..convert::encode_seal_report(&report, clock::monotonic())
+        }
     }
 
     /// Gives idle activations tokens of the next epoch, and says for each whether it continues.

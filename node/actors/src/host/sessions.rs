@@ -1,12 +1,16 @@
-//! This host's sessions with owners on other nodes. The host pings each owner, and each answer renews the leases of the
+//! This host's sessions with owners on other nodes. The host pings an owner, and each answer renews the leases of the
 //! partitions that the owner confirms.
+//!
+//! It pings only while the app has actors of that owner, or has lately had a request from it. Otherwise the session
+//! *rests*: its leases end, and the owner's next request waits for one ping. So an owner's load follows its actors, and
+//! not the number of sidecars.
 //!
 //! A request of another node's owner may reach the app only while the lease is valid; `HostSessions::permits` checks
 //! that right before the first byte. When a lease expires, the fence marks the activations of that owner as doubtful.
 //! The rule itself is in [`OwnerLeases`] (`node/engine/src/actor/fence/session.rs`). As in Gray and Cheriton,
 //! "Leases", 1989, the holder counts a lease from before it was granted, so that it ends there first.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +21,7 @@ use callboard_engine::actor::fence::{DispatchPermit, OwnerLeases, SessionConfig,
 use callboard_network::node_client::NodeClient;
 use callboard_proto::calls as wire;
 use callboard_types::{NodeId, PartitionId};
+use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
@@ -24,6 +29,8 @@ use super::actor_host::ActorHost;
 
 /// The pause between two pings of one owner. Three pings in a row may get lost before the lease expires.
 const PING_EVERY: Duration = Duration::from_millis(200);
+/// A session rests after between one and two times this without a request, unless the app has actors of it.
+const REST_AFTER: Duration = Duration::from_secs(10);
 /// How often to check an owner that gossip no longer lists but that still confirms partitions.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to wait for the answer to a ping. A dispatch whose lease has expired waits for it, too.
@@ -39,6 +46,8 @@ struct HostSessionsInner {
     host: ActorHost,
     node_client: Arc<dyn NodeClient>,
     table: Mutex<OwnerLeases>,
+    /// For each owner with a session: notified by each of its requests.
+    requests: Mutex<BTreeMap<NodeId, Arc<Notify>>>,
     /// Wakes the task that watches for expired leases, because a lease was added or renewed.
     confirmed: Notify,
     tasks: Tasks,
@@ -56,7 +65,8 @@ impl HostSessions {
         // The wall clock gives a number above those of the node's previous process.
         let number = u64::try_from(clock::wall().as_micros()).unwrap_or(0);
         let table = Mutex::new(OwnerLeases::new(config, number));
-        let inner = HostSessionsInner { host, node_client, table, confirmed: Notify::new(), tasks: tasks.clone() };
+        let (requests, confirmed) = (Mutex::default(), Notify::new());
+        let inner = HostSessionsInner { host, node_client, table, requests, confirmed, tasks: tasks.clone() };
         let sessions = Self { inner: Arc::new(inner) };
         tasks.spawn(TaskKind::Service, "host-sessions", sessions.clone().follow(owners));
         tasks.spawn(TaskKind::Service, "host-lapses", sessions.clone().watch_lapses());
@@ -70,6 +80,8 @@ impl HostSessions {
 
     /// Like [`permits`](Self::permits), but if there is no valid lease, pings the owner first.
     pub(super) async fn confirmed(&self, session: SessionId, partition: PartitionId) -> bool {
+        // Also for an old session: the next ping tells the owner the current one.
+        self.wake(session.owner);
         let permit = self.inner.table.lock().permit(clock::monotonic(), session, partition);
         match permit {
             DispatchPermit::Granted { .. } => true,
@@ -81,9 +93,22 @@ impl HostSessions {
         }
     }
 
+    /// The number of the session with this owner. 0: there is none.
+    pub(super) fn number(&self, owner: NodeId) -> u64 {
+        self.inner.table.lock().current(owner).map_or(0, |session| session.number)
+    }
+
+    /// Keeps the session with this owner from resting for a while.
+    pub(super) fn wake(&self, owner: NodeId) {
+        if let Some(requests) = self.inner.requests.lock().get(&owner) {
+            requests.notify_one();
+        }
+    }
+
     /// Records that the owner has taken over activations of the partition.
     pub(super) fn adopted(&self, session: SessionId, partition: PartitionId) {
         self.inner.table.lock().adopted(session, partition);
+        self.wake(session.owner);
     }
 
     /// Begins a session with each new owner, and ends those with former owners.
@@ -100,10 +125,13 @@ impl HostSessions {
             for &owner in wanted.difference(&known) {
                 let (session, former) = self.inner.table.lock().begin(owner);
                 self.remove_in_doubt(former);
-                self.inner.tasks.spawn(TaskKind::Work, "host-pings", self.clone().ping_until_ended(session));
+                let requests = self.inner.requests.lock().entry(owner).or_default().clone();
+                self.inner.tasks.spawn(TaskKind::Work, "host-pings", self.clone().ping_until_ended(session, requests));
             }
             for &owner in known.difference(&wanted) {
                 let former = self.inner.table.lock().end(owner);
+                // The task that pings this owner may wait for a request. Wake it, so that it ends.
+                self.inner.requests.lock().remove(&owner).inspect(|requests| requests.notify_one());
                 self.remove_in_doubt(former);
             }
             known = wanted;
@@ -124,12 +152,39 @@ impl HostSessions {
         }
     }
 
-    /// Pings one owner as long as the session lasts.
-    async fn ping_until_ended(self, session: SessionId) {
-        while self.inner.table.lock().is_current(session) {
+    /// Pings one owner as long as the session lasts, except while it rests.
+    async fn ping_until_ended(self, session: SessionId, requests: Arc<Notify>) {
+        let goes_on = || !self.inner.tasks.is_stopping() && self.inner.table.lock().is_current(session);
+        // The first answered ping has told the owner the session.
+        let end = clock::monotonic().saturating_add(REST_AFTER);
+        while goes_on() && !self.ping(session).await && clock::monotonic() < end {
+            tokio::select! {
+                biased;
+                () = requests.notified() => self.ping_for(session, REST_AFTER).await,
+                () = clock::next_beat(PING_EVERY) => {}
+            }
+        }
+        while goes_on() {
+            // A request of the last period has left its notification. Only without one, look at the instances.
+            if requests.notified().now_or_never().is_none() && !self.inner.host.needs_leases(session) {
+                tokio::select! {
+                    biased;
+                    () = self.inner.tasks.stopping() => return,
+                    () = requests.notified() => {}
+                }
+            }
+            self.ping_for(session, REST_AFTER).await;
+        }
+    }
+
+    async fn ping_for(&self, session: SessionId, span: Duration) {
+        let end = clock::monotonic().saturating_add(span);
+        while clock::monotonic() < end && self.inner.table.lock().is_current(session) {
             // In a task of its own, so that a slow ping does not delay the next one.
             let sessions = self.clone();
-            self.inner.tasks.spawn(TaskKind::Work, "ping", async move { sessions.ping(session).await });
+            self.inner.tasks.spawn(TaskKind::Work, "ping", async move {
+                sessions.ping(session).await;
+            });
             tokio::select! {
                 biased;
                 () = self.inner.tasks.stopping() => return,
@@ -138,11 +193,12 @@ impl HostSessions {
         }
     }
 
-    /// Sends one ping. The lease counts from when the ping is sent.
-    async fn ping(&self, session: SessionId) {
+    /// Sends one ping. The lease counts from when the ping is sent. Returns whether the owner has answered.
+    async fn ping(&self, session: SessionId) -> bool {
+        self.inner.host.counters().pinged();
         let sent = clock::monotonic();
-        let ping = wire::Ping { session: session.number };
-        let Ok(pong) = self.inner.node_client.ask(session.owner, &ping, PING_LIMIT).await else { return };
+        let ping = wire::Ping { session: session.number, lease_end: self.inner.table.lock().lease_end(sent).0 };
+        let Ok(pong) = self.inner.node_client.ask(session.owner, &ping, PING_LIMIT).await else { return false };
         let mut table = self.inner.table.lock();
         let (now, confirmed) = (clock::monotonic(), pong.partitions.into_iter().map(PartitionId));
         // This answer must not renew a lease that has ended. After a suspension of the machine, `watch_lapses` is late:
@@ -156,6 +212,7 @@ impl HostSessions {
         table.pause_for_handover(session, sent, pong.handing.into_iter().map(PartitionId));
         drop(table);
         self.inner.confirmed.notify_one();
+        true
     }
 
     /// Marks the activations under an expired lease as doubtful. The caller holds the lock of the sessions, so that no

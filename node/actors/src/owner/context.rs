@@ -10,12 +10,14 @@ use callboard_base::tasks::Tasks;
 use callboard_config::{NodeLimits, ReadMode};
 use callboard_engine::actor::fence::SessionConfig;
 use callboard_os::disk_room::DiskRoom;
+use callboard_raft::MetaHandle;
 use callboard_types::{ClusterId, NodeId, PartitionId};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::host_client::HostClient;
 use super::reminder_shares::ReminderShares;
+use crate::known_partitions::KnownPartitions;
 use crate::protocol::handover::HandoverNotice;
 
 /// What all owners of the node share.
@@ -33,9 +35,14 @@ pub struct OwnerContext {
     pub clock: OwnClock,
     /// How long the leases of hosts on other nodes last.
     pub session: SessionConfig,
+    /// The placement table says when a partition is to split.
+    pub meta: MetaHandle,
+    /// The router sends keys by this. Each owner adds its partition.
+    pub partitions: KnownPartitions,
     /// The way to the apps that run turns, on this node and on others.
     pub hosts: HostClient,
     /// Notices of the process that held the store before this one. The first owner of each partition takes its notice.
+    /// The parent of a split leaves one for its child.
     pub handovers: Arc<Mutex<BTreeMap<PartitionId, HandoverNotice>>>,
     /// Bounds of mailboxes, turns and reminders, and how long requests are retried.
     pub limits: Arc<NodeLimits>,

@@ -17,6 +17,7 @@ use callboard_engine::actor::mailbox::DrainProgress;
 use callboard_types::ActorKey;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use tokio::sync::Mutex as AsyncMutex;
 use tokio_util::sync::CancellationToken;
 
 use super::context::OwnerContext;
@@ -30,6 +31,10 @@ use crate::protocol::owner_error::Error;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The longest wait for the work of services before the drain of turns begins. No call waits meanwhile.
 const SERVICE_DRAIN: Duration = Duration::from_secs(20);
+/// While a partition looks for a lull, it holds calls back for this long, and then serves them for as long.
+const LULL_PAUSE: Duration = Duration::from_millis(100);
+/// It tries that so often.
+const LULL_TRIES: usize = 25;
 
 /// The drain of one epoch.
 pub(crate) struct OwnerDrain {
@@ -68,6 +73,27 @@ impl OwnerDrain {
         );
         self.cut_running();
         DrainOutcome::Overdue
+    }
+
+    /// Looks for a moment without a running turn, before a hand-over that is not urgent. From that moment on none begins, so
+    /// the hand-over cuts off nothing. One long pause would block a turn that calls another actor of the partition.
+    ///
+    /// Each try holds `hand_overs`, so that it resumes no calls that another hand-over holds back. No work of a service
+    /// begins until the result is dropped.
+    pub async fn find_lull(&self, hand_overs: &AsyncMutex<()>) -> impl Send + use<> {
+        let pause = ServicePause::begin(&self.scheduler);
+        self.wait_for_services(DrainCause::OwnerMove).await;
+        for _ in 0..LULL_TRIES {
+            let alone = hand_overs.lock().await;
+            let until = clock::monotonic().saturating_add(LULL_PAUSE);
+            if self.is_drained_by(|_table| until).await || self.scheduler.table().closing {
+                break;
+            }
+            self.scheduler.begin_waiting();
+            drop(alone);
+            tokio::time::sleep(LULL_PAUSE).await;
+        }
+        pause
     }
 
     /// If the node stops, half of its time remains for turns.

@@ -13,20 +13,22 @@ use bytes::Bytes;
 use callboard_app::Error as AppError;
 use callboard_base::clock;
 use callboard_engine::actor::actor_config::ActorTypeConfig;
+use callboard_engine::actor::carried_state::CarriedState;
 use callboard_engine::actor::fence::{DeleteAnswer, SealReport};
-use callboard_engine::actor::lease_wait::OwnershipChange;
 use callboard_engine::cluster::view::ClusterView;
-use callboard_network::node_client::{LinkError, NodeClient};
+use callboard_network::node_client::{LinkError, MAX_BODY, NodeClient};
 use callboard_proto::{Any, calls as wire};
 use callboard_raft::MetaHandle;
-use callboard_types::{ActorKey, ClusterId, Epoch, FencingToken, NodeId, PartitionId};
+use callboard_types::{ActorKey, ClusterId, FencingToken, NodeId};
 use http::{HeaderMap, Response};
 use parking_lot::Mutex;
+use prost::Message;
 use tokio::sync::Notify;
 
 use super::host_catalog::HostCatalog;
 pub use super::host_catalog::{HeardNodes, HostDirectory, TypeHosts};
 use crate::host::{ActorHost, OngoingTurns, TurnDispatch};
+use crate::protocol::handover::EpochSeal;
 pub use crate::protocol::handover::TypeKey;
 use crate::protocol::host_error::Error as HostError;
 use crate::protocol::{convert, failure};
@@ -68,6 +70,20 @@ pub(crate) enum CloseOutcome {
     Silent,
 }
 
+/// The state that travels with one dispatch.
+pub(crate) struct DispatchRows {
+    /// The session in which the host has named the end of the rows.
+    pub session: u64,
+    pub state: CarriedState,
+}
+
+impl DispatchRows {
+    /// `None` if the host has begun another session. It may have restarted, with another clock.
+    pub fn for_session(self, session: u64) -> Option<CarriedState> {
+        (self.session == session).then_some(self.state)
+    }
+}
+
 impl HostClient {
     /// A client that knows no other host yet. `namespace` is that of this node's app. `configured` has the types that
     /// the last process with this store knew, if it left a [`StoreHandover`](crate::owner::StoreHandover).
@@ -104,7 +120,7 @@ impl HostClient {
         self.inner.catalog.set_view(view);
     }
 
-    /// Records the session of a host that has pinged this node. The latest ping counts, not the highest number: the
+    /// Records the session that a host has named in a ping or a seal. The latest one counts, not the highest number: the
     /// host may have restarted with its clock set back.
     pub fn host_answered(&self, host: NodeId, session: u64) {
         if self.inner.sessions.lock().insert(host, session).is_none() {
@@ -132,9 +148,11 @@ impl HostClient {
         host: NodeId,
         actor: &ActorKey,
         turn: TurnDispatch,
+        rows: Option<DispatchRows>,
     ) -> Result<Response<Bytes>, HostError> {
-        let Some(session) = self.inner.sessions.lock().get(&host).copied() else { return Err(HostError::Lapsed) };
-        let message = wire::Dispatch {
+        // A host whose session rests may not have pinged this node yet. The host then refuses the request, and pings.
+        let session = self.inner.sessions.lock().get(&host).copied().unwrap_or(0);
+        let mut message = wire::Dispatch {
             actor: Some(convert::encode_actor(actor)),
             token: Some(convert::encode_token(&turn.token)),
             opens: turn.opens,
@@ -144,7 +162,11 @@ impl HostClient {
             request: Some(convert::encode_request(&turn.call)),
             tick: turn.tick.as_ref().map(convert::encode_tick),
             gated: turn.is_gated,
+            state: rows.and_then(|rows| rows.for_session(session)).map(convert::encode_carried),
         };
+        if message.state.is_some() && message.encoded_len() > MAX_BODY {
+            message.state = None;
+        }
         answer_of(self.inner.node_client.ask(host, &message, self.local().turn_limit()).await)
     }
 
@@ -208,20 +230,14 @@ impl HostClient {
     }
 
     /// Tells a host that this node has claimed the partition. `None` if the host does not answer.
-    pub(crate) async fn seal(
-        &self,
-        host: NodeId,
-        partition: PartitionId,
-        generation: u64,
-        epoch: Epoch,
-        change: OwnershipChange,
-    ) -> Option<SealReport> {
+    pub(crate) async fn seal(&self, host: NodeId, seal: &EpochSeal) -> Option<SealReport> {
         if self.catalog().is_local(host) {
-            return Some(self.local().seal(partition, generation, epoch, change));
+            return Some(self.local().seal(seal));
         }
-        let planned = change == OwnershipChange::Planned;
-        let message = wire::Seal { partition: partition.0, generation, epoch: epoch.0, planned };
-        let report = self.inner.node_client.ask(host, &message, SEAL_LIMIT).await.ok()?;
+        let report = self.inner.node_client.ask(host, &convert::encode_seal(seal), SEAL_LIMIT).await.ok()?;
+        if report.session != 0 {
+            self.host_answered(host, report.session);
+        }
         convert::decode_seal_report(self.inner.cluster, report, clock::monotonic()).ok()
     }
 

@@ -19,6 +19,7 @@
 //!   turn_events                          checks the event that a turn handles, and those that it publishes
 //!   turn_keys                            checks the idempotency key of a call, and gives a repetition its answer
 //!   intents           ReminderIntents    reports the reminders of other clients that a failed turn takes with it
+//!   state_carrier     StateCarrier       reads the state of a small actor for a host on another node
 //!   held_reads        HeldReads          lets a turn read what is held
 //!   drain             OwnerDrain         waits for running turns before a hand-over, or cuts them off
 //!   host_moves        HostMoves          moves activations when the hosts of their type change
@@ -67,6 +68,7 @@ mod requests;
 mod scheduler;
 mod services;
 mod state;
+mod state_carrier;
 mod table;
 mod takeover;
 mod turn;
@@ -97,6 +99,8 @@ mod reminder_firing_test;
 mod services_test;
 #[cfg(test)]
 mod stage_test;
+#[cfg(test)]
+mod state_carrier_test;
 #[cfg(test)]
 mod turn_commits_test;
 #[cfg(test)]

@@ -9,7 +9,8 @@
 //!    later claims a new epoch.
 //!
 //! A planned move ([`PartitionOwner::hand_over`]) first waits for the running turns. Activations can then continue at
-//! the next owner.
+//! the next owner. A split is such a hand-over from this node to itself: it commits the split before step 2, and the halves
+//! claim their next epochs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,9 +24,9 @@ use callboard_engine::actor::fence::ADOPTED_WITHIN;
 use callboard_engine::actor::lease_wait::OwnershipChange;
 use callboard_engine::actor::mailbox::MailboxCounts;
 use callboard_engine::cluster::clocks::LogClockLead;
-use callboard_machine::partition::PartitionEffect;
-use callboard_raft::{OwnerLease, PartitionReplica};
-use callboard_types::{Epoch, NodeId, PartitionId, ReplicaId};
+use callboard_machine::partition::{PartitionEffect, SplitCommand};
+use callboard_raft::{OwnerLease, PartitionReplica, ProposeError};
+use callboard_types::{Epoch, HashRange, NodeId, PartitionId, ReplicaId};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard};
 use tokio_util::sync::CancellationToken;
@@ -34,7 +35,8 @@ use super::context::OwnerContext;
 use super::services::OwnerServices;
 use super::state::OwnerState;
 use super::takeover::EpochTakeover;
-use crate::protocol::handover::{DrainOutcome, HandoverNotice};
+use crate::protocol::HostLeaseEnd;
+use crate::protocol::handover::{DrainOutcome, EpochSeal, HandoverNotice};
 use crate::protocol::owner_error::Error;
 
 /// How long a request waits for the epoch to begin after this node has become the leader. It is less than one second,
@@ -95,6 +97,7 @@ impl PartitionOwner {
             () = tasks.stopping() => {}
             () = gone.cancelled() => {}
             () = self.own_while_leading() => {}
+            () = self.drain_for_splits() => {}
         }
         if let Some(state) = self.state.write().take() {
             state.end();
@@ -120,7 +123,7 @@ impl PartitionOwner {
             if !*leading.borrow() {
                 continue;
             }
-            match self.partition.claim(rand::random(), clock::wall(), self.context.max_clock_offset).await {
+            match self.claim().await {
                 Ok(lease) => {
                     self.run_epoch(lease, claiming).await;
                     pause = FIRST_CLAIM_PAUSE;
@@ -135,9 +138,55 @@ impl PartitionOwner {
         }
     }
 
+    /// Claims the next epoch. A split that is due comes first, so no epoch runs while the partition splits.
+    async fn claim(&self) -> Result<OwnerLease, ProposeError> {
+        if let Some(split) = self.due_split() {
+            if let Some(notice) = self.handover.lock().clone().filter(|_| split.forks) {
+                let [_, child] = self.range().halves();
+                self.context.handovers.lock().insert(child.partition, notice);
+            }
+            self.partition.split(split).await?;
+        }
+        self.partition.claim(rand::random(), clock::wall(), self.context.max_clock_offset).await
+    }
+
+    /// A damaged copy could not make the child. It goes on with the whole partition until a sound one leads.
+    fn due_split(&self) -> Option<SplitCommand> {
+        let split = self.context.meta.state().due_split(self.range())?;
+        let split = SplitCommand { recovery_generation: self.context.recovery_generation, ..split };
+        (!split.forks || !self.partition.is_damaged()).then_some(split)
+    }
+
+    /// Ends the epoch in order whenever a split is due.
+    async fn drain_for_splits(&self) {
+        let mut table = self.context.meta.watch();
+        loop {
+            let began = self.began.notified();
+            if let Ok(state) = self.serving_state()
+                && !state.lease.has_ended()
+                && self.due_split().is_some()
+            {
+                let _lull = state.drain.find_lull(&self.claim_lock).await;
+                if !state.lease.has_ended() {
+                    self.hand_over(DrainCause::OwnerMove, async |_: &HandoverNotice| {}, async {}).await;
+                }
+            }
+            tokio::select! {
+                biased;
+                () = began => {}
+                changed = table.changed() => if changed.is_err() { return },
+            }
+        }
+    }
+
+    fn range(&self) -> HashRange {
+        self.partition.range(self.context.partitions.map())
+    }
+
     /// Runs one epoch, from the claim until the owner lease ends.
     async fn run_epoch(&self, lease: OwnerLease, claiming: OwnedMutexGuard<()>) {
         let epoch = lease.epoch();
+        self.context.partitions.learn(self.id());
         let ended = {
             let lease = lease.clone();
             async move { lease.ended().await }
@@ -174,12 +223,13 @@ impl PartitionOwner {
     /// Seals the partition at this node's own host. Activations in the own app have no lease that could expire, so the
     /// host must be told that the epoch is over. It removes them unless the next owner takes them over in time.
     fn stop_owning(&self, epoch: Epoch) {
-        self.context.hosts.local().seal(
-            self.id(),
-            self.context.recovery_generation,
-            epoch.next(),
-            OwnershipChange::Planned,
-        );
+        self.context.hosts.local().seal(&EpochSeal {
+            partition: self.id(),
+            recovery_generation: self.context.recovery_generation,
+            epoch: epoch.next(),
+            change: OwnershipChange::Planned,
+            ancestors: Vec::new(),
+        });
     }
 
     /// Says whether a sound copy on another node can take the partition. While one can, a damaged copy claims nothing.
@@ -249,7 +299,7 @@ impl PartitionOwner {
     }
 
     /// Answers a host's ping: whether this node owns the partition at the moment. A yes extends the host's lease.
-    pub fn confirm(&self, host: NodeId) -> bool {
+    pub(crate) fn confirm(&self, host: NodeId, lease_end: HostLeaseEnd) -> bool {
         let Ok(state) = self.serving_state() else { return false };
         let mut table = state.scheduler.table();
         // Checked under the table's lock. The hand-over lists the hosts without a lease under the same lock, and none
@@ -259,6 +309,7 @@ impl PartitionOwner {
         }
         // Recorded before the answer is sent, so that the host's lease never outlasts what this owner remembers.
         table.host_leases.answering(clock::monotonic(), host);
+        table.lease_ends.insert(host, lease_end);
         drop(table);
         state.lease.check().is_ok()
     }
@@ -285,6 +336,12 @@ impl PartitionOwner {
     /// [`Error::NotServing`] if it does not: another node leads, or the epoch has not begun yet.
     pub fn serving_state(&self) -> Result<Arc<OwnerState>, Error> {
         self.state.read().clone().ok_or(Error::NotServing(self.id()))
+    }
+
+    /// Like [`serving_state`](Self::serving_state), for a request about all keys of `range`. After a split, the answer
+    /// would lack half of them.
+    pub(crate) fn serving_all_of(&self, range: HashRange) -> Result<Arc<OwnerState>, Error> {
+        self.serving_state().and_then(|state| state.requests.expect_range(range).map(|()| state))
     }
 
     /// Like [`serving_state`](Self::serving_state), but if this node leads the partition and has not begun its epoch

@@ -11,9 +11,10 @@ use std::time::Duration;
 
 use callboard_base::clock;
 use callboard_config::ReadMode;
+use callboard_engine::actor::carried_state::{MAX_CARRIED_BYTES, MAX_CARRIED_KEYS};
 use callboard_machine::partition::{CommandRejection, PartitionCommand, PartitionResponse, StateValue, StoredReminder};
 use callboard_raft::{ActorQuery, ActorRow, OwnerLease, PartitionReader, PartitionReplica, ProposeError, StateRow};
-use callboard_storage::CacheLookup;
+use callboard_storage::{CacheLookup, ScanReach};
 use callboard_types::{ActorKey, Timestamp};
 
 use crate::protocol::owner_error::Error;
@@ -48,6 +49,19 @@ impl OwnerReads {
             move |reader: &PartitionReader| reader.state(&actor, &key, clock::wall())
         };
         self.get(move |reader| reader.cached_state(actor, key, clock::wall()), from_disk).await
+    }
+
+    /// All values of an actor. `None` if it is not small, or if the store would need long to find that out.
+    pub async fn small_state(&self, actor: &ActorKey) -> Result<Option<Vec<StateRow>>, Error> {
+        const LIMITS: (usize, usize) = (MAX_CARRIED_KEYS, MAX_CARRIED_BYTES);
+        let from_disk = move || {
+            let actor = actor.clone();
+            move |reader: &PartitionReader| match reader.small_state(&actor, LIMITS, ScanReach::Disk, clock::wall())? {
+                CacheLookup::Hit(rows) => Ok(rows),
+                CacheLookup::Miss => Ok(None),
+            }
+        };
+        self.get(move |reader| reader.small_state(actor, LIMITS, ScanReach::Memory, clock::wall()), from_disk).await
     }
 
     pub async fn reminder(&self, actor: &ActorKey, name: &str) -> Result<Option<StoredReminder>, Error> {
@@ -109,8 +123,8 @@ impl OwnerReads {
         }
     }
 
-    /// Reads one row from the store's memory. After a miss, `from_disk` makes the read for a blocking thread, so that
-    /// other calls do not wait for the disk.
+    /// Reads from the store's memory. After a miss, `from_disk` makes the read for a blocking thread, so that other
+    /// calls do not wait for the disk.
     async fn get<R, F>(
         &self,
         cached: impl FnOnce(&PartitionReader) -> Result<CacheLookup<R>, callboard_storage::Error>,

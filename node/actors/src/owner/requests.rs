@@ -7,7 +7,7 @@ use std::time::Duration;
 use callboard_base::clock;
 use callboard_engine::reminder::{ReminderPlan, StoredSchedule};
 use callboard_machine::partition::{ActorOp, CommandRejection, ReminderSpec};
-use callboard_types::{ActorKey, NodeId, SHARDS_NAMESPACE, Timestamp};
+use callboard_types::{ActorKey, HashRange, NodeId, SHARDS_NAMESPACE, Timestamp};
 
 use super::context::OwnerContext;
 use super::host_catalog::HostCatalog;
@@ -27,6 +27,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Checks each request of one epoch, and passes it to the type whose job it is.
 pub(crate) struct OwnerRequests {
+    range: HashRange,
     scheduler: Arc<TurnScheduler>,
     turns: Arc<TurnRunner>,
     writes: Arc<OwnerWrites>,
@@ -42,6 +43,7 @@ pub(crate) struct OwnerRequests {
 impl OwnerRequests {
     pub(super) fn new(
         context: &OwnerContext,
+        range: HashRange,
         scheduler: Arc<TurnScheduler>,
         turns: Arc<TurnRunner>,
         writes: Arc<OwnerWrites>,
@@ -49,6 +51,7 @@ impl OwnerRequests {
         services: Arc<EpochServices>,
     ) -> Self {
         Self {
+            range,
             scheduler,
             turns,
             writes,
@@ -63,6 +66,12 @@ impl OwnerRequests {
 
     /// Rare requests are boxed: otherwise each call would copy a future that has room for them.
     pub async fn answer(&self, actor: &ActorKey, request: &ActorRequest) -> Result<ActorResponse, Error> {
+        // The rule "only its owner serves a key". The router may not know of a split yet.
+        if let ActorRequest::Service(request) = request {
+            self.expect_range(request.range)?;
+        } else if !self.range.contains(actor) {
+            return Err(Error::NotServing(self.range.partition));
+        }
         if self.is_held(actor, request) {
             return Err(CommandRejection::Restoring.into());
         }
@@ -73,7 +82,7 @@ impl OwnerRequests {
             }
             ActorRequest::LastSave { ops, now } => {
                 Box::pin(self.has_ended_everywhere(actor)).await?;
-                self.commit_ops(actor, StateWrite { author: None, ops: ops.clone(), now: *now }).await
+                Box::pin(self.commit_last_save(actor, StateWrite { author: None, ops: ops.clone(), now: *now })).await
             }
             ActorRequest::State { key, app } => match self.turns.commits.reads_of(actor, *app) {
                 Some(held) => Box::pin(held.state(key)).await,
@@ -106,6 +115,11 @@ impl OwnerRequests {
         }
     }
 
+    /// Refuses a request about all keys of `range`, unless the partition has exactly those.
+    pub fn expect_range(&self, range: HashRange) -> Result<(), Error> {
+        if range == self.range { Ok(()) } else { Err(Error::NotServing(range.partition)) }
+    }
+
     /// Whether a restore keeps the request from its actor. The log checks each write again.
     fn is_held(&self, actor: &ActorKey, request: &ActorRequest) -> bool {
         let hold = self.writes.hold();
@@ -134,6 +148,21 @@ impl OwnerRequests {
     }
 
     async fn commit_ops(&self, actor: &ActorKey, write: StateWrite) -> Result<ActorResponse, Error> {
+        let write = self.prepared(actor, write).await?;
+        if let Some(gate) = self.scheduler.gates.of(actor) {
+            return Box::pin(self.turns.commits.write(gate, write)).await.map(|()| ActorResponse::Done);
+        }
+        answer_in_time(self.writes.commit(actor, write)).await
+    }
+
+    /// An app may begin to host the actor during the commit. Its first turn must not begin with the state before it.
+    async fn commit_last_save(&self, actor: &ActorKey, write: StateWrite) -> Result<ActorResponse, Error> {
+        let write = self.prepared(actor, write).await?;
+        answer_in_time(self.writes.commit_inactive(actor, write)).await
+    }
+
+    /// Checks the limits of a write, and corrects its times.
+    async fn prepared(&self, actor: &ActorKey, write: StateWrite) -> Result<StateWrite, Error> {
         self.writes.check_disk(&write.ops)?;
         self.check_reminder_limit(actor, &write.ops).await?;
         let expires = write.ops.iter().any(|op| matches!(op, ActorOp::Upsert { expires_at: Some(_), .. }));
@@ -142,15 +171,7 @@ impl OwnerRequests {
         // condition, too, and a lock must not end early because the clock of its holder's node is behind.
         let is_conditional = write.ops.iter().any(|op| matches!(op, ActorOp::Expect { .. }));
         let most = if is_conditional { Duration::ZERO } else { self.max_clock_offset };
-        let write = expiring_later(stamped(actor, write, clock::wall(), most), lead);
-        if let Some(gate) = self.scheduler.gates.of(actor) {
-            return Box::pin(self.turns.commits.write(gate, write)).await.map(|()| ActorResponse::Done);
-        }
-        let committed = self.writes.commit(actor, write);
-        // After that, the write goes on without its caller.
-        let answer = tokio::time::timeout(COMMITTED_WITHIN, committed).await;
-        answer.unwrap_or_else(|_| Err(Error::Unknown("the partition's log does not answer".into())))?;
-        Ok(ActorResponse::Done)
+        Ok(expiring_later(stamped(actor, write, clock::wall(), most), lead))
     }
 
     /// Waits until the actor's activation has ended, for [`ENDS_WITHIN`] at most. Refuses if another app hosts the
@@ -184,6 +205,13 @@ impl OwnerRequests {
         }
         Ok(())
     }
+}
+
+/// Waits for a commit, for [`COMMITTED_WITHIN`] at most. After that, the write goes on without its caller.
+async fn answer_in_time(committed: impl Future<Output = Result<(), Error>>) -> Result<ActorResponse, Error> {
+    let answer = tokio::time::timeout(COMMITTED_WITHIN, committed).await;
+    answer.unwrap_or_else(|_| Err(Error::Unknown("the partition's log does not answer".into())))?;
+    Ok(ActorResponse::Done)
 }
 
 /// Replaces the times of a write if the clock of the node where it came in is off by more than `most`. They are then

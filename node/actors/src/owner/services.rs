@@ -13,7 +13,7 @@ use bytes::Bytes;
 use callboard_base::clock::{self, OwnClock};
 use callboard_machine::partition::{ActorOp, HoldScope, PartitionEffect};
 use callboard_raft::{OwnerLease, PartitionReader};
-use callboard_types::{ActorKey, Epoch, PartitionId, Timestamp};
+use callboard_types::{ActorKey, Epoch, HashRange, PartitionId, Timestamp};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use parking_lot::RwLock;
@@ -53,6 +53,7 @@ pub trait EpochService: Send + Sync {
 /// What a service may do as the owner of a partition. Clones share it. Reads and commits fail after the epoch.
 #[derive(Clone)]
 pub struct OwnedEpoch {
+    pub(super) range: HashRange,
     pub(super) clock: OwnClock,
     pub(super) lease: OwnerLease,
     pub(super) scheduler: Arc<TurnScheduler>,
@@ -65,6 +66,11 @@ impl OwnedEpoch {
     /// The partition that this node owns in the epoch.
     pub fn partition(&self) -> PartitionId {
         self.scheduler.partition()
+    }
+
+    /// The keys that the partition has in the epoch.
+    pub fn range(&self) -> HashRange {
+        self.range
     }
 
     /// The number of the claim with which the epoch began.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use callboard_base::clock;
 use callboard_engine::actor::drain::DrainCause;
 use callboard_machine::partition::PartitionEffect;
-use callboard_types::PartitionId;
+use callboard_types::{HashRange, PartitionId};
 use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
 
@@ -43,8 +43,8 @@ impl EpochService for MirrorService {
 }
 
 async fn ask(stage: &Stage) -> Result<Bytes, Error> {
-    let (service, partition) = ("mirror".into(), PartitionId(0));
-    let request = ServiceRequest { service, partition, body: "ping".into(), is_idempotent: true };
+    let (service, range) = ("mirror".into(), HashRange { partition: PartitionId(0), modulus: 1 });
+    let request = ServiceRequest { service, range, body: "ping".into(), is_idempotent: true };
     let request = ActorRequest::Service(Box::new(request));
     Bytes::try_from(answered(stage.owner.requests.answer(&cat("any"), &request)).await?)
 }

@@ -284,6 +284,7 @@ async fn groups(memory: &MemoryDisk) -> Groups {
         election_min: Duration::from_millis(400),
         election_max: Duration::from_millis(700),
         kept_log_bytes: u64::MAX,
+        transfer_rate: u64::MAX,
         flush_bytes: u64::MAX,
         flush_every: Duration::from_secs(3_600),
         max_proposals: 64,
@@ -292,6 +293,8 @@ async fn groups(memory: &MemoryDisk) -> Groups {
         name: "default".to_owned(),
         partitions: 1,
         replicas: 1,
+        target_partitions: 0,
+        auto_split: true,
         hash_version: 1,
         ring_version: 1,
         host_lease_ms: 600,
@@ -329,6 +332,8 @@ async fn context(app: AppConfig, held: Vec<String>, folder: &Path, groups: &Grou
     let host = ActorHost::start(channel.clone(), left_in(folder), NODE, limits, tasks.clone());
     channel.watch().wait_for(|view| view.hosted.is_some()).await.expect("the app is reached");
     OwnerContext {
+        meta: groups.meta(),
+        partitions: crate::known_partitions::KnownPartitions::new(groups.meta().state().partition_map()),
         cluster: CLUSTER,
         node: NODE,
         recovery_generation: 0,

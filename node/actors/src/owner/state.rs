@@ -44,6 +44,7 @@ impl OwnerState {
         lease: OwnerLease,
         host_leases: HostLeases,
     ) -> Self {
+        let range = partition.range(context.partitions.map());
         let table = OwnerTable::new(context, partition.id(), lease.epoch(), host_leases);
         let scheduler = Arc::new(TurnScheduler::new(context, partition.id(), table));
         let reads = OwnerReads::new(partition.clone(), lease.clone(), context.reads);
@@ -67,6 +68,7 @@ impl OwnerState {
         let maintenance =
             OwnerMaintenance::new(context, partition.clone(), lease.clone(), scheduler.clone(), reminders);
         let services = Arc::new(EpochServices::new(OwnedEpoch {
+            range,
             clock: context.clock.clone(),
             lease: lease.clone(),
             scheduler: scheduler.clone(),
@@ -74,8 +76,15 @@ impl OwnerState {
             writes: writes.clone(),
             drain: drain.clone(),
         }));
-        let requests =
-            OwnerRequests::new(context, scheduler.clone(), turns, writes.clone(), reads.clone(), services.clone());
+        let requests = OwnerRequests::new(
+            context,
+            range,
+            scheduler.clone(),
+            turns,
+            writes.clone(),
+            reads.clone(),
+            services.clone(),
+        );
         Self { lease, scheduler, reads, writes, drain, moves, intents, maintenance, services, requests }
     }
 

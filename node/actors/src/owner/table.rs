@@ -15,11 +15,11 @@ use callboard_engine::actor::mailbox::{
     TurnAdmission, TurnRefusal, TurnRequest, TurnStart,
 };
 use callboard_engine::reminder::due::{self, DueTable};
-use callboard_types::{Epoch, PartitionId, Timestamp};
+use callboard_types::{Epoch, NodeId, PartitionId, Timestamp};
 use tokio::sync::oneshot;
 
 use super::context::OwnerContext;
-use crate::protocol::ActorTurn;
+use crate::protocol::{ActorTurn, HostLeaseEnd};
 
 /// The table of one epoch. [`TurnScheduler`](super::scheduler::TurnScheduler) has its lock.
 pub(super) struct OwnerTable {
@@ -32,6 +32,8 @@ pub(super) struct OwnerTable {
     pub next_wakes: MaintenanceWakes,
     /// When each host's lease expires, and what hosts with an expired lease may still have.
     pub host_leases: HostLeases,
+    /// What each host has named in a ping that `host_leases` has counted.
+    pub lease_ends: HashMap<NodeId, HostLeaseEnd>,
     /// The node stops, so no reminder fires.
     pub closing: bool,
     /// How many [`RunningJob`](super::RunningJob)s exist.
@@ -66,6 +68,7 @@ impl OwnerTable {
             last_call: 0,
             next_wakes: MaintenanceWakes { idle: Instant(0), due: Timestamp::MIN },
             host_leases,
+            lease_ends: HashMap::new(),
             closing: false,
             running_jobs: 0,
             service_jobs: 0,

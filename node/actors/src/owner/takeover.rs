@@ -17,7 +17,7 @@ use callboard_base::tasks::TaskKind;
 use callboard_engine::actor::fence::{ExpiredHosts, HostLeases, SealReport, SealedActivation};
 use callboard_engine::actor::lease_wait::{self, OwnershipChange};
 use callboard_raft::{OwnerLease, PartitionReplica};
-use callboard_types::{ActorKey, Epoch, FencingToken, NodeId};
+use callboard_types::{ActorKey, FencingToken, NodeId};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 
@@ -27,7 +27,7 @@ use super::scheduler::TurnScheduler;
 use super::state::OwnerState;
 use super::table::mailbox_config;
 use crate::host::OngoingTurns;
-use crate::protocol::handover::{DrainOutcome, HandoverNotice};
+use crate::protocol::handover::{DrainOutcome, EpochSeal, HandoverNotice};
 
 /// The pause before a host that did not answer the seal is asked again.
 const SEAL_AGAIN: Duration = Duration::from_millis(50);
@@ -52,7 +52,20 @@ impl EpochTakeover<'_> {
         let drained = notice.as_ref().filter(|notice| notice.drain == DrainOutcome::Drained);
         let change = OwnershipChange::to(epoch, drained.map(|notice| notice.epoch));
         let expired = drained.map(|notice| notice.expired.clone()).unwrap_or_default();
-        let sealed = self.seal(epoch, change, &host_leases, &expired).await;
+        let seal = EpochSeal {
+            partition: self.partition.id(),
+            recovery_generation: self.context.recovery_generation,
+            epoch,
+            change,
+            ancestors: self.partition.lineage().ancestors.clone(),
+        };
+        let mut sealed = self.seal(&seal, &host_leases, &expired).await;
+        // Tokens from before a split do not say in which half their actors are.
+        let range = self.partition.range(self.context.partitions.map());
+        for (_, report) in &mut sealed {
+            report.activations.retain(|activation| range.contains(&activation.actor));
+            report.running.retain(|turn| range.contains(&turn.actor));
+        }
         let state = Arc::new(OwnerState::new(self.context, self.partition, lease, host_leases));
         if let Some(former) = drained {
             self.adopt(&state.scheduler, &sealed, former).await;
@@ -63,31 +76,24 @@ impl EpochTakeover<'_> {
 
     /// Seals the partition at every node. Each node is asked until it answers, or until its lease from any earlier
     /// owner must have expired.
-    async fn seal(
-        &self,
-        epoch: Epoch,
-        change: OwnershipChange,
-        host_leases: &HostLeases,
-        expired: &ExpiredHosts,
-    ) -> SealReports {
-        let (hosts, generation) = (&self.context.hosts, self.context.recovery_generation);
+    async fn seal(&self, seal: &EpochSeal, host_leases: &HostLeases, expired: &ExpiredHosts) -> SealReports {
+        let hosts = &self.context.hosts;
         let (without_lease, others): (Vec<_>, Vec<_>) =
             hosts.others().into_iter().partition(|host| expired.hosts.contains(host));
         // The former owner says that these hosts hold no lease, so there is no need to wait for them. They still get
         // the seal, because it tells them at once where to forward calls.
         for host in without_lease {
-            let (hosts, partition) = (hosts.clone(), self.partition.id());
-            let seal = async move { drop(hosts.seal(host, partition, generation, epoch, change).await) };
-            self.context.tasks.spawn(TaskKind::Work, "seal", seal);
+            let (hosts, seal) = (hosts.clone(), seal.clone());
+            self.context.tasks.spawn(TaskKind::Work, "seal", async move { drop(hosts.seal(host, &seal).await) });
         }
         // The former owner may have given leases to hosts that this node does not know.
         let at_least = usize::from(!hosts.is_only_node());
-        let leases_end = change.leases_end(clock::monotonic(), host_leases, others.len().max(at_least));
+        let leases_end = seal.change.leases_end(clock::monotonic(), host_leases, others.len().max(at_least));
         let seals = std::iter::once(self.context.node).chain(others).map(|host| async move {
             let timeout = host_leases.lease_expires_at(host).saturating_since(clock::monotonic());
             let answered = async {
                 loop {
-                    match hosts.seal(host, self.partition.id(), generation, epoch, change).await {
+                    match hosts.seal(host, seal).await {
                         Some(report) => return report,
                         None => tokio::time::sleep(SEAL_AGAIN).await,
                     }
@@ -102,7 +108,7 @@ impl EpochTakeover<'_> {
 
     /// Takes over the activations that the former owner handed over: they get tokens of this epoch.
     async fn adopt(&self, scheduler: &TurnScheduler, sealed: &SealReports, former: &HandoverNotice) {
-        for (host, activations) in lease_wait::heirs(sealed, self.partition.id(), former.epoch, &former.expired) {
+        for (host, activations) in lease_wait::heirs(sealed, former.epoch, &former.expired) {
             let tokens: Vec<_> =
                 activations.into_iter().filter_map(|one| self.adopt_one(scheduler, host, one)).collect();
             if !tokens.is_empty() {

@@ -33,6 +33,7 @@ use super::drain::OwnerDrain;
 use super::host_client::HostClient;
 use super::host_moves::HostMoves;
 use super::scheduler::{StartedTurn, TurnScheduler};
+use super::state_carrier::StateCarrier;
 use super::turn_commits::{GatedTurn, TurnCommits};
 use super::turn_gate::TurnGate;
 use super::turn_keys;
@@ -58,6 +59,7 @@ pub(super) struct TurnRunner {
     moves: HostMoves,
     writes: Arc<OwnerWrites>,
     pub commits: Arc<TurnCommits>,
+    carrier: StateCarrier,
     /// The turns that wait or run, by actor type.
     permits: Arc<FairShares>,
     hosts: HostClient,
@@ -76,6 +78,7 @@ impl TurnRunner {
         Self {
             lease: Arc::new(lease),
             moves: HostMoves::new(context, scheduler.clone()),
+            carrier: StateCarrier::new(context, scheduler.clone(), commits.reads.clone()),
             scheduler,
             drain,
             writes,
@@ -89,6 +92,7 @@ impl TurnRunner {
     /// Runs a turn and returns the app's response. A response with an error status is `Ok`, too.
     pub async fn run(self: &Arc<Self>, mut turn: Arc<ActorTurn>) -> Result<Response<Bytes>, Error> {
         let (config, permit) = self.accept(&turn)?;
+        self.writes.expect_write();
         let mut record = TurnRecord::begin(&mut turn, &self.scheduler.calls, self.hosts.local().stats());
         let (call, start) = record.wait(pin!(self.scheduler.admitted(&turn, config))).await?;
         let gate = self.gate_for(&turn, config);
@@ -244,6 +248,11 @@ impl TurnRunner {
         start: &TurnStart,
         gated: Option<&GatedTurn>,
     ) -> (Result<Response<Bytes>, Error>, DispatchEnd) {
+        // This may wait for the disk, so it comes before the checks.
+        let rows = match start.host.filter(|host| !self.hosts.catalog().is_local(*host)) {
+            Some(host) => Box::pin(self.carrier.rows_for(turn, start, host)).await,
+            None => None,
+        };
         let not_dispatched = DispatchEnd::Ended(TurnEnd::NotDispatched);
         // A restore may have begun while the call has waited.
         if self.writes.hold().covers(&turn.actor) {
@@ -264,6 +273,7 @@ impl TurnRunner {
             session: None,
             tick: turn.tick.clone(),
             is_gated: gated.is_some(),
+            state: None,
             // Pass the chain's id on even if this type is not reentrant: the chain may call an earlier actor again.
             call: turn.call.within(start.chain.as_ref().or(turn.chain.as_ref())),
         };
@@ -272,7 +282,8 @@ impl TurnRunner {
             let lease = self.lease.clone();
             self.hosts.local().dispatch(&turn.actor, dispatch, move || lease.check().is_ok()).await
         } else {
-            Box::pin(self.hosts.dispatch(host, &turn.actor, dispatch)).await
+            let answer = Box::pin(self.hosts.dispatch(host, &turn.actor, dispatch, rows)).await;
+            answer.map(|response| self.carrier.note_answer(start, response))
         };
         if start.opens && self.scheduler.lacks_room(&answer) {
             self.scheduler.make_room(host);

@@ -57,7 +57,7 @@ pub(super) struct TurnCommits {
     scheduler: Arc<TurnScheduler>,
     drain: Arc<OwnerDrain>,
     writes: Arc<OwnerWrites>,
-    reads: OwnerReads,
+    pub reads: OwnerReads,
     pub intents: Arc<ReminderIntents>,
     catalog: Arc<HostCatalog>,
     /// How many reminders an actor may have.

@@ -131,6 +131,7 @@ fn opening(stage: &Stage, activation: u64) -> TurnDispatch {
         session: None,
         tick: None,
         is_gated: false,
+        state: None,
         call: AppCall { uri, headers: HeaderMap::new(), body: Bytes::new() },
     }
 }

@@ -64,6 +64,11 @@ impl OwnerWrites {
         Self { partition, lease, scheduler, settled: Notify::new(), retry_for, disk, tasks }
     }
 
+    /// Wakes a partition that has rested, so that the write of a turn need not wait for that.
+    pub fn expect_write(&self) {
+        self.partition.expect_write();
+    }
+
     /// Refuses to store more while the disk is nearly full, and events while the topics are over their budget.
     pub fn check_disk(&self, ops: &[ActorOp]) -> Result<(), Error> {
         if added_bytes(ops) > 0 && self.disk.is_short_for(GroupId::Partition(self.partition.id())) {
@@ -153,6 +158,28 @@ impl OwnerWrites {
             }
             None => None,
         };
+        self.commit_announced(actor, write, announced).await
+    }
+
+    /// Commits a write of an actor that has no activation. No turn begins until the outcome is known.
+    pub async fn commit_inactive(self: &Arc<Self>, actor: &ActorKey, write: StateWrite) -> Result<(), Error> {
+        {
+            let mut table = self.scheduler.table();
+            if table.mailboxes.activation_of(actor).is_some() {
+                return Err(Error::Fenced);
+            }
+            table.mailboxes.write_started(actor)?;
+        }
+        let announced = AnnouncedWrite { writes: self.clone(), actor: actor.clone(), resolved: false };
+        self.commit_announced(actor, write, Some(announced)).await
+    }
+
+    async fn commit_announced(
+        self: &Arc<Self>,
+        actor: &ActorKey,
+        write: StateWrite,
+        announced: Option<AnnouncedWrite>,
+    ) -> Result<(), Error> {
         let (writes, actor) = (self.clone(), actor.clone());
         let command = async move {
             let result = writes.propose(actor, write).await;

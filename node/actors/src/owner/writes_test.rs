@@ -63,6 +63,24 @@ async fn only_the_current_activation_of_this_epoch_may_write() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_save_of_an_inactive_actor_never_overlaps_an_activation() {
+    let mut stage = Stage::open().await;
+    stage.memory.hold_commits();
+    let owner = stage.owner.clone();
+    let mut save = Box::pin(async move { owner.writes.commit_inactive(&cat("felix"), write(None)).await });
+    assert!(futures_util::poll!(&mut save).is_pending());
+    let mut call = stage.call("felix");
+    stage.not_asked_by(&mut call).await;
+    stage.memory.release_commits();
+    answered(save).await.expect("it is saved");
+    stage.asked_by(&mut call).await.answer();
+    answered(call).await.expect("an answer");
+    let late = answered(stage.owner.writes.commit_inactive(&cat("felix"), write(None))).await;
+    assert!(matches!(late, Err(Error::Fenced)), "{late:?}");
+    stage.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_next_turn_waits_for_a_write_even_if_its_caller_has_left() {
     let (mut stage, felix) = with_felix().await;
     stage.memory.hold_commits();

@@ -11,22 +11,25 @@ use callboard_app::call::AppCall;
 use callboard_base::clock;
 use callboard_engine::Instant;
 use callboard_engine::actor::actor_config::{ActorTypeConfig, HostedTypes, ReentrancyConfig};
+use callboard_engine::actor::carried_state::{CarriedState, CarriedValue};
 use callboard_engine::actor::fence::{ExpiredHosts, SealReport, SealedActivation, SealedTurn};
 use callboard_engine::actor::handlers::WriteOrigin;
+use callboard_engine::actor::lease_wait::OwnershipChange;
 use callboard_engine::actor::mailbox::{ReentrancyId, RequestKind};
 use callboard_machine::partition::idempotency::IdempotencyKey;
 use callboard_machine::partition::{ActorCommand, ActorOp, StateValue, StoredReminder};
 use callboard_proto::calls as wire;
 use callboard_raft::Storable;
 use callboard_types::{
-    Activation, ActorKey, ClusterId, Epoch, FencingToken, NodeId, PartitionId, Timestamp, TopicKey, WriteNumber,
+    Activation, ActorKey, AncestorEpoch, ClusterId, Epoch, FencingToken, HashRange, NodeId, PartitionId, Timestamp,
+    TopicKey, WriteNumber,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, Uri};
 
-use super::handover::{DrainOutcome, HandoverNotice, StoreHandover};
+use super::handover::{DrainOutcome, EpochSeal, HandoverNotice, StoreHandover};
 use super::{
     ActorRequest, ActorResponse, ActorTurn, CrowdedHost, EventMark, ImportCounts, ImportedRows, LoadTerms,
-    ServiceRequest, TickRef, WriteAuthor,
+    ServiceRequest, StateWasRead, TickRef, WriteAuthor,
 };
 
 /// Why a message cannot be decoded.
@@ -145,7 +148,9 @@ pub(crate) fn decode_request(request: Option<wire::AppRequest>) -> Result<AppCal
 pub(crate) fn encode_response(response: Response<Bytes>) -> wire::AppResponse {
     let (head, body) = response.into_parts();
     let crowded = head.extensions.get::<CrowdedHost>().is_some();
-    wire::AppResponse { status: u32::from(head.status.as_u16()), headers: encode_headers(&head.headers), body, crowded }
+    let state_was_read = head.extensions.get::<StateWasRead>().is_some();
+    let status = u32::from(head.status.as_u16());
+    wire::AppResponse { status, headers: encode_headers(&head.headers), body, crowded, state_was_read }
 }
 
 pub(crate) fn decode_response(response: wire::AppResponse) -> Result<Response<Bytes>, InvalidMessage> {
@@ -156,7 +161,27 @@ pub(crate) fn decode_response(response: wire::AppResponse) -> Result<Response<By
     if response.crowded {
         answer.extensions_mut().insert(CrowdedHost);
     }
+    if response.state_was_read {
+        answer.extensions_mut().insert(StateWasRead);
+    }
     Ok(answer)
+}
+
+pub(crate) fn encode_carried(state: CarriedState) -> wire::CarriedState {
+    let row = |(key, CarriedValue { value, expires_at, revision })| wire::CarriedRow {
+        key,
+        value,
+        expires_at: expires_at.map(Timestamp::as_micros),
+        revision,
+    };
+    wire::CarriedState { rows: state.rows.into_iter().map(row).collect(), until: state.until.0 }
+}
+
+pub(crate) fn decode_carried(state: wire::CarriedState) -> CarriedState {
+    let row = |wire::CarriedRow { key, value, expires_at, revision }| {
+        (key, CarriedValue { value, expires_at: expires_at.map(Timestamp::from_micros), revision })
+    };
+    CarriedState { rows: state.rows.into_iter().map(row).collect(), until: Instant(state.until) }
 }
 
 pub(crate) fn encode_tick(tick: &TickRef) -> wire::Tick {
@@ -242,7 +267,8 @@ pub fn encode_actor_request(actor: &ActorKey, request: &ActorRequest) -> wire::A
         }),
         ActorRequest::Service(request) => WireRequest::Service(wire::ServiceCall {
             service: request.service.to_string(),
-            partition: request.partition.0,
+            partition: request.range.partition.0,
+            modulus: request.range.modulus,
             body: request.body.clone(),
         }),
     };
@@ -326,7 +352,7 @@ pub fn decode_actor_request(
         },
         WireRequest::Service(call) => ActorRequest::Service(Box::new(ServiceRequest {
             service: call.service.into(),
-            partition: PartitionId(call.partition),
+            range: HashRange { partition: PartitionId(call.partition), modulus: call.modulus },
             body: call.body,
             // Only the node that has sent the request repeats it.
             is_idempotent: false,
@@ -408,6 +434,38 @@ pub(crate) fn decode_instant(millis: u64, now: Instant) -> Instant {
     if millis == u64::MAX { Instant::MAX } else { now.saturating_add(span(millis)) }
 }
 
+/// A seal for a host on another node.
+pub fn encode_seal(seal: &EpochSeal) -> wire::Seal {
+    let ancestor = |ancestor: &AncestorEpoch| wire::AncestorEpoch {
+        partition: ancestor.partition.0,
+        generation: ancestor.recovery_generation,
+        epoch: ancestor.epoch.0,
+    };
+    wire::Seal {
+        partition: seal.partition.0,
+        generation: seal.recovery_generation,
+        epoch: seal.epoch.0,
+        planned: seal.change == OwnershipChange::Planned,
+        ancestors: seal.ancestors.iter().map(ancestor).collect(),
+    }
+}
+
+/// The inverse of [`encode_seal`].
+pub fn decode_seal(seal: wire::Seal) -> EpochSeal {
+    let ancestor = |ancestor: wire::AncestorEpoch| AncestorEpoch {
+        partition: PartitionId(ancestor.partition),
+        recovery_generation: ancestor.generation,
+        epoch: Epoch(ancestor.epoch),
+    };
+    EpochSeal {
+        partition: PartitionId(seal.partition),
+        recovery_generation: seal.generation,
+        epoch: Epoch(seal.epoch),
+        change: if seal.planned { OwnershipChange::Planned } else { OwnershipChange::Unplanned },
+        ancestors: seal.ancestors.into_iter().map(ancestor).collect(),
+    }
+}
+
 /// A host's answer to a seal. Idle deadlines are sent as the time that is left at `now`.
 pub fn encode_seal_report(report: &SealReport, now: Instant) -> wire::SealReport {
     let activations = report.activations.iter().map(|one| wire::Activation {
@@ -419,7 +477,7 @@ pub fn encode_seal_report(report: &SealReport, now: Instant) -> wire::SealReport
         actor: Some(encode_actor(&turn.actor)),
         chain: encode_chain(turn.chain.as_ref()),
     });
-    wire::SealReport { activations: activations.collect(), running: running.collect() }
+    wire::SealReport { activations: activations.collect(), running: running.collect(), session: 0 }
 }
 
 /// What a host has of a partition. Idle deadlines count from `now`.

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use callboard_engine::actor::actor_config::ActorTypeConfig;
 use callboard_engine::actor::fence::ExpiredHosts;
-use callboard_types::{Epoch, PartitionId};
+use callboard_engine::actor::lease_wait::OwnershipChange;
+use callboard_types::{AncestorEpoch, Epoch, PartitionId};
 
 /// Namespace and actor type.
 pub type TypeKey = (Arc<str>, Arc<str>);
@@ -20,6 +21,21 @@ pub struct HandoverNotice {
     pub drain: DrainOutcome,
     /// Hosts that hold no lease of this epoch, so that the next owner need not wait for them.
     pub expired: ExpiredHosts,
+}
+
+/// What a new owner tells every host.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EpochSeal {
+    /// The partition that it has claimed.
+    pub partition: PartitionId,
+    /// Its recovery generation.
+    pub recovery_generation: u64,
+    /// Hosts refuse the tokens of earlier epochs from here on.
+    pub epoch: Epoch,
+    /// Whether activations may continue.
+    pub change: OwnershipChange,
+    /// The partitions that had its actors before a split. Hosts refuse their tokens from before that, too.
+    pub ancestors: Vec<AncestorEpoch>,
 }
 
 /// What a process that held the shared store leaves for the process that opens the same directory next.

@@ -5,7 +5,7 @@ use callboard_engine::placement::bucket;
 use callboard_machine::partition::{ActorCommand, ActorOp, RestoreHold};
 use callboard_proto::calls as wire;
 use callboard_raft::Storable;
-use callboard_types::{ActorKey, PartitionId, Timestamp};
+use callboard_types::{ActorKey, HashRange, PartitionId, Timestamp};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
@@ -101,18 +101,20 @@ pub(crate) struct PartitionLoad {
     pub actors: Vec<LoadedActor>,
 }
 
-pub(crate) fn encode_load(partition: PartitionId, load: &PartitionLoad) -> wire::Load {
+pub(crate) fn encode_load(range: HashRange, load: &PartitionLoad) -> wire::Load {
     let commands = load.actors.iter().map(LoadedActor::encode).collect();
     let LoadTerms { overwrite, run } = load.terms;
     let hold = load.hold.as_ref().map(RestoreHold::encode);
-    wire::Load { partition: partition.0, revision_floor: load.revision_floor, overwrite, run, hold, commands }
+    let (partition, modulus) = (range.partition.0, range.modulus);
+    wire::Load { partition, modulus, revision_floor: load.revision_floor, overwrite, run, hold, commands }
 }
 
-pub(crate) fn decode_load(message: wire::Load) -> Result<(PartitionId, PartitionLoad), InvalidMessage> {
-    let wire::Load { partition, revision_floor, overwrite, run, hold, commands } = message;
+pub(crate) fn decode_load(message: wire::Load) -> Result<(HashRange, PartitionLoad), InvalidMessage> {
+    let wire::Load { partition, modulus, revision_floor, overwrite, run, hold, commands } = message;
     let hold = hold.map(|record| RestoreHold::decode(&record)).transpose().map_err(malformed("hold"))?;
     let actors = commands.iter().map(|record| LoadedActor::decode(record)).collect::<Result<_, _>>()?;
-    Ok((PartitionId(partition), PartitionLoad { revision_floor, hold, terms: LoadTerms { overwrite, run }, actors }))
+    let range = HashRange { partition: PartitionId(partition), modulus };
+    Ok((range, PartitionLoad { revision_floor, hold, terms: LoadTerms { overwrite, run }, actors }))
 }
 
 pub(crate) fn encode_outcome(outcome: BatchOutcome) -> wire::Loaded {

@@ -26,7 +26,7 @@ use callboard_base::clock;
 use callboard_engine::Instant;
 use callboard_engine::actor::handlers::WriteOrigin;
 use callboard_machine::partition::{ActorOp, StateValue, StoredReminder};
-use callboard_types::{FencingToken, NodeId, PartitionId, Timestamp, WriteNumber};
+use callboard_types::{FencingToken, HashRange, NodeId, Timestamp, WriteNumber};
 use http::Response;
 use serde::{Deserialize, Serialize};
 
@@ -108,8 +108,8 @@ pub enum ActorRequest {
 pub struct ServiceRequest {
     /// The name under which the service was added.
     pub service: Cow<'static, str>,
-    /// The owner of this partition answers.
-    pub partition: PartitionId,
+    /// The owner of this partition answers, unless it has split.
+    pub range: HashRange,
     /// Only the service knows the format.
     pub body: Bytes,
     /// Whether the router may send the request again after its answer was lost.
@@ -185,6 +185,19 @@ pub struct WriteAuthor {
 /// Marks the first answer of an activation: its host is crowded, so the owner ends idle activations there.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct CrowdedHost;
+
+/// Marks a host's answer to a turn in which the app has read the state.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct StateWasRead;
+
+/// When the lease that a host has asked for in a ping ends. The owner only sends it back.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct HostLeaseEnd {
+    /// The number of the ping's session.
+    pub session: u64,
+    /// On the host's clock.
+    pub at: Instant,
+}
 
 /// An owner's answer to an [`ActorRequest`].
 #[derive(Debug)]

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use callboard_machine::partition::{DroppedFiring, StateValue, StoredReminder};
 use callboard_proto::calls as wire;
 use callboard_raft::{ActorRow, DueCursor, MAX_SCAN, StateRow, Storable};
-use callboard_types::{ActorKey, PartitionId, Timestamp};
+use callboard_types::{ActorKey, HashRange, PartitionId, Timestamp};
 
 use super::convert::{InvalidMessage, decode_actor, encode_actor, malformed, need};
 
@@ -188,7 +188,7 @@ impl ListedRow for DroppedFiring {
 }
 
 /// The request for the partition's owner on another node.
-pub fn encode_scan(partition: PartitionId, scan: &PartitionScan) -> wire::Scan {
+pub fn encode_scan(range: HashRange, scan: &PartitionScan) -> wire::Scan {
     use wire::scan::List as Asked;
     let nothing = wire::Nothing {};
     let mut only = None;
@@ -210,7 +210,14 @@ pub fn encode_scan(partition: PartitionId, scan: &PartitionScan) -> wire::Scan {
         }
         RowList::Dropped => (Asked::Dropped(nothing), None),
     };
-    wire::Scan { partition: partition.0, limit: scan.limit as u64, after, list: Some(list), of: only }
+    wire::Scan {
+        partition: range.partition.0,
+        modulus: range.modulus,
+        limit: scan.limit as u64,
+        after,
+        list: Some(list),
+        of: only,
+    }
 }
 
 /// Lowers the limit to [`MAX_SCAN`] if the other node asks for more.
@@ -218,7 +225,7 @@ pub fn encode_scan(partition: PartitionId, scan: &PartitionScan) -> wire::Scan {
 /// # Errors
 ///
 /// [`InvalidMessage::Missing`] if the message names no list, or lacks an actor that it needs.
-pub fn decode_scan(message: wire::Scan) -> Result<(PartitionId, PartitionScan), InvalidMessage> {
+pub fn decode_scan(message: wire::Scan) -> Result<(HashRange, PartitionScan), InvalidMessage> {
     use wire::scan::List as Asked;
     let after = message.after.map(decode_position).transpose()?;
     let list = match need("list", message.list)? {
@@ -236,7 +243,10 @@ pub fn decode_scan(message: wire::Scan) -> Result<(PartitionId, PartitionScan), 
         Asked::Dropped(wire::Nothing {}) => RowList::Dropped,
     };
     let limit = usize::try_from(message.limit).unwrap_or(MAX_SCAN).min(MAX_SCAN);
-    Ok((PartitionId(message.partition), PartitionScan { list, limit }))
+    Ok((
+        HashRange { partition: PartitionId(message.partition), modulus: message.modulus },
+        PartitionScan { list, limit },
+    ))
 }
 
 fn encode_position((actor, key): &ScanPosition) -> wire::ScanPosition {
@@ -344,8 +354,10 @@ mod tests {
         ActorKey::new("ns", "Cat", "felix")
     }
 
-    fn crossed(scan: &PartitionScan) -> (PartitionId, PartitionScan) {
-        let bytes = encode_scan(PartitionId(7), scan).encode_to_vec();
+    const RANGE: HashRange = HashRange { partition: PartitionId(7), modulus: 8 };
+
+    fn crossed(scan: &PartitionScan) -> (HashRange, PartitionScan) {
+        let bytes = encode_scan(RANGE, scan).encode_to_vec();
         decode_scan(wire::Scan::decode(&*bytes).expect("a message")).expect("it is valid")
     }
 
@@ -366,7 +378,7 @@ mod tests {
             RowList::Dropped,
         ] {
             let scan = PartitionScan { list, limit: 100 };
-            assert_eq!(crossed(&scan), (PartitionId(7), scan));
+            assert_eq!(crossed(&scan), (RANGE, scan));
         }
     }
 

@@ -93,6 +93,7 @@ fn dispatch(call: RoutedAdminCall<'_>) -> StartedHandler<'_> {
         AdminRoute::LeaveCluster => call.run(operate::leave),
         AdminRoute::RemoveNode => call.run(operate::remove),
         AdminRoute::GetReplicas => call.run(operate::replicas),
+        AdminRoute::SplitPartitions => call.run(operate::split_partitions),
         AdminRoute::SetReplicas => call.run(operate::set_replicas),
         AdminRoute::RecoverCluster => call.run(operate::recover),
         AdminRoute::GetUpgrade => call.run(upgrade::progress),

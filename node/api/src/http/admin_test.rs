@@ -26,6 +26,7 @@ fn assert_shape<Shape: Serialize + DeserializeOwned>(real: impl Serialize) {
 fn the_bodies_of_a_backup_have_their_described_shapes() {
     let history = || "c-0".to_owned();
     assert_shape::<ClusterCutShape>(ClusterCut {
+        forks: [(1, 5)].into(),
         cluster: "c".into(),
         cluster_name: "shop".into(),
         history: history(),

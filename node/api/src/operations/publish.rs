@@ -288,9 +288,10 @@ impl<'a> PublishCall<'a> {
         contents.into_iter().map(event).collect()
     }
 
-    /// The operation that publishes the events in a command of this actor or bucket. Its shard is in their partition.
+    /// The operation that publishes the events in a command of this actor or bucket. Its shard is in their partition,
+    /// also after a split. So later events of the same key cannot overtake them.
     pub(super) fn op_beside(&self, key: &ActorKey, events: Vec<OutgoingEvent>) -> ActorOp {
-        let shard = self.topic_key().shard(self.node.actors.partition_of(key).0);
+        let shard = self.topic_key().shard(self.node.actors.partitions().map().shard_beside(key));
         publish_op(shard, &self.component.settings, events, clock::wall())
     }
 

@@ -27,6 +27,8 @@ fn source(answer: impl Fn(u32, Bytes) -> Result<Vec<u8>, LinkError> + Send + Syn
         name: "default".to_owned(),
         partitions: 2,
         replicas: 1,
+        target_partitions: 0,
+        auto_split: true,
         hash_version: 1,
         ring_version: 1,
         host_lease_ms: 600,
@@ -57,14 +59,27 @@ async fn cut_without(silent: wire::CutPhase) -> (Option<Vec<u64>>, usize) {
         let phase = wire::CutStep::decode(body).unwrap().phase();
         seen.lock().push((node, phase));
         let index = if phase == wire::CutPhase::Release { 20 + u64::from(node) } else { 10 };
-        let marks =
-            wire::CutMarks { marks: vec![wire::CutMark { partition: node, term: 3, index }], ..Default::default() };
+        let marks = wire::CutMarks {
+            marks: vec![wire::CutMark { partition: node, term: 3, index, ..Default::default() }],
+            ..Default::default()
+        };
         if (node, phase) == (1, silent) { Err(lost()) } else { Ok(marks.encode_to_vec()) }
     });
     let ends: Option<Vec<u64>> = source.cut().await.ok().map(|cut| cut.ends.into_values().collect());
     let count = |phase: wire::CutPhase| steps.lock().iter().filter(|step| **step == (0, phase)).count();
     assert_eq!(count(wire::CutPhase::Hold), count(wire::CutPhase::Release));
     (ends, count(wire::CutPhase::Hold))
+}
+
+#[tokio::test]
+async fn a_cut_without_the_child_of_a_split_is_void() {
+    // The table does not have the child yet, and neither leader names it.
+    let source = source(|node, _| {
+        let mark =
+            wire::CutMark { partition: node, term: 3, index: 10, modulus: (node == 0).then_some(4), forked_at: None };
+        Ok(wire::CutMarks { marks: vec![mark], ..Default::default() }.encode_to_vec())
+    });
+    assert!(source.cut().await.is_err());
 }
 
 #[tokio::test]
@@ -79,7 +94,7 @@ async fn a_cut_needs_each_answer_of_each_leader_and_a_dead_one_costs_no_hold() {
 async fn a_cut_has_the_highest_revision_and_is_refused_if_one_leader_is_restoring() {
     let with_restore_at = |held: Option<u32>| {
         source(move |node, _| {
-            let marks = vec![wire::CutMark { partition: node, term: 3, index: 10 }];
+            let marks = vec![wire::CutMark { partition: node, term: 3, index: 10, ..Default::default() }];
             let highest_revision = 500 - u64::from(node);
             Ok(wire::CutMarks { marks, highest_revision, is_restoring: held == Some(node) }.encode_to_vec())
         })

@@ -23,9 +23,12 @@ struct CountingCluster(Mutex<CountingRows>);
 #[derive(Default)]
 struct CountingRows {
     rows: BTreeMap<u8, u64>,
-    logs: [Vec<CommandChanges>; LOGS as usize],
+    /// The last one is the child of the first.
+    logs: [Vec<CommandChanges>; LOGS as usize + 1],
+    /// The index at which the first log has split.
+    forked_at: Option<u64>,
     /// By log: the changes up to this index are dropped.
-    dropped: [u64; LOGS as usize],
+    dropped: [u64; LOGS as usize + 1],
     generation: u32,
     seconds: i64,
     /// The request with this number fails, counted from the next one.
@@ -42,6 +45,10 @@ impl CountingRows {
     fn tick(&mut self) -> Timestamp {
         self.seconds += 1;
         Timestamp::from_secs(1_700_000_000 + self.seconds)
+    }
+
+    fn log_of(&self, key: u8) -> u8 {
+        if self.forked_at.is_some() && key % (2 * LOGS) == LOGS { LOGS } else { key % LOGS }
     }
 
     fn answers(&mut self) -> Result<(), SourceError> {
@@ -70,8 +77,18 @@ impl CountingCluster {
                 RecordChange::Delete(RecordName::Registry { key: Bytes::from(vec![key]) })
             }
         };
-        let command = CommandChanges { log: u32::from(key % LOGS), clock: state.tick(), changes: vec![change] };
-        state.logs[usize::from(key % LOGS)].push(command);
+        let (log, clock) = (state.log_of(key), state.tick());
+        state.logs[usize::from(log)].push(CommandChanges { log: u32::from(log), clock, changes: vec![change] });
+    }
+
+    /// The child continues at the index of its parent, and has no changes from before that.
+    fn split(&self) {
+        let state = &mut *self.0.lock();
+        if state.forked_at.is_none() {
+            let index = state.logs[0].len() as u64;
+            state.logs[usize::from(LOGS)] = state.logs[0].clone();
+            (state.forked_at, state.dropped[usize::from(LOGS)]) = (Some(index), index);
+        }
     }
 
     fn drop_changes(&self) {
@@ -90,12 +107,14 @@ impl BackupSource for CountingCluster {
         let mut state = self.0.lock();
         state.answers()?;
         let at_micros = state.tick().as_micros();
+        let logs = u32::from(LOGS) + u32::from(state.forked_at.is_some());
         Ok(ClusterCut {
             cluster: "c1".to_owned(),
             cluster_name: "default".to_owned(),
             history: format!("c1-{}", state.generation),
             at_micros,
-            ends: (0_u32..).zip(state.logs.iter().map(|log| log.len() as u64)).collect(),
+            ends: (0..logs).zip(state.logs.iter().map(|log| log.len() as u64)).collect(),
+            forks: state.forked_at.map(|index| (u32::from(LOGS), index)).into_iter().collect(),
             highest: 0,
         })
     }
@@ -106,7 +125,8 @@ impl BackupSource for CountingCluster {
         state.scans += 1;
         state.has_given_secrets |= request.has_secrets;
         let after = request.cursor.as_ref().map(|cursor| cursor.parse::<u8>().unwrap());
-        let found = state.rows.iter().find(|(key, _)| u32::from(**key % LOGS) == request.log && Some(**key) > after);
+        let found =
+            state.rows.iter().find(|(key, _)| u32::from(state.log_of(**key)) == request.log && Some(**key) > after);
         let records = found.map(|(key, value)| row(*key, *value)).into_iter().collect();
         Ok(BasePage { records, next: found.map(|(key, _)| key.to_string()) })
     }
@@ -178,6 +198,33 @@ async fn the_next_driver_goes_on_without_a_new_base() {
     settle(&mut BackupDriver::new(&cluster, &store, Some(HOUR))).await;
     assert_eq!(restored(&store).await, Some(cluster.rows()));
     assert_eq!(cluster.0.lock().scans, scans);
+}
+
+#[tokio::test]
+async fn a_backup_goes_on_through_a_split_without_a_new_base() {
+    let (cluster, store) = (CountingCluster::with(9), BackupStore::in_memory(None));
+    let mut driver = BackupDriver::new(&cluster, &store, Some(HOUR));
+    settle(&mut driver).await;
+    let scans = cluster.0.lock().scans;
+    cluster.write(LOGS, Some(2));
+    cluster.split();
+    cluster.write(LOGS, Some(3));
+    settle(&mut driver).await;
+    assert_eq!(restored(&store).await, Some(cluster.rows()));
+    assert_eq!((cluster.0.lock().scans, driver.progress().gap_since), (scans, None));
+}
+
+#[tokio::test]
+async fn lost_changes_are_a_gap_until_the_next_base_is_whole() {
+    let (cluster, store) = (CountingCluster::with(9), BackupStore::in_memory(None));
+    let mut driver = BackupDriver::new(&cluster, &store, Some(HOUR));
+    settle(&mut driver).await;
+    cluster.write(0, Some(2));
+    cluster.drop_changes();
+    driver.take_cut().await.unwrap();
+    assert!(driver.progress().gap_since.is_some());
+    settle(&mut driver).await;
+    assert_eq!((restored(&store).await, driver.progress().gap_since), (Some(cluster.rows()), None));
 }
 
 #[tokio::test]
@@ -282,6 +329,7 @@ enum BackupEvent {
     /// A later request to the cluster fails.
     Fail(usize),
     DropChanges,
+    Split,
     FailOver,
     HourPasses,
     ClockGoesBack,
@@ -294,6 +342,7 @@ fn event() -> impl Strategy<Value = BackupEvent> {
         6 => Just(BackupEvent::Cut),
         2 => (0..4_usize).prop_map(BackupEvent::Fail),
         1 => Just(BackupEvent::DropChanges),
+        1 => Just(BackupEvent::Split),
         1 => Just(BackupEvent::FailOver),
         1 => Just(BackupEvent::HourPasses),
         1 => Just(BackupEvent::ClockGoesBack),
@@ -318,6 +367,7 @@ async fn play(events: Vec<BackupEvent>) {
             }
             BackupEvent::Fail(later) => cluster.0.lock().fails_in = Some(later),
             BackupEvent::DropChanges => cluster.drop_changes(),
+            BackupEvent::Split => cluster.split(),
             BackupEvent::FailOver => driver = BackupDriver::new(&cluster, &store, Some(HOUR)),
             BackupEvent::HourPasses => cluster.0.lock().seconds += 3_600,
             BackupEvent::ClockGoesBack => cluster.0.lock().seconds -= 8 * 3_600,

@@ -50,14 +50,11 @@ impl OpenBackup {
         is_continuous: bool,
     ) -> Result<Self, Error> {
         let (has_secrets, at) = (store.is_encrypted(), Timestamp::from_micros(cut.at_micros));
-        let scan = |(log, end): (&u32, &u64)| {
-            (BaseScan { history: cut.history.clone(), log: *log, not_before: *end, cursor: None, has_secrets }, 0)
-        };
         Ok(Self {
             writer: store.begin(BackupOrigin { is_continuous, ..origin(store, cut) }, at)?,
             has_secrets,
             taken: LogPositions::after(latest, cut),
-            unread: cut.ends.iter().map(scan).collect(),
+            unread: cut.ends.keys().map(|log| (first_page(cut, *log, has_secrets), 0)).collect(),
             rows: 0,
             committed: None,
             check_due: clock::runtime(),
@@ -129,7 +126,14 @@ impl OpenBackup {
             return Err(SourceError::ChangesLost.into());
         }
         while self.taken.ends != cut.ends {
-            self.read_changes(source, cut).await?;
+            match self.taken.add_fork(cut) {
+                // The scan of the parent leaves the child's rows out since the split.
+                Some(log) if self.committed.is_none() => {
+                    self.unread.push_back((first_page(cut, log, self.has_secrets), 0))
+                }
+                Some(_) => {}
+                None => self.read_changes(source, cut).await?,
+            }
         }
         if self.has_rows_to_read() {
             return Ok(());
@@ -160,6 +164,9 @@ impl OpenBackup {
     async fn read_changes(&mut self, source: &dyn BackupSource, cut: &ClusterCut) -> Result<(), Error> {
         let ranges = self.taken.ranges_to(cut, self.has_secrets, RANGES_AT_ONCE);
         let asked: Vec<_> = ranges.iter().map(|range| source.changes(range)).collect();
+        if asked.is_empty() {
+            return Err(SourceError::Unavailable("the cut contradicts itself".to_owned()).into());
+        }
         let pages = join_all(asked).await;
         for (range, page) in ranges.into_iter().zip(pages) {
             let page = page?;
@@ -172,6 +179,11 @@ impl OpenBackup {
         }
         Ok(())
     }
+}
+
+fn first_page(cut: &ClusterCut, log: u32, has_secrets: bool) -> BaseScan {
+    let not_before = cut.ends.get(&log).copied().unwrap_or_default();
+    BaseScan { history: cut.history.clone(), log, not_before, cursor: None, has_secrets }
 }
 
 /// The origin of a continuous backup. Secrets go only into a backup that is encrypted.

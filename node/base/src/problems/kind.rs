@@ -62,22 +62,30 @@ kinds! {
     FewCopies = "few-copies", critical: false;
     /// Copies on a running node are late, or may not vote.
     CopiesBehind = "copies-behind", critical: false;
+    /// A copy has needed another snapshot before it has caught up.
+    TransferRestarted = "transfer-restarted", critical: false;
     /// The disk of a storage node is nearly full.
     DiskShort = "disk-short", critical: false;
     /// Topics have used up their room, so publishes are refused.
     TopicBudgetFull = "topic-budget-full", critical: false;
+    /// A bucket, a shard or an actor is larger than a partition should be, and no split divides it.
+    PartitionOutgrown = "partition-outgrown", critical: false;
     /// The clock of a node differs from the others.
     ClockOff = "clock-off", critical: false;
     /// A node cannot reach a port of another node.
     LinkBlocked = "link-blocked", critical: false;
     /// An object that a backup needs is gone.
     BackupChainBroken = "backup-chain-broken", critical: false;
+    /// A continuous backup could not go on, so some moments cannot be restored.
+    BackupGap = "backup-gap", critical: false;
     /// Only some of the nodes that back up to one URL have a key.
     BackupKeysDiffer = "backup-keys-differ", critical: false;
     /// An ingress cannot serve a bundle, a route or a change, or lacks a secret or a certificate.
     IngressDegraded = "ingress-degraded", critical: false;
     /// A resource file has an error, or the files cannot be used together.
     ResourceInvalid = "resource-invalid", critical: false;
+    /// Requests were refused, because the `partitionBy` of a state store does not fit its values.
+    StoreRefused = "store-refused", critical: false;
     /// A Component names a broker on another host, and the user has not said that the built-in one is meant.
     BrokerNotReached = "broker-not-reached", critical: false;
     /// A subscription of an app gets no events.

@@ -87,7 +87,7 @@ fn ratios(results: &TableResults, row: BenchRow, binary: usize) -> String {
 }
 
 /// The first line is the head. All lines have the same number of cells.
-fn aligned(mut lines: Vec<Vec<String>>) -> String {
+pub fn aligned(mut lines: Vec<Vec<String>>) -> String {
     let width = |column: usize| lines.iter().map(|line| line[column].chars().count()).fold(3, usize::max);
     let widths: Vec<_> = (0..lines[0].len()).map(width).collect();
     lines.insert(1, widths.iter().map(|width| "-".repeat(*width)).collect());

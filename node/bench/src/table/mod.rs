@@ -16,4 +16,5 @@ mod row;
 mod servers;
 
 pub use args::{SUBCOMMAND, TableBenchArgs, is_meant};
-pub use rounds::run;
+pub use markdown::aligned;
+pub use rounds::{run, turn_rate_of_three};

@@ -60,6 +60,26 @@ pub fn run(args: &TableBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
     Ok(0)
 }
 
+/// Measures only the turns on three nodes, with one binary. Returns the median of their rate.
+///
+/// # Errors
+///
+/// A server does not start or stopped during the measurement, or a request failed.
+pub async fn turn_rate_of_three(
+    args: &TableBenchArgs,
+    env: &ProcessEnv,
+    binary: &Path,
+    places: &mut Vec<BenchPlace>,
+) -> anyhow::Result<f64> {
+    let args = TableBenchArgs { rows: vec![BenchRow::TurnThree], ..args.clone() };
+    let mut results = TableResults::new(vec![binary.display().to_string()]);
+    let files = tempfile::TempDir::new().context("make a folder for the proxies")?;
+    measure(&args, env, (&[binary.to_owned()], files.path()), places, &mut results).await?;
+    let errors = results.errors(BenchRow::TurnThree, 0);
+    ensure!(errors == 0.0, "{errors} requests failed");
+    results.median(BenchRow::TurnThree, 0, BenchFigure::Rate).context("no rate is known")
+}
+
 async fn measure(
     args: &TableBenchArgs,
     env: &ProcessEnv,

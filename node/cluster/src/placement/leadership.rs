@@ -12,7 +12,7 @@ use callboard_engine::actor::drain::DrainCause;
 use callboard_engine::cluster::view::{ClusterView, NodePresence};
 use callboard_engine::placement::MoveLimits;
 use callboard_raft::{ChangeError, GroupStatus};
-use callboard_types::{GroupId, NodeId, ReplicaId};
+use callboard_types::{GroupId, HashRange, NodeId, ReplicaId};
 use tokio::sync::watch;
 
 use super::changes::wait_for_change;
@@ -116,8 +116,29 @@ impl GroupLeadership {
     /// running turns have ended, or at `turns_by`.
     pub async fn stop(&self, turns_by: Instant) {
         let _set_before = self.turns_by.set(turns_by);
-        let groups = self.joined.groups().statuses().into_iter().map(|status| status.group);
-        futures_util::future::join_all(groups.map(|group| self.leave_until_done(group))).await;
+        let mut left = BTreeSet::new();
+        loop {
+            let held = self.joined.groups().statuses().into_iter().map(|status| status.group);
+            let groups: Vec<_> = held.filter(|group| left.insert(*group)).collect();
+            if groups.is_empty() {
+                return;
+            }
+            futures_util::future::join_all(groups.into_iter().map(|group| self.leave_until_done(group))).await;
+            self.wait_for_child().await;
+        }
+    }
+
+    /// If a partition has just split here, its child is about to elect this node.
+    async fn wait_for_child(&self) {
+        let has_split = |parent: HashRange| {
+            self.joined
+                .groups()
+                .status(GroupId::Partition(parent.partition))
+                .is_some_and(|own| own.modulus > Some(parent.modulus))
+        };
+        let mut states = self.joined.meta.watch();
+        let has_row = states.wait_for(|state| !state.running_split().is_some_and(|(parent, _)| has_split(parent)));
+        let _in_time = tokio::time::timeout(ANSWER_LIMIT, has_row).await.is_ok();
     }
 
     /// On a busy machine, the other replicas may have been silent for too long to lead at once. So this tries again.

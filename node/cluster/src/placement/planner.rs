@@ -8,7 +8,7 @@ use std::time::Duration;
 use callboard_base::clock;
 use callboard_engine::cluster::voters;
 use callboard_engine::placement::{LivenessConfig, LivenessTracker, MoveLimits, NodeStanding, PlacementNode, propose};
-use callboard_machine::meta::{MetaCommand, MetaState, PartitionRecord, StoredRole};
+use callboard_machine::meta::{MetaCommand, MetaState, PartitionRecord, ReplicaPlacement, StoredRole};
 use callboard_raft::GroupStatus;
 use callboard_types::{GroupId, NodeId};
 
@@ -17,6 +17,7 @@ use super::gossiped::GossipedNodes;
 use super::leadership::GroupLeadership;
 use super::registry::next_registry_row;
 use super::rows::{is_stuck, members, observed, replaced, table};
+use super::splits::{next_split, target_for_nodes};
 use crate::joined_node::JoinedNode;
 use crate::meta_records::is_replaced;
 
@@ -46,7 +47,13 @@ impl PlacementPlanner {
             if let Some(status) = status {
                 let now = clock::monotonic();
                 let stops = |node| self.stops(node, &state) || self.has_damaged_only_votes(node, &state);
-                let is_replaced = |node| is_replaced(&state, node, |other| self.gossip.is_live(other));
+                // The second question reads all rows of the registry, so it is not asked for each of a thousand gateways.
+                let is_live_gateway = |node| {
+                    self.gossip.is_live(node)
+                        && state.nodes.get(&node).is_some_and(|record| record.role == StoredRole::Gateway)
+                };
+                let is_replaced =
+                    |node| !is_live_gateway(node) && is_replaced(&state, node, |other| self.gossip.is_live(other));
                 let standing = |nodes: &LivenessTracker, node| match is_replaced(node) {
                     // It must not count as a node that could come back: groups would wait for it.
                     true => NodeStanding::Out,
@@ -61,9 +68,9 @@ impl PlacementPlanner {
                     }
                     Some(_) | None => {
                         let members = members(&state, |node| standing(&nodes, node));
-                        self.next_row(&state, &members).or_else(|| next_registry_row(&state, &members)).or_else(|| {
-                            remove_silent_nodes(&state, |node| nodes.is_lost(node, now) || is_replaced(node))
-                        })
+                        self.next_change(&state, &members).or_else(|| next_registry_row(&state, &members)).or_else(
+                            || remove_silent_nodes(&state, |node| nodes.is_lost(node, now) || is_replaced(node)),
+                        )
                     }
                 };
                 if let Some(command) = next {
@@ -79,7 +86,27 @@ impl PlacementPlanner {
         }
     }
 
-    /// The next change of the table, as long as few enough groups move.
+    /// Splits come before moves, because the table for fewer partitions would move more data. But they do not hold up the
+    /// moves that a node needs which is down, leaves or has trouble with its disk.
+    fn next_change(&self, state: &MetaState, members: &[PlacementNode]) -> Option<MetaCommand> {
+        // A new node counts at once. So it gets its share of the halves, and not first a copy of the whole.
+        let answers = |member: &&PlacementNode| {
+            matches!(member.standing, NodeStanding::Live | NodeStanding::Down) && self.gossip.is_live(member.node)
+        };
+        let is_fit = |node: NodeId| {
+            members.iter().filter(answers).any(|member| member.node == node)
+                && !self.gossip.is_damaged(node)
+                && !self.gossip.is_disk_short(node)
+                && !self.gossip.is_disk_slow(node)
+        };
+        let split =
+            target_for_nodes(state, members.iter().filter(answers).count()).or_else(|| next_split(state, is_fit));
+        let all_are_fit = || state.partitions.values().flat_map(|row| &row.replicas).all(|placed| is_fit(placed.node));
+        let moves_wait = state.partition_map().count() < state.target_partitions() && all_are_fit();
+        split.or_else(|| if moves_wait { None } else { self.next_row(state, members) })
+    }
+
+    /// The next move, as long as few enough groups move.
     fn next_row(&self, state: &MetaState, members: &[PlacementNode]) -> Option<MetaCommand> {
         let settings = state.settings.as_ref()?;
         let moving = state.partitions.values().filter(|row| !row.is_settled()).count();
@@ -89,10 +116,13 @@ impl PlacementPlanner {
         if !state.partitions.values().any(may_change) {
             return None;
         }
-        let table = propose(members, &table(state), settings.partitions, settings.replicas);
+        let table = propose(members, &table(state), state.partition_map().count(), settings.replicas);
         state.partitions.iter().filter(|(_, row)| may_change(row)).find_map(|(&partition, row)| {
             let replicas = replaced(row, table.row(partition)?, state.next_replica)?;
-            Some(MetaCommand::Place { partition, version: row.version + 1, replicas })
+            // A row that splits keeps its replicas. Its only vote may still move, if that copy is damaged and cannot split.
+            let is_kept = |placed: &ReplicaPlacement| row.replicas.iter().any(|old| old.replica == placed.replica);
+            let may_place = !row.is_splitting || replicas.len() == row.replicas.len() && replicas.iter().all(is_kept);
+            may_place.then_some(MetaCommand::Place { partition, version: row.version + 1, replicas })
         })
     }
 

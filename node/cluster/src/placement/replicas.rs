@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use callboard_engine::placement::holding::{self, PlacementRow, ReplicaAction};
+use callboard_raft::HoldError;
+use callboard_types::GroupId;
 
 use super::changes::wait_for_change;
 use crate::joined_node::JoinedNode;
@@ -12,16 +14,24 @@ pub async fn sync_replicas(joined: Arc<JoinedNode>) {
     let mut changes = joined.groups().changes();
     loop {
         let state = joined.meta.state();
-        for (group, row) in state.placement_rows() {
+        // The child of a running split needs this node's vote, also if the parent here has got a snapshot without it.
+        let child = state.running_split().map(|(parent, row)| (GroupId::Partition(parent.child()), row));
+        for (group, row) in state.placement_rows().chain(child) {
             let named = row.replicas.iter().find(|placed| placed.node == joined.node()).map(|placed| placed.replica);
             let held = joined.groups().status(group).map(|status| status.replica);
-            let row = PlacementRow { named, is_settled: row.is_settled(), next_replica: state.next_replica };
+            let row = PlacementRow {
+                named,
+                is_settled: row.is_settled() && !row.is_splitting,
+                next_replica: state.next_replica,
+            };
             let done = match holding::next(held, row) {
                 ReplicaAction::Stays => Ok(()),
                 ReplicaAction::Take(replica) => joined.groups().hold(group, replica).await,
                 ReplicaAction::Drop(replica) => joined.groups().drop_replica(group, replica).await,
             };
-            if let Err(error) = done {
+            if let Err(error) = done
+                && !matches!(error, HoldError::AwaitsSplit(_))
+            {
                 tracing::warn!(%group, %error, "this node does not hold what the placement table says yet");
             }
         }

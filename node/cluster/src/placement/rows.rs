@@ -27,7 +27,7 @@ pub(super) fn members(state: &MetaState, standing: impl Fn(NodeId) -> NodeStandi
 
 /// The committed table, in the types of the engine.
 pub fn table(state: &MetaState) -> PlacementTable {
-    let count = state.settings.as_ref().map_or(0, |settings| settings.partitions);
+    let count = state.settings.as_ref().map_or(0, |_| state.partition_map().count());
     let row = |number| state.partitions.get(&PartitionId(number)).filter(|row| !row.replicas.is_empty()).map(wanted);
     PlacementTable { rows: (0..count).map(row).collect() }
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use callboard_engine::cluster::recovery::{GroupFate, ReplicaCopy, decide};
 use callboard_machine::meta::{MetaState, StoredRole};
 use callboard_proto::calls as wire;
-use callboard_types::{GroupId, NodeId, PartitionId, ReplicaId};
+use callboard_types::{GroupId, HashRange, NodeId, PartitionId, ReplicaId};
 
 use super::error::Error;
 use crate::status_report::StatusReport;
@@ -40,17 +40,43 @@ pub(crate) fn losses(
     let (alone, stranded) = (BTreeMap::new(), BTreeMap::new());
     let mut losses =
         RecoveryLosses { recovery_generation: generation, lost, left, alone, stranded, gone: BTreeSet::new() };
-    for (group, row) in state.placement_rows() {
+    let map = state.partition_map();
+    // The child of a split may have no row: it is too new, or the table is too old. Its copies began as those of its parent.
+    let without_row = (map.count()..map.most()).map(PartitionId).map(|child| (GroupId::Partition(child), None));
+    // The keys that the latest copy of each partition has.
+    let mut ranges: BTreeMap<PartitionId, HashRange> = BTreeMap::new();
+    for (group, row) in state.placement_rows().map(|(group, row)| (group, Some(row))).chain(without_row) {
         let held = reports.iter().filter_map(|(node, report)| Some((*node, report.group(group)?)));
         let copies: Vec<_> = held
             .map(|(node, report)| (ReplicaCopy { node, last: (report.last_term, report.last_log) }, report))
             .collect();
-        let latest = copies.iter().max_by_key(|(copy, _)| copy.last).map(|(_, report)| report.electorates());
-        let electorates = latest.unwrap_or_else(|| vec![row.voters().map(|placed| placed.node).collect()]);
-        match (decide(&electorates, &copies.iter().map(|(copy, _)| *copy).collect::<Vec<_>>()), group) {
-            (GroupFate::Unharmed, _) if row.replicas.iter().any(|placed| losses.left.contains(&placed.node)) => {}
+        let latest = copies.iter().max_by_key(|(copy, report)| (copy.last, report.modulus));
+        let placed = || row.into_iter().flat_map(|row| &row.replicas);
+        let voters = || vec![placed().filter(|placed| !placed.learner).map(|placed| placed.node).collect()];
+        let electorates = latest.map_or_else(voters, |(_, report)| report.electorates());
+        let fate = decide(&electorates, &copies.iter().map(|(copy, _)| *copy).collect::<Vec<_>>());
+        if let GroupId::Partition(partition) = group {
+            let parent = map.parent_of(partition).map(|parent| parent.partition);
+            let unsplit = parent.and_then(|parent| ranges.get(&parent)).filter(|range| range.covers(partition));
+            match (unsplit.copied(), latest) {
+                // No copy is needed: the parent's has these keys. It splits again if the table has the child, or waits for it.
+                (Some(range), _) if fate == GroupFate::Gone || row.is_none() => {
+                    let is_due = row.is_some() || is_running_child(state, partition);
+                    let survivor = parent.and_then(|parent| losses.alone.get(&GroupId::Partition(parent)).copied());
+                    losses.alone.extend(survivor.filter(|_| is_due).map(|survivor| (group, survivor)));
+                    ranges.insert(partition, range);
+                    continue;
+                }
+                (_, Some((_, report))) if fate != GroupFate::Gone => {
+                    ranges.insert(partition, map.range_by(partition, report.modulus));
+                }
+                _ if row.is_none() && !is_running_child(state, partition) => continue,
+                _ => {}
+            }
+        }
+        match (fate, group) {
+            (GroupFate::Unharmed, _) if row.is_none() || placed().any(|placed| losses.left.contains(&placed.node)) => {}
             (GroupFate::Unharmed, _) => {
-                let latest = copies.iter().max_by_key(|(copy, _)| copy.last);
                 losses.stranded.extend(latest.map(|(copy, report)| (group, (copy.node, report.replica))));
             }
             (GroupFate::Alone(node), _) => {
@@ -64,7 +90,7 @@ pub(crate) fn losses(
             (GroupFate::Gone, GroupId::Partition(partition)) => drop(losses.gone.insert(partition)),
             (GroupFate::Gone, GroupId::Meta) => {
                 let name = |node: &NodeId| state.nodes.get(node).map(|record| record.name.clone());
-                let holders: Vec<_> = row.replicas.iter().filter_map(|placed| name(&placed.node)).collect();
+                let holders: Vec<_> = placed().filter_map(|placed| name(&placed.node)).collect();
                 return Err(Error::NoRegistry(holders.join(", ")));
             }
         }
@@ -73,6 +99,10 @@ pub(crate) fn losses(
         true => Err(Error::Unharmed),
         false => Ok(losses),
     }
+}
+
+fn is_running_child(state: &MetaState, partition: PartitionId) -> bool {
+    state.running_split().is_some_and(|(parent, _)| parent.child() == partition)
 }
 
 impl RecoveryLosses {

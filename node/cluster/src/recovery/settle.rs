@@ -117,6 +117,11 @@ pub(super) fn next(
     if state.recovery_generation < recovery.generation {
         return Some((Ok(GroupId::Meta), MetaCommand::RaiseGeneration { generation: recovery.generation }));
     }
+    // The child of a running split has no row. It needs one to begin empty.
+    let child = state.running_split().map(|(parent, _)| parent.child());
+    if let Some(child) = child.filter(|child| recovery.gone.contains(&child.0)) {
+        return Some((Ok(GroupId::Partition(child)), MetaCommand::FinishSplit { child }));
+    }
     // Marked as leaving, they get no replicas from the planner.
     let lost = || recovery.lost.iter().copied().map(NodeId).filter(|node| !refused.contains(&Err(*node)));
     let staying = lost().find_map(|node| Some((node, state.nodes.get(&node).filter(|record| !record.leaving)?)));
@@ -152,9 +157,11 @@ fn without_lost(
     let survivor = recovery.alone.iter().find(|survivor| group_of(survivor) == group);
     let is_survivor =
         |placed: &&ReplicaPlacement| survivor.is_some_and(|survivor| survivor.replica == placed.replica.0);
+    // An empty copy may be left of such a partition. It waits for a leader that will never come.
+    let is_gone = matches!(group, GroupId::Partition(partition) if recovery.gone.contains(&partition.0));
     let is_kept = |placed: &&ReplicaPlacement| {
         let is_fresh = placed.replica.0 >= recovery.fresh_from;
-        !recovery.lost.contains(&placed.node.0) && (is_fresh || survivor.is_none() || is_survivor(placed))
+        !recovery.lost.contains(&placed.node.0) && (is_fresh || (survivor.is_none() && !is_gone) || is_survivor(placed))
     };
     let former = row.former.iter().filter(is_survivor);
     let mut kept: Vec<ReplicaPlacement> = row.replicas.iter().filter(is_kept).chain(former).copied().collect();

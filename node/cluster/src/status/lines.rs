@@ -7,7 +7,7 @@ use std::time::Duration;
 use callboard_engine::cluster::view::{ClusterView, NodePresence, NodeReport, ViewApp};
 use callboard_machine::meta::{MetaState, NodeRecord, PartitionRecord, StoredRole};
 use callboard_network::questions::distinct_name;
-use callboard_raft::ReplicaRole;
+use callboard_raft::{ReplicaRole, TransferProgress};
 use callboard_types::{Epoch, GroupId, NodeId, PartitionId, ReplicaId, Timestamp};
 
 use crate::health::{ClusterHealth, CopyFlaw, leader_of, running_nodes};
@@ -150,6 +150,19 @@ pub struct MoveLine {
     pub since: Option<Timestamp>,
 }
 
+/// A replica that its leader brings up to date.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TransferLine {
+    /// [`group_name`] makes its name for operators.
+    pub group: GroupId,
+    /// The node of the leader.
+    pub from: NodeId,
+    /// The node of the replica.
+    pub to: NodeId,
+    /// By the report of the leader.
+    pub progress: TransferProgress,
+}
+
 /// The cluster in a few numbers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterSummary {
@@ -165,6 +178,8 @@ pub struct ClusterSummary {
     pub down: usize,
     /// Partitions with actors, so without the meta group and the registry.
     pub partitions: usize,
+    /// They split until there are so many.
+    pub target_partitions: usize,
     /// Partitions without a known owner.
     pub unowned: Vec<GroupId>,
     /// Groups whose rows are not settled.
@@ -266,6 +281,14 @@ impl ClusterSurvey {
         rows.map(|(partition, row)| self.group(GroupId::Partition(*partition), row)).collect()
     }
 
+    /// The child of the running split, as soon as its parent has given up its keys.
+    fn child_without_row(&self) -> Option<GroupLine> {
+        let (parent, row) = self.state.running_split()?;
+        let mut copies = self.reports.values().filter_map(|report| report.group(GroupId::Partition(parent.partition)));
+        let has_split = copies.any(|copy| copy.modulus > Some(parent.modulus));
+        has_split.then(|| self.group(GroupId::Partition(parent.child()), row))
+    }
+
     /// The registry's group. `None`: it has not begun yet.
     pub fn registry(&self) -> Option<GroupLine> {
         let row = self.state.partitions.get(&PartitionId::REGISTRY)?;
@@ -344,6 +367,18 @@ impl ClusterSurvey {
         }
     }
 
+    /// Every replica that gets a snapshot or a long backlog, by group.
+    pub fn transfers(&self) -> Vec<TransferLine> {
+        let leaders = self.state.placement_rows().filter_map(|(group, _)| leader_of(&self.reports, group));
+        let mut lines = Vec::new();
+        for (from, report) in leaders {
+            lines.extend(report.members.iter().filter_map(|member| {
+                Some(TransferLine { group: report.group, from, to: member.node, progress: member.transfer? })
+            }));
+        }
+        lines
+    }
+
     pub(crate) fn health(&self) -> ClusterHealth {
         ClusterHealth::of(&self.state, &self.reports, &self.view)
     }
@@ -356,6 +391,7 @@ impl ClusterSurvey {
         let sizes = health.groups.iter().flat_map(|group| &group.electorates).map(BTreeSet::len);
         let voters = health.groups.iter().flat_map(|group| &group.copies).filter(|copy| copy.votes);
         let is_storage = |record: &&NodeRecord| record.role == StoredRole::Storage;
+        let lines = self.partitions().into_iter().chain(self.child_without_row());
         ClusterSummary {
             storage: self.state.nodes.values().filter(is_storage).filter(|record| !record.leaving).count(),
             gateways: nodes.iter().filter(|line| line.role == StoredRole::Gateway).count(),
@@ -363,7 +399,8 @@ impl ClusterSurvey {
             leaving: count(NodeState::Leaving),
             down: count(NodeState::Down),
             partitions: self.state.partitions.keys().filter(|partition| partition.holds_actors()).count(),
-            unowned: self.partitions().into_iter().filter(|line| line.owner.is_none()).map(|line| line.group).collect(),
+            target_partitions: self.state.target_partitions() as usize,
+            unowned: lines.filter(|line| line.owner.is_none()).map(|line| line.group).collect(),
             moves: self.state.placement_rows().filter(|(_, row)| !row.is_settled()).count(),
             may_fail: health.may_fail(),
             may_stop: health.may_stop(),

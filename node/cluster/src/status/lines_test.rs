@@ -66,7 +66,7 @@ fn placed(voters: &[u64], learners: &[u64]) -> Vec<ReplicaPlacement> {
 }
 
 fn row(version: u64, settled: u64, replicas: Vec<ReplicaPlacement>) -> PartitionRecord {
-    PartitionRecord { version, replicas, initialized: true, settled, former: Vec::new() }
+    PartitionRecord { version, replicas, initialized: true, settled, former: Vec::new(), is_splitting: false }
 }
 
 fn members(voters: &[u64], learners: &[u64]) -> Vec<ReplicaReport> {
@@ -78,6 +78,7 @@ fn members(voters: &[u64], learners: &[u64]) -> Vec<ReplicaReport> {
             incoming: false,
             heard: None,
             matched: 0,
+            transfer: None,
         }
     };
     voters.iter().map(member(true)).chain(learners.iter().map(member(false))).collect()
@@ -101,6 +102,7 @@ fn replica(node: u64, role: ReplicaRole, members: Vec<ReplicaReport>) -> GroupRe
         is_joint: false,
         expected: leads.then_some(90),
         restricted: false,
+        modulus: None,
     }
 }
 
@@ -110,6 +112,8 @@ fn three() -> ClusterSurvey {
         name: "test".into(),
         partitions: 1,
         replicas: 3,
+        target_partitions: 0,
+        auto_split: true,
         hash_version: 1,
         ring_version: 1,
         host_lease_ms: 600,
@@ -157,6 +161,19 @@ fn change(survey: &mut ClusterSurvey, change: impl FnOnce(&mut MetaState)) {
     let mut state = (*survey.state).clone();
     change(&mut state);
     survey.state = Arc::new(state);
+}
+
+#[test]
+fn the_halves_of_a_split_lack_an_owner_but_that_is_a_problem_only_if_a_node_fails() {
+    let mut survey = three();
+    change(&mut survey, |state| {
+        state.settings.iter_mut().for_each(|settings| settings.target_partitions = 2);
+        state.partitions.values_mut().for_each(|row| row.is_splitting = true);
+    });
+    survey.reports.values_mut().for_each(|report| report.groups[0].modulus = Some(2));
+    assert_eq!(survey.summary().unowned, [GroupId::Partition(PartitionId(1))]);
+    assert_eq!(texts(&survey), Vec::<String>::new());
+    assert!(texts(&down(survey, &[3])).iter().any(|text| text.contains("without a known owner: 1")));
 }
 
 #[test]
@@ -408,6 +425,27 @@ fn a_copy_counts_only_by_what_it_has_done_lately() {
 }
 
 #[test]
+fn a_transfer_is_listed_and_is_a_problem_once_it_has_started_again() {
+    use callboard_raft::{RestartCause, TransferStage};
+    for (restarts, note) in [
+        (None, ""),
+        (
+            Some((1, RestartCause::Interrupted)),
+            "partition 0 to n3 has started again 1 time: its snapshot was interrupted",
+        ),
+        (Some((3, RestartCause::LogPurged)), "3 times: the leader could not keep its log"),
+    ] {
+        let mut survey = three();
+        let progress =
+            TransferProgress { stage: TransferStage::Snapshot, done: 1, total: 2, time_left: None, restarts };
+        third(&mut survey).transfer = Some(progress);
+        assert_eq!(survey.transfers(), [TransferLine { group: P0, from: NodeId(1), to: NodeId(3), progress }]);
+        let notes = texts(&survey).join("\n");
+        assert!(notes.contains(note) && notes.is_empty() == note.is_empty(), "{notes}");
+    }
+}
+
+#[test]
 fn slow_disks_on_the_others_do_not_make_a_late_node_ready() {
     let mut survey = three();
     slow(&mut survey, &[1, 2]);
@@ -530,6 +568,7 @@ fn while_voters_change_both_sets_need_their_majority() {
             incoming: sets.get(1).is_some_and(|set| set.contains(&node)),
             heard: (node <= 3).then_some(Duration::ZERO),
             matched: 100,
+            transfer: None,
         };
         for node in 1..=3 {
             copy(&mut survey, node).members = (1..=5).map(member).collect();

@@ -6,8 +6,10 @@ use std::collections::BTreeSet;
 
 use callboard_base::problems::{Problem, ProblemKind};
 use callboard_engine::cluster::view::NodePresence;
+use callboard_engine::human;
 use callboard_machine::meta::StoredRole;
 use callboard_network::peer::LinkRoute;
+use callboard_raft::RestartCause;
 use callboard_types::{GroupId, NodeId};
 
 use super::lines::{ClusterSummary, ClusterSurvey, NodeState, group_name};
@@ -50,6 +52,7 @@ pub fn problems_of(survey: &ClusterSurvey) -> Vec<ClusterProblem> {
     search.nodes();
     search.disks();
     search.copies(&health);
+    search.transfers();
     search.links(&health);
     search.of_cluster(few_copies(survey, &summary));
     search.of_cluster(crate::upgrade::problem(&survey.state));
@@ -170,7 +173,10 @@ impl ProblemSearch<'_> {
             let what = format!("no leader has reported for: {groups}");
             self.of_cluster([Problem::new(ProblemKind::NoLeader, what, advice)]);
         }
-        if let Some(groups) = group_names(summary.unowned.iter().copied()) {
+        // The halves of each split have no owner for a moment. That only lasts if a node fails.
+        let splits_in_order =
+            summary.partitions < summary.target_partitions && summary.down == 0 && self.survey.silent.is_empty();
+        if let Some(groups) = group_names(summary.unowned.iter().copied()).filter(|_| !splits_in_order) {
             let what = format!("partitions without a known owner: {groups}");
             self.of_cluster([Problem::new(ProblemKind::NoOwner, what, advice)]);
         }
@@ -237,6 +243,29 @@ impl ProblemSearch<'_> {
             let what = format!("copies on {} {state}, so they do not count", self.survey.name(node));
             let advice = "stop no other node meanwhile. If this lasts, read the log of that node";
             self.at(node, Problem::new(ProblemKind::CopiesBehind, what, advice).about(subject));
+        }
+    }
+
+    fn transfers(&mut self) {
+        let survey = self.survey;
+        for line in survey.transfers() {
+            let Some((restarts, cause)) = line.progress.restarts else { continue };
+            let sender = survey.name(line.from);
+            let (why, advice) = match cause {
+                RestartCause::Interrupted => (
+                    "its snapshot was interrupted",
+                    format!("if this goes on, check the disk and the log of that node, and its link to {sender}"),
+                ),
+                RestartCause::LogPurged => (
+                    "the leader could not keep its log until the copy had caught up",
+                    format!("if this goes on, raise --transfer-rate of {sender}, give it a larger disk, or write less"),
+                ),
+            };
+            let group = group_name(line.group);
+            let receiver = survey.name(line.to);
+            let times = human::counted(restarts, "time", "times");
+            let what = format!("the transfer of partition {group} to {receiver} has started again {times}: {why}");
+            self.at(line.to, Problem::new(ProblemKind::TransferRestarted, what, advice).about(group));
         }
     }
 

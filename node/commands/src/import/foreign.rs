@@ -21,10 +21,12 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
 use callboard_admin::client::AdminClient;
-use callboard_admin::requests::{GetState, GetStatus};
+use callboard_admin::parameters::PageLimit;
+use callboard_admin::requests::{GetState, GetStatus, ListStoreValues};
 use callboard_backup::BackupRecord;
 use callboard_base::clock;
 use callboard_cluster::import_mark;
+use callboard_engine::placement::bucket::{BY_KEY_MARK, BY_KEY_VALUE, PartitionBy, StateBucket};
 use callboard_machine::partition::StateValue;
 use callboard_types::Timestamp;
 use clap::Args;
@@ -107,13 +109,21 @@ pub async fn run(
         // Reading may take long, so a missing node or token is reported first.
         context.ask(GetStatus {}).await?;
     }
-    let filters = args.keys.filters();
+    let (filters, is_by_key) = (args.keys.filters(), args.keys.partition_by_key);
     let mut input = ImportInput::read(&source, DaprKeys::new(args.keys)?)?;
-    let survey = input.survey()?;
+    let mut survey = input.survey()?;
+    if input.keys.may_collide() {
+        survey = input.survey()?;
+    }
     survey.print(out)?;
     ensure!(
         args.skip_unreadable || !survey.has_mistakes(),
         "some rows cannot be read, so nothing is imported. Correct them, or give --skip-unreadable"
+    );
+    let has_store = input.keys.layouts().iter().any(|(bucket, _)| bucket.store == store);
+    ensure!(
+        has_store || !is_by_key,
+        "--partition-by-key is for the store {store}, which the source lacks. Give --store"
     );
     if args.dry_run {
         writeln!(out, "This was a dry run: nothing is imported.")?;
@@ -122,6 +132,9 @@ pub async fn run(
     ensure!(!survey.is_empty(), "the source has nothing to import");
     // An import of a part does not stop an import of the rest.
     let [whole, mark] = ["", &filters].map(|filters| import_mark::key(&store, &format!("{}{filters}", input.name)));
+    for (bucket, layout) in input.keys.layouts() {
+        check_layout(context, bucket, layout).await?;
+    }
     let is_done = is_marked(context, &namespace, &whole).await? || is_marked(context, &namespace, &mark).await?;
     if is_done && !args.again && mode == LoadMode::Keep {
         writeln!(out, "The cluster has imported this source already, so nothing is changed.")?;
@@ -189,6 +202,10 @@ impl ImportInput {
         self.lines.rewind()?;
         let (mut lines, mut line) = (BufReader::new(&self.lines), Vec::new());
         let mut progress = ProgressLine::new();
+        for (bucket, _) in self.keys.layouts().into_iter().filter(|(_, layout)| *layout == PartitionBy::Key) {
+            let value = StateValue { value: Bytes::from_static(BY_KEY_VALUE), expires_at: None, revision: 0 };
+            loader.push(BackupRecord::State { actor: bucket.place(), key: BY_KEY_MARK.to_owned(), value }).await?;
+        }
         for number in 1..=self.count {
             next_line(&mut lines, &mut line)?;
             for record in self.keys.rows_of(&line, clock::wall()).into_iter().flatten() {
@@ -237,6 +254,24 @@ fn show(progress: &mut ProgressLine, title: &str, done: u64, total: u64) {
     if done.is_multiple_of(PROGRESS_ROWS) {
         let fraction = if total == 0 { 0.0 } else { (done as f64 / total as f64).min(1.0) };
         progress.show(title, fraction, &format!("{done} rows"));
+    }
+}
+
+/// Values in the wrong layout would make the nodes refuse the whole store.
+async fn check_layout(context: &ClientContext<'_>, bucket: StateBucket, layout: PartitionBy) -> anyhow::Result<()> {
+    let StateBucket { namespace, store, prefix, .. } = bucket;
+    let (namespace, prefix) = (Some(namespace), Some(prefix));
+    let request = ListStoreValues { namespace, store: store.clone(), prefix, limit: PageLimit(1), after: None };
+    // The bucket without a partition key comes first.
+    let first = context.ask(request).await?.values.into_iter().find(|first| first.partition_key.is_empty());
+    match (first.map(|first| first.line.key == BY_KEY_MARK), layout) {
+        (Some(true), PartitionBy::Prefix) => {
+            bail!("the store {store} has partitionBy: key. Give --store {store} --partition-by-key")
+        }
+        (Some(false), PartitionBy::Key) => {
+            bail!("the store {store} has values with partitionBy: prefix. Import into a store with another name")
+        }
+        (None, _) | (Some(true), PartitionBy::Key) | (Some(false), PartitionBy::Prefix) => Ok(()),
     }
 }
 

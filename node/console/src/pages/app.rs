@@ -135,7 +135,8 @@ fn value_table(page: &StoreValuePage, store: &AppComponentLine) -> Markup {
                 ""
             })
         };
-        let partition = if partition_key.is_empty() { String::new() } else { format!("partition key {partition_key}") };
+        let is_usual = partition_key.is_empty() || *partition_key == line.key;
+        let partition = if is_usual { String::new() } else { format!("partition key {partition_key}") };
         let cells = [
             inline("mono", &line.key).note(partition),
             value,

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use callboard_admin::client::AdminClient;
 use callboard_admin::cluster::{
-    ListedCopy, ListedGroup, ListedNode, ListedNodeDisk, ListedNodeRole, ListedNodeState, MovedSeat, MovesAnswer,
-    PartitionsAnswer,
+    ListedCopy, ListedGroup, ListedNode, ListedNodeDisk, ListedNodeRole, ListedNodeState, ListedTransfer, MovedSeat,
+    MovesAnswer, PartitionsAnswer,
 };
 use callboard_admin::parameters::{NodeParameter, WaitSeconds};
 use callboard_admin::requests::{DrainNode, ListMoves, ListNodes, ListPartitions};
@@ -176,7 +176,26 @@ fn move_table(moves: &MovesAnswer, colours: &NodeColours) -> Markup {
         let cells = [plain(&one.partition), side(one.from.as_deref()), side(one.to.as_deref()), began];
         table.row(&one.partition, Tone::Plain, cells);
     }
-    table.or_empty("No partition is moving", "Partitions move when a storage node joins, drains or is lost.")
+    let moved =
+        table.or_empty("No partition is moving", "Partitions move when a storage node joins, drains or is lost.");
+    transfer_table(&moves.transfers, colours).and(moved)
+}
+
+fn transfer_table(transfers: &[ListedTransfer], colours: &NodeColours) -> Markup {
+    let mut table = DataTable::new(&["Transfer of", "From", "To", "*Arrived", ">Time left", ">Restarts"]);
+    for one in transfers {
+        let cells = [
+            plain(&one.partition),
+            colours.named(&one.from.id, &one.from.name),
+            colours.named(&one.to.id, &one.to.name),
+            plain(one.progress()),
+            one.seconds_left.map_or_else(dash, |seconds| plain(human::seconds(seconds))),
+            plain(one.restarts),
+        ];
+        let tone = if one.restarts > 0 { Tone::Warn } else { Tone::Plain };
+        table.row(format!("{} to {}", one.partition, one.to.id), tone, cells);
+    }
+    table.unless_empty()
 }
 
 fn group_table(groups: &PartitionsAnswer, colours: &NodeColours) -> Markup {

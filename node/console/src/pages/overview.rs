@@ -117,7 +117,13 @@ fn summary(status: &StatusAnswer, nodes: &[ListedNode], calls: Option<&RunningCa
         ("Nodes up", figure(up).note(format!("of {}", up + status.nodes.down))),
         ("Nodes that may fail", figure(status.may_fail).note(format!("of {storage}{zone}"))),
         ("Apps", figure(apps.len()).note(counted(instances, "instance", "instances"))),
-        ("Partitions", figure(status.partitions.total).note(format!("{} moving", status.moves))),
+        (
+            "Partitions",
+            figure(status.partitions.total).note(match status.partitions.splitting_to {
+                Some(target) => format!("splitting into {target}"),
+                None => format!("{} moving", status.moves),
+            }),
+        ),
         ("Running calls", running),
     ];
     for backup in &status.backups {

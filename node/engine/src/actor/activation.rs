@@ -16,6 +16,7 @@ use std::time::Duration;
 use callboard_types::{Activation, NodeId};
 
 use crate::Instant;
+use crate::actor::carried_state::CarryPlan;
 
 /// Why an activation ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -93,12 +94,22 @@ pub(crate) struct ActivationLife {
     pub last_start: Instant,
     /// Why it ends, after the running turn if there is one. The first reason stays, unless a later one fences.
     pub ending: Option<EndReason>,
+    /// Which of its turns get the state with their dispatch.
+    pub carry: CarryPlan,
 }
 
 impl ActivationLife {
     /// An activation whose first turn starts at `now`. It has no host yet, and is not opened.
     pub const fn begin(number: Activation, now: Instant) -> Self {
-        Self { number, host: None, opened: false, closed: false, last_start: now, ending: None }
+        Self {
+            number,
+            host: None,
+            opened: false,
+            closed: false,
+            last_start: now,
+            ending: None,
+            carry: CarryPlan::FIRST,
+        }
     }
 
     /// When it becomes idle if no other turn starts.

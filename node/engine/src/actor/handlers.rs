@@ -33,7 +33,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::deadlock::TurnMark;
 use crate::Instant;
-use crate::placement::partition::key_hash;
+use callboard_types::key_hash;
 
 /// The table remembers so many turns that were cut off, and forgets the oldest ones. Orphans do not count.
 /// Failed turns have the same limits of their own: they are frequent, and must not push the others out.

@@ -7,6 +7,7 @@
 
 pub mod activation;
 pub mod actor_config;
+pub mod carried_state;
 pub mod deadlock;
 pub mod drain;
 mod drift;

@@ -5,6 +5,8 @@
 //! Neither a command-line argument nor an environment variable can contain a NUL, so no actor can have such a key, and
 //! a list of the actors of a namespace does not include its buckets.
 //!
+//! With [`PartitionBy::Key`], each key is a bucket of its own, so the store spreads over all partitions.
+//!
 //! These texts are part of the disk format: golden vectors check them.
 
 use callboard_types::{ActorKey, is_of_topics};
@@ -27,6 +29,36 @@ pub const LOCK_BUCKET: &str = "lock";
 /// Whether the node keeps its own rows under this partition key. No request of the state API may name it.
 pub fn is_reserved(partition_key: &str) -> bool {
     [HISTORY_BUCKET, LOCK_BUCKET].contains(&partition_key)
+}
+
+/// The key of the row that marks a store as [`PartitionBy::Key`]. It lies in the bucket without a partition key, which
+/// such a store does not use otherwise. No key of an app has these two bars.
+pub const BY_KEY_MARK: &str = "||partitionBy";
+/// The value of that row, as JSON.
+pub const BY_KEY_VALUE: &[u8] = b"\"key\"";
+/// So many bytes of a key choose its bucket. The id of a bucket has a limit, and also contains the prefix.
+const PLACING_BYTES: usize = 2_048;
+
+/// Where a state store puts the keys of requests that name no partition key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum PartitionBy {
+    /// All in one bucket, so that a transaction can change any of them.
+    #[default]
+    Prefix,
+    /// Each key is its own partition key, as in Dapr's store for Azure Cosmos DB.
+    Key,
+}
+
+impl PartitionBy {
+    /// The partition key of a key for which the request names none. With `Key` it is never empty or
+    /// [reserved](is_reserved).
+    pub fn partition_key(self, key: &str) -> String {
+        match self {
+            Self::Prefix => String::new(),
+            Self::Key if is_reserved(key) || key.is_empty() => format!("{key}{END}"),
+            Self::Key => key[..key.floor_char_boundary(PLACING_BYTES)].to_owned(),
+        }
+    }
 }
 
 /// The keys of one state store that share a prefix. One transaction may change any of them.
@@ -91,11 +123,10 @@ pub fn has_secret_values(place: &ActorKey) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use callboard_types::PartitionId;
+    use callboard_types::{PartitionId, PartitionMap};
     use proptest::prelude::*;
 
     use super::*;
-    use crate::placement::partition::partition_of_key;
 
     fn bucket(store: &str, prefix: &str, partition_key: &str) -> StateBucket {
         let [namespace, store, prefix, partition_key] = ["default", store, prefix, partition_key].map(str::to_owned);
@@ -115,10 +146,18 @@ mod tests {
         let found = GOLDEN.iter().map(|&(store, prefix, partition_key, ..)| {
             let place = bucket(store, prefix, partition_key).place();
             assert_eq!((&*place.namespace, &*place.actor_type), ("default\0", store));
-            (place.actor_id.to_string(), partition_of_key(&place, 16))
+            (place.actor_id.to_string(), PartitionMap::new(16).partition_of(&place))
         });
         let golden = GOLDEN.iter().map(|&(.., id, partition)| (id.to_owned(), PartitionId(partition)));
         assert_eq!(found.collect::<Vec<_>>(), golden.collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn a_key_that_is_its_own_partition_key_reaches_no_lock_and_fits_into_an_id() {
+        let placed = ["order-7", LOCK_BUCKET, HISTORY_BUCKET].map(|key| PartitionBy::Key.partition_key(key));
+        assert_eq!(placed, ["order-7", "lock\0", "callboard-history\0"]);
+        assert_eq!(PartitionBy::Key.partition_key(&"€".repeat(1_365)), "€".repeat(682));
+        assert_eq!(PartitionBy::Prefix.partition_key("order-7"), "");
     }
 
     #[test]

@@ -35,7 +35,6 @@ pub mod step;
 
 pub mod bucket;
 pub mod choice;
-pub mod partition;
 #[cfg(test)]
 mod propose_test;
 pub mod ring;

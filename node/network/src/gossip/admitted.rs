@@ -18,7 +18,7 @@ use parking_lot::RwLock;
 use super::{announce, scan};
 
 /// Most nodes that the log has not named yet.
-const MAX_STRANGERS: usize = 64;
+pub(super) const MAX_STRANGERS: usize = 64;
 /// Most nodes, counting restarts. Fewer than a message may name (`scan`).
 const MAX_ADMITTED: usize = 900;
 /// A node that no message has named for this long is forgotten here. Messages name a live node all the time.

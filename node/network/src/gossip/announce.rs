@@ -36,7 +36,7 @@ const MAX_TEXT: usize = 512;
 /// Most addresses of one node.
 const MAX_ADDRESSES: usize = 8;
 /// Most partitions of a cluster.
-pub const MAX_PARTITIONS: usize = 128;
+pub const MAX_PARTITIONS: usize = callboard_types::MAX_PARTITIONS as usize;
 
 /// What a node announces about itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -81,7 +81,7 @@ pub struct NodeAnnouncement {
     pub has_problems: bool,
     /// `--missed-firings`. The owners of its app's reminders and jobs follow these rules.
     pub missed_firings: Arc<str>,
-    /// Changes with the subscriptions to topics that the node serves. 0: it serves none.
+    /// A digest of the subscriptions to topics that the node serves. 0: it serves none.
     pub subscriptions: u64,
 }
 

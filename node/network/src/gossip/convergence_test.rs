@@ -1,6 +1,7 @@
 //! How fast changes reach all nodes. Runs in virtual time over the library's in-memory network, so the results are the
 //! same on every machine.
 
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use async_trait::async_trait;
@@ -16,10 +17,10 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// An in-memory network. It also checks that [`scan`] accepts every message, and counts the datagrams that UDP would
 /// need.
 #[derive(Clone, Default)]
-struct Network {
-    channels: ChannelTransport,
+pub(super) struct Network {
+    pub channels: ChannelTransport,
     unacceptable: Arc<AtomicUsize>,
-    longest: Arc<AtomicUsize>,
+    pub longest: Arc<AtomicUsize>,
     datagrams: Arc<AtomicUsize>,
 }
 
@@ -55,16 +56,16 @@ impl Socket for Checked {
     }
 }
 
-struct GossipNode {
-    membership: GossipHandle,
-    tasks: Tasks,
+pub(super) struct GossipNode {
+    pub membership: GossipHandle,
+    pub tasks: Tasks,
 }
 
-fn address(node: u64) -> SocketAddr {
+pub(super) fn address(node: u64) -> SocketAddr {
     ([10, 0, (node / 250) as u8, (node % 250) as u8], 50_002).into()
 }
 
-fn announcement(node: u64) -> NodeAnnouncement {
+pub(super) fn announcement(node: u64) -> NodeAnnouncement {
     NodeAnnouncement {
         name: format!("node-{node}").into(),
         role: ViewRole::Storage,
@@ -77,7 +78,7 @@ fn announcement(node: u64) -> NodeAnnouncement {
 
 impl Network {
     /// Starts a node with node 1 as its seed.
-    fn start(&self, node: u64, generation: u64, me: NodeAnnouncement) -> GossipNode {
+    pub fn start(&self, node: u64, generation: u64, me: NodeAnnouncement) -> GossipNode {
         self.start_with(
             MembershipConfig::new(
                 "test",
@@ -101,27 +102,27 @@ impl Network {
         (1..=count).map(|node| self.start(node, 1, announcement(node))).collect()
     }
 
-    fn check(&self) {
+    pub fn check(&self) {
         assert_eq!(self.unacceptable.load(Ordering::Relaxed), 0);
     }
 }
 
 impl GossipNode {
     /// Waits until the node's view meets the condition.
-    async fn sees(&self, wanted: impl FnMut(&Arc<GossipMembers>) -> bool) {
+    pub async fn sees(&self, wanted: impl FnMut(&Arc<GossipMembers>) -> bool) {
         let mut view = self.membership.members();
         let waited = tokio::time::timeout(TIMEOUT, view.wait_for(wanted)).await;
         drop(waited.expect("the view does not meet the condition in time").expect("gossip runs"));
     }
 
-    async fn end(self) {
+    pub async fn end(self) {
         self.tasks.join().await;
         assert_eq!(self.membership.counters().restarts.load(Ordering::Relaxed), 0);
     }
 }
 
 /// Virtual time until the views of all `nodes` meet the condition.
-async fn until_all(nodes: &[GossipNode], wanted: impl Fn(&Arc<GossipMembers>) -> bool + Copy) -> Duration {
+pub(super) async fn until_all(nodes: &[GossipNode], wanted: impl Fn(&Arc<GossipMembers>) -> bool + Copy) -> Duration {
     let began = clock::runtime();
     for node in nodes {
         node.sees(wanted).await;

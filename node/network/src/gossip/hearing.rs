@@ -40,9 +40,9 @@ pub(super) fn id_message(node: NodeId) -> Vec<u8> {
     [ID_PREFIX, node.0.to_le_bytes().as_slice()].concat()
 }
 
-/// The reverse of [`id_message`].
+/// The node of a message that begins with an [`id_message`].
 pub(super) fn id_in(message: &[u8]) -> Option<NodeId> {
-    Some(NodeId(u64::from_le_bytes(message.strip_prefix(ID_PREFIX)?.try_into().ok()?)))
+    Some(NodeId(u64::from_le_bytes(*message.strip_prefix(ID_PREFIX)?.first_chunk()?)))
 }
 
 /// What gossip knows of another node that the cluster's log names.

@@ -13,7 +13,7 @@
 //!
 //! Whether a node is dead is a guess of this node. Nothing that the cluster must agree on depends on it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,6 +23,9 @@ use callboard_engine::cluster::view::{ClusterView, NodePresence, NodeReport};
 use callboard_types::{ClusterId, NodeId};
 
 use super::announce::{AnnouncedPhase, MAX_PARTITIONS, NodeAnnouncement};
+
+/// A member that gossip no longer names is listed as dead for at least this long, so that all gateways learn of its end.
+const LINGERS_FOR: Duration = Duration::from_secs(10);
 
 /// One participant of gossip in its present state.
 #[derive(Debug, Clone)]
@@ -40,6 +43,8 @@ pub struct SeenMember {
 pub struct GossipMembers {
     /// Rises by one with each change. Only versions of the same process can be compared.
     pub version: u64,
+    /// The highest [`GossipMember::last_change`] so far.
+    pub last_change: u64,
     /// Sorted by node id, each node once, including this one.
     pub all: Vec<GossipMember>,
 }
@@ -59,6 +64,8 @@ pub struct GossipMember {
     pub said: Arc<NodeAnnouncement>,
     /// The same facts in the form that routing uses.
     pub report: Arc<NodeReport>,
+    /// The number of its last change. This process counts the changes of all members together, from 1.
+    pub last_change: u64,
 }
 
 /// Whether a node runs, as far as this node can tell.
@@ -98,6 +105,11 @@ impl GossipMembers {
 }
 
 impl GossipMember {
+    pub(super) fn seen(&self) -> SeenMember {
+        let Self { node, node_start, gossip, .. } = *self;
+        SeenMember { node, node_start, gossip, alive: self.is_live(), said: self.said.clone() }
+    }
+
     /// Whether it is neither dead nor has left.
     pub fn is_live(&self) -> bool {
         match self.standing {
@@ -129,17 +141,31 @@ impl MemberObserver {
         seen: Vec<SeenMember>,
     ) -> Option<Arc<GossipMembers>> {
         let mut best: BTreeMap<NodeId, SeenMember> = BTreeMap::new();
-        for one in seen.into_iter().filter(|one| !is_other_cluster(own, one.said.cluster)) {
+        let named: BTreeSet<NodeId> = seen.iter().map(|one| one.node).collect();
+        let lingers = |member: &&GossipMember| match member.standing {
+            MemberStanding::Live => true,
+            MemberStanding::Dead { since } | MemberStanding::Left { since } => {
+                now.saturating_since(since) < LINGERS_FOR
+            }
+        };
+        let missing = self.known.all.iter().filter(|member| !named.contains(&member.node)).filter(lingers);
+        let seen = seen.into_iter().chain(missing.map(|member| SeenMember { alive: false, ..member.seen() }));
+        for one in seen.filter(|one| !is_other_cluster(own, one.said.cluster)) {
             let better = best.get(&one.node).is_none_or(|other| rank(&one) > rank(other));
             if better {
                 best.insert(one.node, one);
             }
         }
-        let all: Vec<GossipMember> = best.into_values().map(|one| self.member(now, one)).collect();
+        let mut all: Vec<GossipMember> = best.into_values().map(|one| self.member(now, one)).collect();
         if all == self.known.all {
             return None;
         }
-        self.known = Arc::new(GossipMembers { version: self.known.version + 1, all });
+        let mut last_change = self.known.last_change;
+        for member in all.iter_mut().filter(|member| self.known.get(member.node) != Some(&**member)) {
+            last_change += 1;
+            member.last_change = last_change;
+        }
+        self.known = Arc::new(GossipMembers { version: self.known.version + 1, last_change, all });
         Some(self.known.clone())
     }
 
@@ -167,6 +193,7 @@ impl MemberObserver {
             standing,
             said: one.said,
             report,
+            last_change: before.map_or(0, |before| before.last_change),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Nodes over UDP on the loopback address. These tests check results only; `convergence_test` checks the times.
 
-use std::net::UdpSocket;
+use std::net::{SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use callboard_base::clock;

@@ -1,9 +1,15 @@
 //! Which nodes run and what each of them offers *now*: gossip, turned into a value on which this node bases decisions.
 //!
 //! ```text
-//! publish ─► announce (keys, values) ─► task ─► chitchat ─► transport ─► wire ─► UDP
-//! view    ◄─ members (one per node)  ◄─ task ◄─ chitchat ◄─ transport ◄─ wire ◄─ UDP
+//! storage node   publish ─► announce (keys, values) ─► task ─► chitchat ─► transport ─► wire ─► UDP
+//!                view    ◄─ members (one per node)  ◄─ task ◄─ chitchat ◄─ transport ◄─ wire ◄─ UDP
+//!
+//! gateway        publish ─► follower ─► link ─► feed ─► gateways ─► task of its home node
+//!                view    ◄─ members ◄─ followed ◄─ follower ◄─ link ◄─ feed ◄─ members of its home node
 //! ```
+//!
+//! Only storage nodes gossip, because each message of gossip lists all who take part. A gateway has a *home node* among
+//! them, which speaks for it. Both kinds of node have the same handle and the same view.
 //!
 //! Gossip is a hint. It says which address to dial, which node to prefer and for which node not to wait. It does not
 //! decide which node owns a partition or which nodes are members of the cluster. That is in the replicated logs, and
@@ -16,7 +22,7 @@
 //! transport can encode, and cluster keys need that. The library's own queues have no limit, so this module sends it
 //! only a few requests per round. Other modules get the latest state (a watch) and not a stream of changes.
 //!
-//! Limits: `announce` limits what a node announces. With more than about 500 nodes, counting restarts of the last
+//! Limits: `announce` limits what a node announces. With more than about 500 storage nodes, counting restarts of the last
 //! minutes, the library's messages are too short. A program that has a key of the cluster can invent only a few nodes
 //! (`admitted`). But it can send gossip in the name of any node. It can also send a message on which the library's task
 //! ends; this module then starts the task again.
@@ -27,6 +33,11 @@
 
 mod admitted;
 mod announce;
+mod config;
+mod feed;
+mod followed;
+mod follower;
+mod gateways;
 mod hearing;
 mod members;
 mod over_links;
@@ -38,7 +49,6 @@ mod wire;
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -51,11 +61,15 @@ use callboard_engine::cluster::view::ClusterView;
 pub use callboard_engine::cluster::view::{ViewApp, ViewRole};
 use callboard_types::NodeId;
 use chitchat::transport::Transport;
+pub use config::MembershipConfig;
+use follower::{LinkedSources, MemberFollower};
+use gateways::HomeGateways;
 use hearing::UdpHearing;
+use members::MemberObserver;
 pub use members::{GossipMember, GossipMembers, MemberStanding};
 use parking_lot::Mutex;
 pub use seeds::MAX_SEEDS;
-use task::GossipTask;
+use task::{GossipChannels, GossipClock, GossipTask};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 pub use transport::GossipCounters;
@@ -64,85 +78,11 @@ pub use wire::ClusterKeys;
 
 pub use wire::names_cluster;
 
-use crate::foreign::ForeignContacts;
-use crate::peer::PeerReach;
+use crate::node_client::NodeClient;
+use crate::peer::NodeLinks;
 
 /// Longest time that a leaving node spends on informing the others.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// This node's identity and settings in gossip.
-#[derive(Debug, Clone)]
-pub struct MembershipConfig {
-    /// The cluster's name. Nodes with different names ignore each other.
-    pub cluster: String,
-    /// This node's id, the same in all its starts.
-    pub node: NodeId,
-    /// Higher than at each earlier start of this node, even if the clock was set back since.
-    pub node_start: u64,
-    /// The address to which other nodes send gossip. Not a wildcard address.
-    pub advertise: SocketAddr,
-    /// The keys that sign and verify datagrams.
-    pub keys: ClusterKeys,
-    /// Gets the senders of gossip that has this cluster's name and other keys.
-    pub foreign: ForeignContacts,
-    /// Carries gossip where UDP is blocked.
-    pub links: Option<PeerReach>,
-    hearing: Arc<Mutex<UdpHearing>>,
-    registered: RegisteredNodes,
-    pub(crate) tuning: GossipTuning,
-}
-
-impl MembershipConfig {
-    /// Settings with the default timing: a round of gossip every 200 ms.
-    pub fn new(cluster: &str, keys: ClusterKeys, node: NodeId, node_start: u64, advertise: SocketAddr) -> Self {
-        Self {
-            cluster: cluster.to_owned(),
-            node,
-            node_start,
-            advertise,
-            keys,
-            foreign: ForeignContacts::default(),
-            links: None,
-            hearing: Arc::default(),
-            registered: RegisteredNodes::default(),
-            tuning: GossipTuning::default(),
-        }
-    }
-}
-
-/// How fast gossip is. A node is dead when its heartbeat is missing for `phi` times the mean interval of its last
-/// `window` heartbeats. The mean begins with `initial_interval`.
-#[derive(Debug, Clone)]
-pub(crate) struct GossipTuning {
-    /// The time between two rounds.
-    pub interval: Duration,
-    pub phi: f64,
-    pub initial_interval: Duration,
-    pub window: usize,
-    /// Longer intervals do not count towards the mean.
-    pub max_interval: Duration,
-    /// A dead node is forgotten after this time. After half of it, other nodes are no longer told about it.
-    pub forget_dead: Duration,
-    /// Changes of this node's announcement within this time are sent together.
-    pub coalesce: Duration,
-    /// How often host names among the seeds are resolved again.
-    pub resolve_every: Duration,
-}
-
-impl Default for GossipTuning {
-    fn default() -> Self {
-        Self {
-            interval: Duration::from_millis(200),
-            phi: 8.0,
-            initial_interval: Duration::from_millis(400),
-            window: 100,
-            max_interval: Duration::from_secs(2),
-            forget_dead: Duration::from_secs(15 * 60),
-            coalesce: Duration::from_millis(50),
-            resolve_every: Duration::from_secs(3),
-        }
-    }
-}
 
 /// Handle of this node's gossip. Clones share it.
 #[derive(Debug, Clone)]
@@ -152,6 +92,11 @@ pub struct GossipHandle {
 
 #[derive(Debug)]
 struct GossipHandleInner {
+    node: NodeId,
+    node_start: u64,
+    time: GossipClock,
+    gateways: watch::Sender<HomeGateways>,
+    storage_nodes: watch::Sender<BTreeSet<NodeId>>,
     announced: watch::Sender<NodeAnnouncement>,
     seeds: watch::Sender<Vec<String>>,
     members: watch::Receiver<Arc<GossipMembers>>,
@@ -164,7 +109,7 @@ struct GossipHandleInner {
 }
 
 impl GossipHandle {
-    /// Gossips over `sockets`, at most one per address family, until `tasks` stop. `seeds` are `host:port`. Seeds that
+    /// For a storage node: gossips over `sockets`, at most one per address family, until `tasks` stop. `seeds` are `host:port`. Seeds that
     /// do not answer or cannot be resolved yet are tried again and again.
     ///
     /// # Errors
@@ -182,6 +127,39 @@ impl GossipHandle {
         Ok(Self::over(config, Arc::new(transport), counters, me, seeds, tasks))
     }
 
+    /// For a gateway: follows a storage node, until `tasks` stop. It calls nodes over `nodes`, and seeds over `peers`. If
+    /// it [becomes a storage node](Self::set_storage_nodes), it gossips from then on.
+    ///
+    /// # Errors
+    ///
+    /// If a socket cannot be used.
+    pub fn follow(
+        config: MembershipConfig,
+        sockets: Vec<BoundUdp>,
+        (nodes, peers): (Arc<dyn NodeClient>, NodeLinks),
+        me: NodeAnnouncement,
+        seeds: Vec<String>,
+        tasks: &Tasks,
+    ) -> io::Result<Self> {
+        let counters = Arc::new(GossipCounters::default());
+        let sockets = Arc::new(GossipSockets::new(sockets, &config, counters.clone())?);
+        let (handle, channels) = Self::connect(&config, counters, me, seeds, tasks);
+        let sources = Box::new(LinkedSources { nodes, peers, sockets: sockets.clone() });
+        let follower = MemberFollower::new(config, channels, sources);
+        let (sender, senders) = watch::channel(None);
+        tasks.spawn(TaskKind::Service, "gossip", async move {
+            let promoted = tokio::select! {
+                biased;
+                promoted = follower.run(senders) => promoted,
+                () = sockets.note_senders(sender) => None,
+            };
+            if let Some((config, channels)) = promoted {
+                GossipTask::new(config, channels, sockets).run().await;
+            }
+        });
+        Ok(handle)
+    }
+
     fn over(
         config: MembershipConfig,
         transport: Arc<dyn Transport>,
@@ -190,30 +168,55 @@ impl GossipHandle {
         seeds: Vec<String>,
         tasks: &Tasks,
     ) -> Self {
-        let (announced, announcements) = watch::channel(me);
-        let (seeds, wanted) = watch::channel(seeds);
-        let (found, addresses) = watch::channel(Arc::<BTreeSet<SocketAddr>>::default());
-        let (seen, members) = watch::channel(Arc::<GossipMembers>::default());
-        let (made, view) = watch::channel(Arc::<ClusterView>::default());
-        let (leave, left) = (CancellationToken::new(), CancellationToken::new());
-        let (every, registered) = (config.tuning.resolve_every, config.registered.clone());
-        tasks.spawn(TaskKind::Service, "seeds", seeds::follow(wanted, found, every, tasks.clone()));
-        let hearing = config.hearing.clone();
-        let gossip = GossipTask {
-            config,
-            transport,
-            announced: announcements,
+        let (handle, channels) = Self::connect(&config, counters, me, seeds, tasks);
+        tasks.spawn(TaskKind::Service, "gossip", GossipTask::new(config, channels, transport).run());
+        handle
+    }
+
+    /// A handle, and the other end of it for its task.
+    fn connect(
+        config: &MembershipConfig,
+        counters: Arc<GossipCounters>,
+        me: NodeAnnouncement,
+        seeds: Vec<String>,
+        tasks: &Tasks,
+    ) -> (Self, GossipChannels) {
+        let (announced, seeds, storage_nodes) =
+            (watch::Sender::new(me), watch::Sender::new(seeds), watch::Sender::default());
+        let (found, addresses) = watch::channel(Arc::default());
+        let resolving = seeds::follow(seeds.subscribe(), found, config.tuning.resolve_every, tasks.clone());
+        tasks.spawn(TaskKind::Service, "seeds", resolving);
+        let channels = GossipChannels {
+            announced: announced.subscribe(),
             seeds: addresses,
-            members: seen,
-            view: made,
+            storage_nodes: storage_nodes.subscribe(),
+            gateways: watch::Sender::default(),
             counters: counters.clone(),
-            leave: leave.clone(),
-            left: left.clone(),
+            time: GossipClock::start(),
+            observer: MemberObserver::default(),
+            members: watch::Sender::default(),
+            view: watch::Sender::default(),
+            leave: CancellationToken::new(),
+            left: CancellationToken::new(),
             tasks: tasks.clone(),
         };
-        tasks.spawn(TaskKind::Service, "gossip", gossip.run());
-        let inner = GossipHandleInner { announced, seeds, members, view, counters, registered, hearing, leave, left };
-        Self { inner: Arc::new(inner) }
+        let inner = GossipHandleInner {
+            node: config.node,
+            node_start: config.node_start,
+            time: channels.time,
+            gateways: channels.gateways.clone(),
+            storage_nodes,
+            announced,
+            seeds,
+            members: channels.members.subscribe(),
+            view: channels.view.subscribe(),
+            counters,
+            registered: config.registered.clone(),
+            hearing: config.hearing.clone(),
+            leave: channels.leave.clone(),
+            left: channels.left.clone(),
+        };
+        (Self { inner: Arc::new(inner) }, channels)
     }
 
     /// Changes this node's announcement. Other nodes get it within a round or two.
@@ -223,6 +226,11 @@ impl GossipHandle {
             change(said);
             *said != before
         });
+    }
+
+    /// Whether this node takes part in gossip. Otherwise it follows a home node.
+    pub fn gossips(&self) -> bool {
+        self.inner.announced.borrow().role == ViewRole::Storage
     }
 
     /// This node's announcement.
@@ -255,6 +263,14 @@ impl GossipHandle {
         self.inner.registered.replace(nodes);
     }
 
+    /// The storage nodes among them. A gateway takes one of these as its home node, unless it is one itself.
+    pub fn set_storage_nodes(&self, nodes: BTreeSet<NodeId>) {
+        if nodes.contains(&self.inner.node) && !self.gossips() {
+            self.publish(|me| me.role = ViewRole::Storage);
+        }
+        self.inner.storage_nodes.send_if_modified(|known| std::mem::replace(known, nodes) != *known);
+    }
+
     /// The nodes that are alive by their links, but whose UDP datagrams do not arrive here.
     pub fn unheard_by_udp(&self) -> BTreeSet<NodeId> {
         self.inner.hearing.lock().unheard(clock::monotonic())
@@ -278,5 +294,7 @@ impl GossipHandle {
 
 #[cfg(test)]
 mod convergence_test;
+#[cfg(test)]
+mod gateways_test;
 #[cfg(test)]
 mod membership_test;

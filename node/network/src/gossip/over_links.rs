@@ -7,9 +7,9 @@ use callboard_base::clock;
 use callboard_types::NodeId;
 use rand::seq::IteratorRandom;
 
-use super::MembershipConfig;
 use super::hearing::{self, GossipPartner};
 use super::members::{GossipMember, GossipMembers, MemberStanding};
+use super::{MembershipConfig, ViewRole};
 
 /// Silent nodes that are asked in one round. As many are dialled.
 const SILENT_PER_ROUND: usize = 3;
@@ -24,10 +24,14 @@ impl LinkGossip {
     /// The addresses that the gossip library must ask in this round.
     pub fn on_round(&mut self, config: &MembershipConfig, members: &GossipMembers) -> Vec<SocketAddr> {
         let Some(links) = &config.links else { return Vec::new() };
-        let has_left = |node: NodeId| {
-            members.get(node).is_some_and(|member| matches!(member.standing, MemberStanding::Left { .. }))
+        // A gateway sends no datagrams. One that is not live gets a link, because it may be unable to make one itself.
+        let is_quiet = |member: &GossipMember| match member.standing {
+            MemberStanding::Live => member.said.role == ViewRole::Gateway,
+            MemberStanding::Dead { .. } => false,
+            MemberStanding::Left { .. } => true,
         };
-        let others = config.registered.all().into_iter().filter(|node| *node != config.node && !has_left(*node));
+        let should_send = |node: &NodeId| *node != config.node && !members.get(*node).is_some_and(is_quiet);
+        let others = config.registered.all().into_iter().filter(should_send);
         let partners = others.map(|node| {
             let member = members.get(node);
             let address = member.map(|member| member.gossip);
@@ -43,11 +47,12 @@ impl LinkGossip {
             return Vec::new();
         }
         let neighbours = links.neighbours();
-        let (linked, unlinked): (Vec<_>, Vec<_>) = silent.into_iter().partition(|node| neighbours.contains(node));
-        for node in unlinked.into_iter().sample(&mut rand::rng(), SILENT_PER_ROUND) {
-            links.keep_link(node);
+        for node in silent.iter().filter(|node| !neighbours.contains(node)).sample(&mut rand::rng(), SILENT_PER_ROUND) {
+            links.keep_link(*node);
         }
-        linked.into_iter().map(hearing::link_address).sample(&mut rand::rng(), SILENT_PER_ROUND)
+        // The only node between two storage nodes may be a gateway, which passes on tunnels but no gossip.
+        let linked = silent.into_iter().filter(|node| neighbours.contains(node) || links.is_tunnelled(*node));
+        linked.map(hearing::link_address).sample(&mut rand::rng(), SILENT_PER_ROUND)
     }
 
     fn log(&mut self, blocked: BTreeSet<NodeId>, members: &GossipMembers, port: u16) {

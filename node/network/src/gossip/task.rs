@@ -22,17 +22,20 @@ use callboard_base::clock;
 use callboard_base::tasks::Tasks;
 use callboard_engine::Instant;
 use callboard_engine::cluster::view::ClusterView;
+use callboard_types::NodeId;
 use chitchat::transport::Transport;
 use chitchat::{Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, spawn_chitchat};
 use rand::seq::IteratorRandom;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use super::ViewRole;
 use super::announce::{self, GossipKeys, NodeAnnouncement};
-use super::members::{GossipMembers, MemberObserver, SeenMember};
+use super::config::{GossipTuning, MembershipConfig};
+use super::gateways::{self, GossipedGateways, HomeGateways};
+use super::members::{GossipMember, GossipMembers, MemberObserver, SeenMember};
 use super::over_links::LinkGossip;
 use super::transport::GossipCounters;
-use super::{GossipTuning, MembershipConfig};
 
 /// Number of peers that get a change at once.
 const PUSH_TO: usize = 8;
@@ -50,26 +53,53 @@ const READS_PER_ROUND: u32 = 2;
 /// If this task did not run for this many rounds, the whole node was paused.
 const STALL: u32 = 2;
 /// For this many rounds after a pause no node is declared dead.
-const STALL_GRACE: u32 = 3;
+pub(super) const STALL_GRACE: u32 = 3;
+/// A node hears of all others within this time after it has begun to gossip.
+const HEARS_ALL_WITHIN: Duration = Duration::from_secs(3);
 /// Pause before the library is started again.
 const RESTART_AFTER: Duration = Duration::from_secs(1);
 /// How long a deleted key is remembered. A node that was away for longer gets the whole state again.
 const TOMBSTONES: Duration = Duration::from_secs(15 * 60);
 
-/// The state of the gossip task.
-pub(super) struct GossipTask {
-    pub config: MembershipConfig,
-    pub transport: Arc<dyn Transport>,
+/// What connects the task of a node with its handle. A gateway that becomes a storage node passes it on to its next task.
+pub(super) struct GossipChannels {
     pub announced: watch::Receiver<NodeAnnouncement>,
     pub seeds: watch::Receiver<Arc<BTreeSet<SocketAddr>>>,
+    /// The storage nodes that the cluster's log names.
+    pub storage_nodes: watch::Receiver<BTreeSet<NodeId>>,
+    /// The gateways whose home node this is.
+    pub gateways: watch::Sender<HomeGateways>,
+    pub counters: Arc<GossipCounters>,
+    pub time: GossipClock,
+    pub observer: MemberObserver,
     pub members: watch::Sender<Arc<GossipMembers>>,
     pub view: watch::Sender<Arc<ClusterView>>,
-    pub counters: Arc<GossipCounters>,
     /// Cancelled to make the node leave.
     pub leave: CancellationToken,
     /// Cancelled when the node has left or gossip has stopped.
     pub left: CancellationToken,
     pub tasks: Tasks,
+}
+
+impl GossipChannels {
+    /// Gives the node the members that result from `seen`, if they have changed.
+    pub fn show(&mut self, seen: Vec<SeenMember>) {
+        let own = self.announced.borrow().cluster;
+        if let Some(members) = self.observer.observe(self.time.now(), own, seen) {
+            self.view.send_replace(Arc::new(members.view()));
+            self.members.send_replace(members);
+        }
+    }
+}
+
+/// The state of the gossip task.
+pub(super) struct GossipTask {
+    config: MembershipConfig,
+    channels: GossipChannels,
+    transport: Arc<dyn Transport>,
+    /// The live members that the node knew as a gateway, and of which gossip has not heard yet.
+    inherited: Vec<SeenMember>,
+    began: Instant,
 }
 
 enum GossipEnd {
@@ -79,34 +109,38 @@ enum GossipEnd {
 }
 
 impl GossipTask {
+    pub fn new(config: MembershipConfig, channels: GossipChannels, transport: Arc<dyn Transport>) -> Self {
+        let inherited = channels.members.borrow().live().map(GossipMember::seen).collect();
+        Self { config, began: channels.time.now(), channels, transport, inherited }
+    }
+
     /// Gossips until the node leaves or the tasks stop.
     pub async fn run(mut self) {
-        let left = self.left.clone().drop_guard();
-        let mut observer = MemberObserver::default();
-        let time = GossipClock::start();
+        let left = self.channels.left.clone().drop_guard();
         let mut node_start = self.config.node_start;
         loop {
-            match self.session(node_start, &mut observer, &time).await {
+            match self.session(node_start).await {
                 GossipEnd::Stopped => return,
                 GossipEnd::Left => break,
                 GossipEnd::Failed => {
                     tracing::error!(node_start, "the gossip library ended unexpectedly and is started again");
-                    GossipCounters::add(&self.counters.restarts, 1);
+                    GossipCounters::add(&self.channels.counters.restarts, 1);
                     node_start += 1;
                     tokio::select! {
                         biased;
-                        () = self.tasks.stopping() => return,
+                        () = self.channels.tasks.stopping() => return,
                         () = tokio::time::sleep(RESTART_AFTER) => {}
                     }
                 }
             }
         }
         drop(left);
-        self.tasks.stopping().await;
+        self.channels.tasks.stopping().await;
     }
 
     /// Runs the library once, until it ends or is stopped.
-    async fn session(&mut self, node_start: u64, observer: &mut MemberObserver, time: &GossipClock) -> GossipEnd {
+    async fn session(&mut self, node_start: u64) -> GossipEnd {
+        let time = self.channels.time;
         let mut said = announce::EncodedKeys::default();
         let me = self.config.id(node_start);
         let handle = match spawn_chitchat(self.config.library(me.clone()), Vec::new(), &*self.transport).await {
@@ -123,12 +157,12 @@ impl GossipTask {
         let (mut tick, mut awake) = (0u32, time.now());
         self.publish(&mut library, &mut said).await;
         let mut may_publish = time.now();
-        let mut no_publisher = false;
+        let mut gateways = self.channels.gateways.subscribe();
         let mut over_links = LinkGossip::default();
         loop {
             let push = tokio::select! {
                 biased;
-                () = self.tasks.stopping() => {
+                () = self.channels.tasks.stopping() => {
                     library.stop().await;
                     return GossipEnd::Stopped;
                 }
@@ -136,49 +170,57 @@ impl GossipTask {
                     tracing::debug!(?end, "the gossip library ended");
                     return GossipEnd::Failed;
                 }
-                () = self.leave.cancelled() => {
+                () = self.channels.leave.cancelled() => {
                     self.publish(&mut library, &mut said).await;
                     library.push(LEAVE_PUSH_TO).await;
-                    let members = self.members.borrow().clone();
+                    self.observe(&mut library).await;
+                    let members = self.channels.members.borrow().clone();
                     library.ask(over_links.on_round(&self.config, &members));
                     tokio::time::sleep(tuning.interval * 2).await;
                     library.stop().await;
                     return GossipEnd::Left;
                 }
-                changed = self.announced.changed(), if !no_publisher && time.now() >= may_publish => {
-                    no_publisher = changed.is_err();
-                    may_publish = time.now().saturating_add(tuning.coalesce);
-                    !no_publisher
-                }
+                Ok(()) = self.channels.announced.changed(), if time.now() >= may_publish => true,
+                Ok(()) = gateways.changed(), if time.now() >= may_publish => true,
                 _ = ticks.tick() => false,
             };
             if time.now().saturating_since(awake) > tuning.interval * STALL {
-                observer.stalled(time.now(), tuning.interval * STALL_GRACE);
+                self.channels.observer.stalled(time.now(), tuning.interval * STALL_GRACE);
+                self.channels.gateways.send_modify(|gateways| gateways.stalled(time.now()));
             }
             awake = time.now();
             if push {
+                may_publish = time.now().saturating_add(tuning.coalesce);
+                gateways.mark_unchanged();
                 self.publish(&mut library, &mut said).await;
                 library.push(PUSH_TO).await;
             } else {
                 if tick.is_multiple_of(READS_PER_ROUND) {
                     self.ask_seeds(&library, tick / READS_PER_ROUND).await;
-                    let members = self.members.borrow().clone();
+                    let members = self.channels.members.borrow().clone();
                     library.ask(over_links.on_round(&self.config, &members));
+                    let is_live = |node| members.get(node).is_some_and(GossipMember::is_live);
+                    self.channels.gateways.send_if_modified(|own| own.expire(time.now(), tuning.forget_dead, is_live));
                 }
                 tick = tick.wrapping_add(1);
             }
-            let seen = library.read_members().await;
-            let own = self.announced.borrow().cluster;
-            if let Some(members) = observer.observe(time.now(), own, seen) {
-                self.view.send_replace(Arc::new(members.view()));
-                self.members.send_replace(members);
-            }
+            self.observe(&mut library).await;
         }
     }
 
-    /// Gives the library those keys of this node's announcement that have changed.
+    async fn observe(&mut self, library: &mut GossipLibrary) {
+        let now = self.channels.time.now();
+        let mut seen = library.read_members(now).await;
+        let is_new = now.saturating_since(self.began) < HEARS_ALL_WITHIN;
+        self.inherited.retain(|old| is_new && !seen.iter().any(|one| one.node == old.node && one.alive));
+        seen.extend(self.inherited.iter().cloned());
+        self.channels.show(seen);
+    }
+
+    /// Gives the library those keys of this node and of its gateways that have changed.
     async fn publish(&mut self, library: &mut GossipLibrary, said: &mut announce::EncodedKeys) {
-        let next = self.announced.borrow_and_update().encode();
+        let mut next = self.channels.announced.borrow_and_update().encode();
+        next.keys.extend(self.channels.gateways.borrow().keys());
         if next.left_out > said.left_out {
             tracing::error!(
                 left_out = next.left_out,
@@ -192,12 +234,14 @@ impl GossipTask {
     async fn ask_seeds(&self, library: &GossipLibrary, round: u32) {
         let live = library.live().await;
         let own = self.config.advertise;
-        let seeds = self.seeds.borrow().clone();
-        let candidates = seeds.iter().copied().filter(|seed| *seed != own && !live.contains(seed));
+        let seeds = self.channels.seeds.borrow().clone();
+        let members = self.channels.members.borrow().clone();
+        let gateways = || members.live().filter(|member| member.said.role == ViewRole::Gateway);
+        let is_live = |seed: &SocketAddr| live.contains(seed) || gateways().any(|member| member.gossip == *seed);
+        let candidates = seeds.iter().copied().filter(|seed| *seed != own && !is_live(seed));
         let count = if live.is_empty() || round.is_multiple_of(SEED_ROUNDS) { SEEDS_PER_ROUND } else { 0 };
         library.ask(candidates.sample(&mut rand::rng(), count));
         // The library asks any live nodes. Those that a program has invented must not keep it from the others.
-        let members = self.members.borrow().clone();
         let registered = members.live().filter(|member| self.config.registered.contains(member.node));
         let registered: BTreeSet<_> = registered.map(|member| member.gossip).filter(|at| live.contains(at)).collect();
         if registered.len() < live.len() {
@@ -210,27 +254,36 @@ impl GossipTask {
 struct GossipLibrary {
     handle: ChitchatHandle,
     me: ChitchatId,
-    /// The announcement of each participant, and its version.
-    read: BTreeMap<ChitchatId, (u64, Option<Arc<NodeAnnouncement>>)>,
+    read: BTreeMap<ChitchatId, ReadParticipant>,
+}
+
+/// What was decoded of the keys of one participant.
+#[derive(Default)]
+struct ReadParticipant {
+    /// The version of these keys.
+    version: u64,
+    said: Option<Arc<NodeAnnouncement>>,
+    gateways: GossipedGateways,
 }
 
 impl GossipLibrary {
     async fn set(&self, old: &GossipKeys, new: &GossipKeys) {
         let apply = |library: &mut Chitchat| {
             let own = library.self_node_state();
-            for (key, value) in new.iter().filter(|(key, value)| old.get(*key) != Some(value)) {
-                own.set(key, value);
-            }
+            // Other nodes get the changes in this order, and the last key of a gateway must come last.
             for key in old.keys().filter(|key| !new.contains_key(*key)) {
                 own.delete(key);
+            }
+            for (key, value) in new.iter().filter(|(key, value)| old.get(*key) != Some(value)) {
+                own.set(key, value);
             }
         };
         self.handle.with_chitchat(apply).await;
     }
 
-    async fn read_members(&mut self) -> Vec<SeenMember> {
+    async fn read_members(&mut self, now: Instant) -> Vec<SeenMember> {
         let (read, me) = (&mut self.read, &self.me);
-        self.handle.with_chitchat(|library| read_members(library, me, read)).await
+        self.handle.with_chitchat(|library| read_members(library, me, read, now)).await
     }
 
     /// The gossip addresses of the other live participants.
@@ -265,7 +318,8 @@ impl GossipLibrary {
 fn read_members(
     library: &Chitchat,
     me: &ChitchatId,
-    read: &mut BTreeMap<ChitchatId, (u64, Option<Arc<NodeAnnouncement>>)>,
+    read: &mut BTreeMap<ChitchatId, ReadParticipant>,
+    now: Instant,
 ) -> Vec<SeenMember> {
     let live: BTreeSet<&ChitchatId> = library.live_nodes().collect();
     let states = library.node_states();
@@ -273,18 +327,23 @@ fn read_members(
     let mut seen = Vec::with_capacity(states.len());
     for (id, state) in states {
         let Some(node) = announce::node_of(&id.node_id) else { continue };
-        let version = state.max_version();
-        let known = read.get(id).filter(|(at, _)| *at == version).map(|(_, said)| said.clone());
-        let said = known.unwrap_or_else(|| {
-            let said = NodeAnnouncement::decode(state.key_values()).map(Arc::new);
-            read.insert(id.clone(), (version, said.clone()));
-            said
-        });
-        if let Some(said) = said {
-            let alive = id == me || live.contains(id);
+        let known = read.entry(id.clone()).or_default();
+        if std::mem::replace(&mut known.version, state.max_version()) != state.max_version() {
+            known.said = NodeAnnouncement::decode(state.key_values()).map(Arc::new);
+            known.gateways.read(state);
+        }
+        let alive = id == me || live.contains(id);
+        if alive {
+            known.gateways.note_home_alive(now);
+        }
+        if let Some(said) = known.said.clone() {
             seen.push(SeenMember { node, node_start: id.generation_id, gossip: id.gossip_advertise_addr, alive, said });
         }
     }
+    // A gateway that has become a storage node speaks for itself.
+    let speaking: BTreeSet<_> = seen.iter().filter(|one| one.alive).map(|one| (one.node, one.node_start)).collect();
+    let gateways = gateways::seen(now, read.values().map(|known| &known.gateways));
+    seen.extend(gateways.into_iter().filter(|one| !speaking.contains(&(one.node, one.node_start))));
     seen
 }
 
@@ -316,17 +375,18 @@ impl MembershipConfig {
 }
 
 /// The runtime's clock as engine instants. It stops while the machine is suspended, and tests can pause it.
-struct GossipClock {
+#[derive(Debug, Clone, Copy)]
+pub(super) struct GossipClock {
     origin: tokio::time::Instant,
     at_origin: Instant,
 }
 
 impl GossipClock {
-    fn start() -> Self {
+    pub fn start() -> Self {
         Self { origin: clock::runtime(), at_origin: clock::monotonic() }
     }
 
-    fn now(&self) -> Instant {
+    pub fn now(&self) -> Instant {
         self.at_origin.saturating_add(clock::runtime().saturating_duration_since(self.origin))
     }
 }

@@ -22,7 +22,7 @@ use chitchat::transport::{Socket, Transport};
 use chitchat::{ChitchatMessage, Deserializable, Serializable};
 use parking_lot::Mutex;
 use tokio::io::ReadBuf;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use super::admitted::AdmittedNodes;
 use super::hearing::{self, UdpHearing};
@@ -91,12 +91,29 @@ impl GossipSockets {
         let sockets: Vec<_> = sockets.into_iter().map(BoundUdp::start).collect::<io::Result<_>>()?;
         Ok(Self { sockets: Arc::new(sockets), config: config.clone(), counters })
     }
-}
 
-#[async_trait]
-impl Transport for GossipSockets {
-    async fn open(&self, _: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
-        Ok(Box::new(OpenSocket {
+    /// For a gateway: sends a datagram that ends as a question of the library does. A member ignores it. A node that has
+    /// lost its disk learns from it that its cluster still exists ([`super::names_cluster`]).
+    pub async fn show_cluster(&self, to: SocketAddr) {
+        let name = self.config.cluster.as_bytes();
+        let length = u16::try_from(name.len()).unwrap_or(u16::MAX).to_le_bytes();
+        let message = [&hearing::id_message(self.config.node), &length[..], name].concat();
+        let datagrams = MessageSplitter::new(self.config.keys.clone(), rand::random()).cut(&message, clock::wall());
+        send(&self.sockets, to, datagrams.unwrap_or_default(), &self.counters).await;
+    }
+
+    /// For a gateway: notes who sends gossip of this cluster, and answers none of it. It never returns.
+    pub async fn note_senders(&self, senders: watch::Sender<Option<SocketAddr>>) {
+        let mut socket = self.socket();
+        while let Ok((from, _)) = socket.recv().await {
+            if hearing::linked_node(from).is_none() {
+                senders.send_replace(Some(from));
+            }
+        }
+    }
+
+    fn socket(&self) -> OpenSocket {
+        OpenSocket {
             sockets: self.sockets.clone(),
             first: 0,
             buffer: vec![0; LONGEST_DATAGRAM],
@@ -112,7 +129,14 @@ impl Transport for GossipSockets {
             cluster_name: self.config.cluster.clone(),
             foreign: self.config.foreign.clone(),
             warned_at: None,
-        }))
+        }
+    }
+}
+
+#[async_trait]
+impl Transport for GossipSockets {
+    async fn open(&self, _: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
+        Ok(Box::new(self.socket()))
     }
 }
 
@@ -153,20 +177,7 @@ impl Socket for OpenSocket {
             },
             None => (to, datagrams),
         };
-        let Some(socket) = socket_for(&self.sockets, to) else { return Ok(()) };
-        for datagram in datagrams {
-            match socket.send_to(&datagram, to).await {
-                Ok(sent) => {
-                    GossipCounters::add(&self.counters.datagrams_sent, 1);
-                    GossipCounters::add(&self.counters.bytes_sent, sent);
-                }
-                Err(error) => {
-                    GossipCounters::add(&self.counters.send_failed, 1);
-                    tracing::trace!(%to, %error, "a gossip datagram could not be sent");
-                    return Ok(());
-                }
-            }
-        }
+        send(&self.sockets, to, datagrams, &self.counters).await;
         Ok(())
     }
 
@@ -277,6 +288,22 @@ impl OpenSocket {
             self.warned_at = Some(now);
         }
         may
+    }
+}
+
+async fn send(sockets: &[UdpSocket], to: SocketAddr, datagrams: Vec<Vec<u8>>, counters: &GossipCounters) {
+    let Some(socket) = socket_for(sockets, to) else { return };
+    for datagram in datagrams {
+        match socket.send_to(&datagram, to).await {
+            Ok(sent) => {
+                GossipCounters::add(&counters.datagrams_sent, 1);
+                GossipCounters::add(&counters.bytes_sent, sent);
+            }
+            Err(error) => {
+                GossipCounters::add(&counters.send_failed, 1);
+                return tracing::trace!(%to, %error, "a gossip datagram could not be sent");
+            }
+        }
     }
 }
 

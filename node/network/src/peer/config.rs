@@ -140,12 +140,13 @@ impl Default for PeerConfig {
         };
         let raft = LaneLimits { pending_calls: 8_192, handlers: 4_096, ..calls.clone() };
         let bulk = LaneLimits {
-            queued_calls: 256,
+            // A group has up to 64 chunks or appends in flight to one node.
+            queued_calls: 1_024,
             queued_bytes: 64 * MIB,
-            pending_calls: 256,
+            pending_calls: 1_024,
             max_body: BULK_BODY,
             gathered_bytes: 64 * MIB,
-            handlers: 64,
+            handlers: 1_024,
             // The ping waits behind the part of a large body that is already in the kernel's send buffer.
             keep_alive_timeout: Duration::from_secs(5),
         };

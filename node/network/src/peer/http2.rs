@@ -1,8 +1,8 @@
 //! The HTTP/2 connections that carry the links: one per link, with the same settings on both sides.
 //!
 //! The HTTP/2 layer buffers little. So calls wait in the link's own queue, where they can be ordered, taken back and
-//! counted, and a small call waits for at most one window of a large body. A window of 1 MiB allows 100 MB/s at a round
-//! trip of 10 ms. When the other side is silent it gets a ping, and the connection ends if no answer comes.
+//! counted, and a small call waits for at most one window of a large body. A window of 4 MiB allows 200 MB/s at a round
+//! trip of 20 ms. When the other side is silent it gets a ping, and the connection ends if no answer comes.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -25,7 +25,9 @@ use super::handshake::{self, HandshakeError};
 use super::outbox::MAX_MESSAGE;
 use crate::mtls::SecuredLinks;
 
-const STREAM_WINDOW: u32 = 1 << 20;
+/// The window of a link for requests, which carry snapshots and entries, and that for answers.
+const REQUEST_WINDOW: u32 = 4 << 20;
+const ANSWER_WINDOW: u32 = 1 << 20;
 /// Bytes that the HTTP/2 layer buffers before it sends them.
 const SEND_BUFFER: usize = 256 << 10;
 /// Most requests at a time on one connection. A link is one request; invocations of apps share other connections.
@@ -49,7 +51,7 @@ impl DiallerLimits {
     pub const MEMBER: Self = Self {
         streams: STREAMS,
         headers: HEADERS,
-        stream_window: STREAM_WINDOW,
+        stream_window: REQUEST_WINDOW,
         connection_window: CONNECTION_WINDOW,
         message: MAX_MESSAGE,
     };
@@ -94,7 +96,7 @@ pub(super) async fn connect(
     let mut builder = hyper::client::conn::http2::Builder::new(TaskSpawner(tasks.clone()));
     builder
         .timer(TokioTimer::new())
-        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_stream_window_size(ANSWER_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_send_buf_size(SEND_BUFFER)
         .max_header_list_size(HEADERS)

@@ -61,6 +61,7 @@ requests! {
     Join: Join -> wire::Joined, PeerFailure, OfItsOwn;
     Propose: Propose -> wire::Proposed, PeerFailure, OfItsOwn;
     Meta: MetaFollow -> StoredBody<MetaUpdate>, PeerFailure, WithCaller;
+    Members: MembersFollow -> wire::MembersUpdate, PeerFailure, WithCaller;
     Admin: ReportQuery -> wire::Report, PeerFailure, OfItsOwn;
     Recover: Recovery -> wire::Nothing, PeerFailure, OfItsOwn;
     // Of the registry and the ingress.

@@ -30,7 +30,7 @@ impl PeerReach {
         self.0.tunnel(node).await.map(|(stream, _)| stream)
     }
 
-    /// The nodes that a datagram can reach, in the order of their ids.
+    /// The nodes with which a direct link works, in the order of their ids.
     pub(crate) fn neighbours(&self) -> Vec<NodeId> {
         self.0.tunnels().neighbours()
     }

@@ -82,6 +82,11 @@ impl TunnelEnd {
         }
     }
 
+    /// The nodes from this end to the other one. `None`: the tunnel has ended.
+    pub fn path(&self) -> Option<&[u64]> {
+        (!self.is_closed).then_some(&self.path)
+    }
+
     /// Sends a packet, unless the tunnel has ended. It ends if no link takes the packet.
     pub fn send(&mut self, carriers: &PacketCarriers, step: TunnelStep, body: Bytes) {
         if self.is_closed {

@@ -145,10 +145,13 @@ impl PeerTunnels {
         self.0.lock().carriers.neighbours(clock::monotonic())
     }
 
-    /// Sends a datagram to a neighbour. It may be lost.
+    /// Sends a datagram to a neighbour, or else along a tunnel to the node. It may be lost.
     pub fn send_datagram(&self, node: NodeId, body: Bytes) {
         let table = self.0.lock();
-        let (path, step) = (vec![table.carriers.own.0, node.0], TunnelStep::Datagram.into());
+        let mut tunnels = table.ends.range((node, 0)..=(node, u64::MAX)).filter_map(|(_, end)| end.path());
+        let relayed = tunnels.next_back().filter(|_| !table.carriers.neighbours(clock::monotonic()).contains(&node));
+        let path = relayed.map_or_else(|| vec![table.carriers.own.0, node.0], <[u64]>::to_vec);
+        let step = TunnelStep::Datagram.into();
         table.carriers.send(&TunnelPacket { path, step, body, ..TunnelPacket::default() });
     }
 

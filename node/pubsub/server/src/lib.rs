@@ -12,7 +12,7 @@
 //!   dropped        lists lost events among the problems of the node
 //! ```
 //!
-//! A shard is state rows under a reserved namespace, in partition `shard % partitions`, so snapshots and backups carry
+//! A shard is state rows under a reserved namespace, and its number is its hash, so snapshots and backups carry
 //! it (`proto/types/src/topic.rs`). Up to 16 small events of one publish share a row
 //! (`raft/machine/src/partition/topic/row.rs`). A node registers its groups in the log before it offers them. Gossip
 //! says only that the offers have changed (`subscriber_sync.rs`).

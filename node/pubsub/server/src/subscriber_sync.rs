@@ -1,10 +1,10 @@
 //! Tells the cluster which subscriptions this node serves, and tells its broker which ones all nodes serve.
 //!
 //! A node first registers each consumer group in the log, so that events are kept for it. Then it offers the
-//! subscription. Gossip carries only a number that changes with the offers, because they may be large. All other
+//! subscription. Gossip carries only a digest of the offers, because they may be large. All other
 //! nodes then ask for them, also gateways: a node may get partitions later. Without subscriptions, no timer runs here.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use callboard_base::clock;
@@ -12,6 +12,7 @@ use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_engine::Instant;
 use callboard_engine::cluster::view::NodePresence;
 use callboard_machine::partition::topic::NodeRun;
+use callboard_network::digest_cache::{DigestAnswer, DigestCache};
 use callboard_network::gossip::GossipHandle;
 use callboard_network::questions::{NodeQuestion, NodeQuestions, QuestionHandlers};
 use callboard_pubsub_core::group_start::GroupSettings;
@@ -19,10 +20,9 @@ use callboard_pubsub_core::shard::directory::{SubscriberDirectory, SubscriberOff
 use callboard_pubsub_core::shard::retention::WATCHED_FOR;
 use callboard_types::{NodeId, TopicKey};
 use futures_util::future::{BoxFuture, join_all};
-use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, StreamExt};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::broker::Broker;
 use crate::group_claims::{GroupClaims, RegisteredGroup, WantedGroups};
@@ -36,8 +36,6 @@ const LOOK_EVERY: Duration = Duration::from_secs(3_600);
 const REGISTER_AGAIN: Duration = Duration::from_secs(1);
 /// How many groups are registered at a time.
 const REGISTERED_AT_ONCE: usize = 32;
-/// The pause after a question without an answer.
-const ASK_AGAIN: Duration = Duration::from_millis(200);
 
 /// Asks a node for the subscriptions that take events.
 #[derive(Debug, Serialize, Deserialize)]
@@ -61,7 +59,7 @@ pub fn answer(handlers: QuestionHandlers, published: &PublishedOffers) -> Questi
 pub struct SubscriberSync {
     /// This node.
     pub node: NodeId,
-    /// Carries the number of each node's offers.
+    /// Carries the digest of each node's offers.
     pub gossip: GossipHandle,
     /// Asks other nodes for their offers.
     pub questions: NodeQuestions,
@@ -92,7 +90,7 @@ impl SubscriberSync {
 
     async fn announce(&self) {
         let (mut offers, mut registered) = (self.subscriber.offers(), BTreeMap::<RegisteredGroup, Instant>::new());
-        let (mut failure, mut number) = (None::<String>, 0);
+        let mut failure = None::<String>;
         let began = clock::monotonic();
         let mut wanted_before = WantedGroups::new();
         let mut owners = self.claims.names.changes();
@@ -105,13 +103,13 @@ impl SubscriberSync {
             // A group with other settings registers again.
             registered.retain(|group, _| wanted.get(group) == wanted_before.get(group));
             wanted_before.clone_from(&wanted);
-            self.publish(&own.healthy, &registered, &mut number);
+            self.publish(&own.healthy, &registered);
             let failed = self.register_due(wanted, &mut registered, began).await;
             if let Some(why) = failed.as_ref().filter(|_| failed != failure) {
                 tracing::warn!("a subscription waits, because its consumer group is not registered: {why}");
             }
             failure = failed;
-            self.publish(&own.healthy, &registered, &mut number);
+            self.publish(&own.healthy, &registered);
             self.subscriber.announced(own.version);
             let again = if failure.is_some() || !is_claimed { REGISTER_AGAIN } else { LOOK_EVERY };
             tokio::select! {
@@ -179,13 +177,11 @@ impl SubscriberSync {
         })
     }
 
-    /// `number` is the last one in gossip. It never comes back, also not after a restart, so a reader misses no change.
-    fn publish(&self, healthy: &[SubscriberOffer], registered: &BTreeMap<RegisteredGroup, Instant>, number: &mut u64) {
+    fn publish(&self, healthy: &[SubscriberOffer], registered: &BTreeMap<RegisteredGroup, Instant>) {
         let offers: Vec<_> =
             healthy.iter().filter(|offer| registered.contains_key(&group_of(offer))).cloned().collect();
         if *self.published.borrow() != offers {
-            *number = (*number + 1).max(u64::try_from(clock::wall().as_micros()).unwrap_or_default());
-            let announced = if offers.is_empty() { 0 } else { *number };
+            let announced = digest(&offers);
             self.published.send_replace(offers);
             self.gossip.publish(|me| me.subscriptions = announced);
         }
@@ -195,61 +191,44 @@ impl SubscriberSync {
         let me = self.node;
         let mut view = self.gossip.view();
         let mut own = self.published.subscribe();
-        let mut known = BTreeMap::<NodeId, (u64, Vec<SubscriberOffer>)>::new();
-        let mut answers = FuturesUnordered::<BoxFuture<'static, AnsweredOffers>>::new();
-        let mut asked = BTreeSet::<NodeId>::new();
+        let mut known = DigestCache::default();
         let mut has_changed = true;
         loop {
-            let numbers: BTreeMap<NodeId, u64> = view
+            let digests: BTreeMap<NodeId, u64> = view
                 .borrow_and_update()
                 .nodes()
                 .filter(|report| report.node != me && report.presence == NodePresence::Up && report.subscriptions != 0)
                 .map(|report| (report.node, report.subscriptions))
                 .collect();
             self.broker.set_nodes(&view.borrow());
-            let before = known.len();
-            known.retain(|node, _| numbers.contains_key(node));
-            for (node, number) in numbers {
-                if known.get(&node).is_none_or(|(known, _)| *known != number) && asked.insert(node) {
-                    answers.push(self.ask(node, number));
-                }
-            }
-            if has_changed || known.len() != before {
+            has_changed |= known.retain(|node| digests.contains_key(&node));
+            has_changed |= known.update(digests, |node| self.ask(node));
+            if has_changed {
                 let mut all: Vec<_> = own.borrow_and_update().iter().map(|offer| (me, offer.clone())).collect();
-                for (node, (_, offers)) in &known {
-                    all.extend(offers.iter().map(|offer| (*node, offer.clone())));
+                for (node, offers) in known.iter() {
+                    all.extend(offers.iter().map(|offer| (node, offer.clone())));
                 }
                 self.broker.set_directory(SubscriberDirectory::new(all));
             }
             has_changed = tokio::select! {
                 biased;
                 _ = own.changed() => true,
-                Some((node, answer)) = answers.next() => {
-                    asked.remove(&node);
-                    let has_answered = answer.is_some();
-                    known.extend(answer.map(|answer| (node, answer)));
-                    has_answered
-                }
+                has_answered = known.changed() => has_answered,
                 Ok(()) = view.changed() => false,
             };
         }
     }
 
-    fn ask(&self, node: NodeId, number: u64) -> BoxFuture<'static, AnsweredOffers> {
+    fn ask(&self, node: NodeId) -> BoxFuture<'static, DigestAnswer<Vec<SubscriberOffer>>> {
         let questions = self.questions.clone();
-        let answer = async move {
-            let offers = questions.ask(node, &OffersQuestion).await;
-            if offers.is_none() {
-                tokio::time::sleep(ASK_AGAIN).await;
-            }
-            (node, offers.map(|offers| (number, offers)))
-        };
-        answer.boxed()
+        Box::pin(async move { questions.ask(node, &OffersQuestion).await.map(|offers| (digest(&offers), offers)) })
     }
 }
 
-/// A node, the number that gossip had for it, and its offers. `None`: it has not answered.
-type AnsweredOffers = (NodeId, Option<(u64, Vec<SubscriberOffer>)>);
+/// 0 only if there are no offers.
+fn digest(offers: &[SubscriberOffer]) -> u64 {
+    if offers.is_empty() { 0 } else { xxh3_64(&serde_json::to_vec(offers).unwrap_or_default()).max(1) }
+}
 
 fn group_of(offer: &SubscriberOffer) -> RegisteredGroup {
     (TopicKey::new(offer.namespace.as_str(), offer.pubsub.as_str(), offer.topic.as_str()), offer.group.clone())

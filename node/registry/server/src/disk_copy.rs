@@ -114,6 +114,7 @@ mod tests {
             election_min: long * 2,
             election_max: long * 3,
             kept_log_bytes: u64::MAX,
+            transfer_rate: u64::MAX,
             flush_bytes: u64::MAX,
             flush_every: long,
             max_proposals: 1,

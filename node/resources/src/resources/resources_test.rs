@@ -487,6 +487,22 @@ fn files_mean_the_same_with_a_blank_field_and_without_it() {
 }
 
 #[test]
+fn a_store_with_a_mistake_in_partition_by_is_not_used() {
+    use callboard_engine::placement::bucket::PartitionBy::{Key, Prefix};
+    for (setting, expected) in [
+        ("{name: partitionBy, value: Key}", Some(Key)),
+        ("{name: partitionby, value: prefix}", Some(Prefix)),
+        ("{name: partitionKey, value: key}", Some(Prefix)),
+        ("{name: partitionBy, value: keys}", None),
+        ("{name: partition_by, value: key}", None),
+        ("{name: partitonBy, value: key}", None),
+    ] {
+        let resources = load(&store("orders", setting)).ok();
+        assert_eq!(resources.and_then(|all| Some(all.store("orders")?.partition_by)), expected, "{setting}");
+    }
+}
+
+#[test]
 fn an_empty_reference_beside_a_value_has_no_effect() {
     for reference in ["envRef: ''", "envRef: ", "secretKeyRef: {name: '', key: ''}", "secretKeyRef: {name: , key: }"] {
         let text = store("orders", &format!("{{name: keyPrefix, value: name, {reference}}}"));

@@ -8,6 +8,7 @@ use anyhow::Context;
 use callboard_actors::host::service::HostService;
 use callboard_actors::host::sessions::HostSessions;
 use callboard_actors::host::{ActorHost, HostLimits, LeftActors};
+use callboard_actors::known_partitions::KnownPartitions;
 use callboard_actors::owner::host_client::HostClient;
 use callboard_actors::owner::{OwnerContext, StoreHandover};
 use callboard_actors::{ActorGossip, Actors, PartitionOwners};
@@ -101,6 +102,8 @@ pub fn owner_context(
         max_clock_offset: joined.max_clock_offset(),
         clock: starting.clock.clone(),
         session: SessionConfig { host_lease: joined.host_lease(), ..SessionConfig::default() },
+        meta: joined.groups().meta(),
+        partitions: KnownPartitions::new(joined.meta.state().partition_map()),
         hosts: HostClient::new(node, cluster, &config.namespace, host, links, joined.groups().meta(), handover.types),
         handovers: Arc::new(Mutex::new(handover.partitions)),
         deactivations: Arc::new(PermitShares::new(limits.deactivations)),

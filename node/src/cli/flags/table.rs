@@ -158,6 +158,8 @@ pub static FLAGS: &[FlagSpec] = &[
         "Its share of the data, compared with other nodes, 1 to 16 [default: 1]",
     )
     .env("CALLBOARD_WEIGHT"),
+    FlagSpec::new("transfer-rate", Value, Cluster, "SIZE", "Bytes a second for copies that are behind [default: 64Mi]")
+        .env("CALLBOARD_TRANSFER_RATE"),
     FlagSpec::new(
         "role",
         Value,
@@ -239,9 +241,29 @@ pub static FLAGS: &[FlagSpec] = &[
         Value,
         Cluster,
         "N",
-        "Partitions of the cluster, 1 to 128; fixed at its start [default: 16]",
+        "Partitions that a new cluster begins with, 1 to 128 [default: 1]",
     )
     .env("CALLBOARD_PARTITIONS"),
+    FlagSpec::new(
+        "auto-split",
+        Switch,
+        Cluster,
+        "",
+        "A new cluster doubles its partitions as it grows [default: true]",
+    )
+    .env("CALLBOARD_AUTO_SPLIT"),
+    FlagSpec::new("split-size", Value, Cluster, "SIZE", "Mean size at which the partitions double [default: 4Gi]")
+        .env("CALLBOARD_SPLIT_SIZE"),
+    FlagSpec::new("store-memory", Value, Cluster, "SIZE", "Cache and write buffers [default: 1/8 of the memory]")
+        .env("CALLBOARD_STORE_MEMORY"),
+    FlagSpec::new(
+        "store-jobs",
+        Value,
+        Cluster,
+        "N",
+        "Threads that flush and compact, 2 to 64 [default: half the cores]",
+    )
+    .env("CALLBOARD_STORE_JOBS"),
     FlagSpec::new(
         "replicas",
         Value,

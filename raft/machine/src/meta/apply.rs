@@ -6,16 +6,17 @@
 //! # Invariants
 //!
 //! - A replica id is given out once: each accepted placement raises `next_replica` above its ids, and a new replica
-//!   must have an id from there on.
+//!   must have an id from there on. Only the child of a split has the ids of its parent, in a group of its own.
 //! - Every node that holds a replica is in the registry.
-//! - The record of a partition with actors exists from bootstrap on. Its version rises by one with each placement.
+//! - The record of a partition with actors exists from bootstrap or from its split on. Its version rises by one with each
+//!   placement and each split.
 //! - The `settled` version of a row never falls, and never exceeds its `version`.
 //! - The recovery generation never falls, and neither does a node's `node_start` or the version of the keys.
 //! - The protocol never falls, and every registered node has it.
 
 use std::collections::BTreeSet;
 
-use callboard_types::{ClusterId, GroupId, NodeId, PartitionId};
+use callboard_types::{ClusterId, GroupId, MAX_PARTITIONS, NodeId, PartitionId};
 
 use super::command::{FIRST_META_REPLICA, MetaCommand, MetaRejection, MetaResponse};
 use super::row::MetaKey;
@@ -26,7 +27,7 @@ use super::state::{
 use crate::limits;
 
 /// The keys of the rows that changed, or why the command was rejected.
-type AppliedRows = Result<Vec<MetaKey>, MetaRejection>;
+pub(super) type AppliedRows = Result<Vec<MetaKey>, MetaRejection>;
 
 impl MetaState {
     /// Applies one command and returns the keys of the rows that changed. Never panics; a rejected command changes
@@ -52,6 +53,9 @@ impl MetaState {
             MetaCommand::PlaceMeta { version, replicas } => self.place(GroupId::Meta, *version, replicas),
             MetaCommand::Settled { group, version } => self.settled(*group, *version),
             MetaCommand::SetReplicas { replicas } => self.set_replicas(*replicas),
+            MetaCommand::SetPartitions { partitions } => self.set_partitions(*partitions),
+            MetaCommand::BeginSplit { partition, version } => self.begin_split(*partition, *version),
+            MetaCommand::FinishSplit { child } => self.finish_split(*child),
             MetaCommand::RaiseGeneration { generation } => self.raise_recovery_generation(*generation),
             MetaCommand::SetKeys { version, current, token } => self.set_keys(*version, *current, *token),
             MetaCommand::FinishUpgrade { protocol } => self.finish_upgrade(*protocol),
@@ -244,7 +248,7 @@ impl MetaState {
         Ok(vec![MetaKey::Protocol])
     }
 
-    fn row_mut(&mut self, group: GroupId) -> Result<&mut PartitionRecord, MetaRejection> {
+    pub(super) fn row_mut(&mut self, group: GroupId) -> Result<&mut PartitionRecord, MetaRejection> {
         match group {
             GroupId::Meta => Ok(&mut self.meta),
             GroupId::Partition(partition) => {
@@ -327,8 +331,8 @@ impl MetaState {
 fn check_settings(settings: &ClusterSettings) -> Result<(), MetaRejection> {
     let invalid = |why: String| Err(MetaRejection::InvalidSetting(why));
     check_name("cluster name", &settings.name)?;
-    if !(1..=limits::MAX_PARTITIONS).contains(&settings.partitions) {
-        return invalid(format!("partitions is {}, not 1 to {}", settings.partitions, limits::MAX_PARTITIONS));
+    if !(1..=MAX_PARTITIONS).contains(&settings.partitions) {
+        return invalid(format!("partitions is {}, not 1 to {}", settings.partitions, MAX_PARTITIONS));
     }
     if settings.replicas.is_multiple_of(2) || settings.replicas > limits::MAX_REPLICAS {
         return invalid(format!("replicas is {}, not odd and 1 to {}", settings.replicas, limits::MAX_REPLICAS));

@@ -11,6 +11,8 @@ fn settings() -> ClusterSettings {
         name: "default".to_owned(),
         partitions: 4,
         replicas: 3,
+        target_partitions: 0,
+        auto_split: true,
         hash_version: 1,
         ring_version: 1,
         host_lease_ms: 600,
@@ -107,7 +109,14 @@ fn bootstrap_makes_every_partition_without_replicas() {
     let dirty = accept(&mut state, &bootstrap(settings()));
     assert_eq!((state.cluster, state.settings.as_ref()), (Some(ClusterId(9)), Some(&settings())));
     let records: Vec<_> = state.partitions.iter().map(|(partition, record)| (partition.0, record)).collect();
-    let empty = PartitionRecord { version: 0, replicas: vec![], initialized: false, settled: 0, former: Vec::new() };
+    let empty = PartitionRecord {
+        version: 0,
+        replicas: vec![],
+        initialized: false,
+        settled: 0,
+        former: Vec::new(),
+        is_splitting: false,
+    };
     assert_eq!(records, [(0, &empty), (1, &empty), (2, &empty), (3, &empty)]);
     assert_eq!(state.next_replica, 1);
     let partitions = (0..4).map(|partition| MetaKey::Partition(PartitionId(partition)));

@@ -13,7 +13,7 @@ pub enum MetaCommand {
     Bootstrap {
         /// The id that the cluster has from here on.
         cluster: ClusterId,
-        /// Only the number of replicas can be changed later.
+        /// Only the numbers of replicas and partitions can be changed later.
         settings: ClusterSettings,
         /// Wall clock of the proposer.
         now: Timestamp,
@@ -85,6 +85,24 @@ pub enum MetaCommand {
     SetReplicas {
         /// Odd, and at most [`MAX_REPLICAS`](crate::limits::MAX_REPLICAS).
         replicas: u32,
+    },
+    /// Raises the number of partitions that the cluster should have. The planner then splits them. A repeat or a lower
+    /// number changes nothing.
+    SetPartitions {
+        /// The first number of partitions, doubled any number of times.
+        partitions: u32,
+    },
+    /// Asks the owner of a partition to split it. Rejected unless the partition is the next to split, and is settled.
+    BeginSplit {
+        /// The parent.
+        partition: PartitionId,
+        /// The version of its row plus one. So no move can begin that was planned from the row before.
+        version: u64,
+    },
+    /// The child of the running split has an owner, and gets a row like its parent's. Repeats are no error.
+    FinishSplit {
+        /// The new partition.
+        child: PartitionId,
     },
     /// Raises the recovery generation. Repeats are no error; a lower one is rejected.
     RaiseGeneration {

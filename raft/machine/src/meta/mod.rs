@@ -12,6 +12,7 @@ mod apply;
 mod command;
 mod protocol;
 mod row;
+mod split;
 mod state;
 
 #[cfg(test)]

@@ -4,13 +4,17 @@ use std::collections::BTreeMap;
 
 use callboard_types::{ClusterId, GroupId, NodeId, PartitionId, ReplicaId};
 
-/// Cluster-wide settings. All but `replicas` are fixed at bootstrap.
+/// Cluster-wide settings. All but `target_partitions` and `replicas` are fixed at bootstrap.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterSettings {
     /// The name from `--cluster`.
     pub name: String,
-    /// P: 1..=128.
+    /// The partitions that the cluster began with: 1 to 128.
     pub partitions: u32,
+    /// The partitions split until there are so many. It only rises. 0 until it does.
+    pub target_partitions: u32,
+    /// Whether the cluster raises `target_partitions` by itself, when it gets more nodes or data.
+    pub auto_split: bool,
     /// RF: replicas wanted per partition; odd.
     pub replicas: u32,
     /// Version of the key-to-partition hash and of the ring algorithm.
@@ -91,12 +95,19 @@ pub struct PartitionRecord {
     /// Replicas that were removed from the row since the group last matched it. The group may still need them, so if
     /// one of their nodes is placed again, it is placed with the replica that it has.
     pub former: Vec<ReplicaPlacement>,
+    /// The partition is to split, or has split and its child has no row yet. It does not move meanwhile.
+    pub is_splitting: bool,
 }
 
 impl PartitionRecord {
     /// Whether the group's membership is that of the row.
     pub fn is_settled(&self) -> bool {
         self.settled >= self.version
+    }
+
+    /// Whether the group neither forms, moves nor splits. Only then may a split begin.
+    pub fn is_at_rest(&self) -> bool {
+        self.initialized && self.is_settled() && !self.is_splitting
     }
 
     /// The replicas that should vote, the preferred leader first.

@@ -66,6 +66,12 @@ fn apply_command<T: PartitionRows>(
         PartitionCommand::Actor(command) if tables.hold().refuses(&command.actor, &command.ops) => Ok(restoring()),
         PartitionCommand::Actor(command) => apply_actor(tables, index, command),
         PartitionCommand::Batch(batch) => apply_batch(tables, index, batch),
+        PartitionCommand::Split(split) => {
+            if let Some(lineage) = tables.lineage().split(split, current_epoch(tables)?) {
+                tables.set_lineage(lineage)?;
+            }
+            Ok(ApplyOutcome::quiet(PartitionResponse::Done))
+        }
         PartitionCommand::Noop { epoch } => {
             Ok(ApplyOutcome::quiet(fenced(tables, *epoch)?.unwrap_or(PartitionResponse::Done)))
         }
@@ -160,11 +166,11 @@ fn commit<T: PartitionRows>(
     Ok(ApplyOutcome { response: PartitionResponse::Done, effects })
 }
 
-/// The rule "a stale epoch is `Fenced`": only the epoch of the last applied claim may write. Epoch 0 may not, so
-/// nothing is written to a partition before its first claim.
+/// The rule "a stale epoch is `Fenced`": only the epoch of the last applied claim may write, and only if no split
+/// has ended it. Epoch 0 may not, so nothing is written to a partition before its first claim.
 fn fenced<T: PartitionRows>(tables: &T, given: Epoch) -> Result<Option<PartitionResponse>, T::Error> {
     let current = current_epoch(tables)?;
-    let is_owner = given == current && current != Epoch::NONE;
+    let is_owner = given == current && current > tables.lineage().ended_epoch;
     Ok((!is_owner).then_some(PartitionResponse::Fenced { current }))
 }
 

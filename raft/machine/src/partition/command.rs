@@ -8,6 +8,7 @@ use callboard_types::{Activation, ActorKey, Epoch, NodeId, ReplicaId, ShardKey, 
 
 use super::hold::RestoreHold;
 use super::idempotency::{KeyOp, KeyRefusal};
+use super::lineage::SplitCommand;
 use super::row::{IntentId, ReminderSpec, StoredReminder};
 use super::topic::{ShardHead, TopicOp, TopicRejection};
 
@@ -25,6 +26,8 @@ pub enum PartitionCommand {
     },
     /// Changes of many actors, from a restore or an import.
     Batch(BatchCommand),
+    /// Halves the partition. The answer is `Done`, also for a repeat.
+    Split(SplitCommand),
 }
 
 /// Many [`ActorCommand`]s in one entry. Each takes effect or is rejected by itself. The answer is `Done` if all have

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use callboard_types::{ActorKey, Timestamp};
 
 use super::hold::RestoreHold;
+use super::lineage::PartitionLineage;
 use super::row::{DroppedFiring, IntentId, PartitionOwnership, ReminderSpec, StateValue, StoredReminder};
 use super::table::{LastWrite, PartitionRows};
 
@@ -21,6 +22,7 @@ pub struct MemoryTables {
     clock: Timestamp,
     revision_offset: u64,
     hold: RestoreHold,
+    lineage: PartitionLineage,
     state: BTreeMap<ActorKey, BTreeMap<String, StateValue>>,
     reminders: BTreeMap<ActorKey, BTreeMap<String, StoredReminder>>,
     /// The index by due time: exactly one entry per row of `reminders`.
@@ -84,6 +86,15 @@ impl PartitionRows for MemoryTables {
 
     fn set_hold(&mut self, hold: RestoreHold) -> Result<(), Infallible> {
         self.hold = hold;
+        Ok(())
+    }
+
+    fn lineage(&self) -> &PartitionLineage {
+        &self.lineage
+    }
+
+    fn set_lineage(&mut self, lineage: PartitionLineage) -> Result<(), Infallible> {
+        self.lineage = lineage;
         Ok(())
     }
 

@@ -10,6 +10,7 @@ mod draft;
 mod hold;
 pub mod idempotency;
 mod key_draft;
+mod lineage;
 mod memory;
 mod row;
 mod table;
@@ -36,6 +37,7 @@ pub use command::{
     PartitionEffect, PartitionResponse,
 };
 pub use hold::{HoldScope, RestoreHold};
+pub use lineage::{PartitionLineage, SplitCommand};
 pub use memory::MemoryTables;
 pub use row::{DroppedFiring, IntentId, PartitionOwnership, ReminderSpec, StateValue, StoredReminder, visible};
 pub use table::{LastWrite, PartitionRows};

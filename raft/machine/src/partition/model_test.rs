@@ -118,6 +118,7 @@ impl Model {
                 PartitionResponse::Claimed { epoch: Epoch(self.epoch) }
             }
             PartitionCommand::Batch(_) => unreachable!("no step is a batch: batch_test.rs compares it with commands"),
+            PartitionCommand::Split(_) => unreachable!("no step is a split: its child needs a store"),
             PartitionCommand::Noop { epoch } if self.owns(*epoch) => PartitionResponse::Done,
             PartitionCommand::Actor(command) if self.owns(command.epoch) => self.apply_actor(index, command),
             PartitionCommand::Noop { .. } | PartitionCommand::Actor(_) => {
@@ -408,7 +409,7 @@ proptest! {
         let mut run = Run::of(&steps);
         let command = match Model::read(&run.tables).resolve(&late) {
             PartitionCommand::Actor(command) => PartitionCommand::Actor(ActorCommand { epoch: Epoch(epoch), ..command }),
-            PartitionCommand::Noop { .. } | PartitionCommand::Claim(_) | PartitionCommand::Batch(_) => {
+            PartitionCommand::Noop { .. } | PartitionCommand::Claim(_) | PartitionCommand::Batch(_) | PartitionCommand::Split(_) => {
                 PartitionCommand::Noop { epoch: Epoch(epoch) }
             }
         };
@@ -453,7 +454,7 @@ proptest! {
         let mut run = Run::of(&steps);
         let command = match Model::read(&run.tables).resolve(&again) {
             PartitionCommand::Actor(command) => command,
-            PartitionCommand::Noop { .. } | PartitionCommand::Claim(_) | PartitionCommand::Batch(_) => return Ok(()),
+            PartitionCommand::Noop { .. } | PartitionCommand::Claim(_) | PartitionCommand::Batch(_) | PartitionCommand::Split(_) => return Ok(()),
         };
         // An activation of its own, so that no earlier write counts.
         let (epoch, write) = (Epoch(run.epoch()), Some((Activation(9), WriteNumber(7))));
@@ -464,7 +465,7 @@ proptest! {
         for step in between {
             let meanwhile = Model::read(&run.tables).resolve(&step);
             let harmless = match &meanwhile {
-                PartitionCommand::Claim(_) | PartitionCommand::Batch(_) => false,
+                PartitionCommand::Claim(_) | PartitionCommand::Batch(_) | PartitionCommand::Split(_) => false,
                 PartitionCommand::Noop { .. } => true,
                 PartitionCommand::Actor(other) => {
                     other.actor != command.actor || (other.write.is_none() && !other.ops.contains(&ActorOp::DeleteActor))

@@ -91,7 +91,9 @@ pub(super) fn at(now: i64, command: PartitionCommand) -> PartitionCommand {
     match command {
         PartitionCommand::Actor(command) => PartitionCommand::Actor(ActorCommand { now: Timestamp(now), ..command }),
         PartitionCommand::Claim(claim) => PartitionCommand::Claim(ClaimCommand { now: Timestamp(now), ..claim }),
-        timeless @ (PartitionCommand::Noop { .. } | PartitionCommand::Batch(_)) => timeless,
+        timeless @ (PartitionCommand::Noop { .. } | PartitionCommand::Batch(_) | PartitionCommand::Split(_)) => {
+            timeless
+        }
     }
 }
 

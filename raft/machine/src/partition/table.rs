@@ -11,6 +11,7 @@ use callboard_types::{Activation, ActorKey, Epoch, Timestamp, WriteNumber};
 
 use super::command::PartitionResponse;
 use super::hold::RestoreHold;
+use super::lineage::PartitionLineage;
 use super::row::{DroppedFiring, IntentId, PartitionOwnership, StateValue, StoredReminder};
 
 /// The last write of an actor, so that a repeat gets the same answer. Its response is always `Done` or `Rejected`.
@@ -76,6 +77,15 @@ pub trait PartitionRows {
     ///
     /// The store cannot be written.
     fn set_hold(&mut self, hold: RestoreHold) -> Result<(), Self::Error>;
+
+    /// The splits that the partition comes from.
+    fn lineage(&self) -> &PartitionLineage;
+    /// Replaces the lineage.
+    ///
+    /// # Errors
+    ///
+    /// The store cannot be written.
+    fn set_lineage(&mut self, lineage: PartitionLineage) -> Result<(), Self::Error>;
 
     /// The value of a state key, even if it has expired.
     ///

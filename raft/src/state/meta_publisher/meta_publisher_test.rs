@@ -11,6 +11,8 @@ fn bootstrap() -> Arc<MetaCommand> {
         name: "default".to_owned(),
         partitions: 1,
         replicas: 1,
+        target_partitions: 0,
+        auto_split: true,
         hash_version: 1,
         ring_version: 1,
         host_lease_ms: 600,

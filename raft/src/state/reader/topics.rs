@@ -239,7 +239,7 @@ impl PartitionReader {
         key: &str,
         limit: usize,
     ) -> Result<Vec<(ShardKey, R)>, Error> {
-        let (row_prefix, view) = (self.state.row_prefix(), self.current()?.view()?);
+        let (row_prefix, view) = (self.state.row_prefix(), self.view()?);
         let mut range = keyspace::namespace_range(row_prefix, SHARDS_NAMESPACE);
         if let Some(after) = after {
             range.start = keyspace::actor_range(row_prefix, &after.place()).end;
@@ -249,7 +249,7 @@ impl PartitionReader {
             let Some(first) = view.keys(StateTable::State, range.clone(), 1)?.pop() else { break };
             let (_, place, _) = keyspace::parse_actor_state(&first)?;
             range.start = keyspace::actor_range(row_prefix, &place).end;
-            let row = read::<R>(&*view, &keyspace::actor_state(row_prefix, &place, key))?;
+            let row = read::<R>(&view, &keyspace::actor_state(row_prefix, &place, key))?;
             found.extend(ShardKey::at(&place).zip(row));
         }
         Ok(found)

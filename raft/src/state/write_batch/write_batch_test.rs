@@ -106,3 +106,16 @@ fn a_deleted_range_inside_another_one_shows_no_row_again() {
     db.write(batch.take()).unwrap();
     assert_eq!(db.scan(StateTable::State, group_range(1), 9).unwrap(), []);
 }
+
+#[test]
+fn rows_of_a_deleted_range_do_not_count_for_the_limit_of_a_scan() {
+    let db = MemoryDisk::new().open().state;
+    let mut stored = StateBatch::default();
+    (0..=u8::MAX).for_each(|row| stored.put(StateTable::State, key(1, row), Bytes::from_static(b"old")));
+    stored.put(StateTable::State, key(2, 0), Bytes::from_static(b"next"));
+    db.write(stored).unwrap();
+    let mut batch = WriteBatch::new(db);
+    batch.delete_range(StateTable::State, group_range(1)).unwrap();
+    let expected = vec![(key(2, 0), Bytes::from_static(b"next"))];
+    assert_eq!(batch.scan(StateTable::State, key(1, 0)..key(3, 0), 1).unwrap(), expected);
+}

@@ -21,7 +21,7 @@ use futures_util::future::BoxFuture;
 pub type Host = usize;
 
 /// Stands for apps, clients and operators, whose clock is always right.
-pub const OUTSIDE: Host = 9;
+pub const OUTSIDE: Host = 60_000;
 /// The wall clock at the start of a run, since 1970.
 const EPOCH: Duration = Duration::from_secs(1_800_000_000);
 

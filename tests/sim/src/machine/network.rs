@@ -16,7 +16,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{Host, current, now};
+use super::{Host, OUTSIDE, current, now};
 use crate::random::Random;
 
 /// Most bytes in one direction of a connection that are written and not read.
@@ -33,14 +33,14 @@ pub fn state() -> MutexGuard<'static, Network> {
 }
 
 pub fn ip(host: Host) -> IpAddr {
-    Ipv4Addr::new(10, 0, 0, host as u8 + 1).into()
+    Ipv4Addr::from_bits(Ipv4Addr::new(10, 0, 0, 1).to_bits() + host as u32).into()
 }
 
 /// The machine that `from` reaches at this address.
 fn host_at(from: Host, address: SocketAddr) -> Option<Host> {
     match address.ip() {
         IpAddr::V4(ip) if ip.is_loopback() => Some(from),
-        IpAddr::V4(ip) => usize::from(ip.octets()[3]).checked_sub(1),
+        IpAddr::V4(ip) => usize::from(ip.to_bits() as u16).checked_sub(1),
         IpAddr::V6(_) => None,
     }
 }
@@ -62,6 +62,8 @@ pub struct Network {
     pub firewall: Firewall,
     /// Machines without power.
     pub dark: BTreeSet<Host>,
+    /// What each message between two nodes takes at least.
+    pub steady_delay: Duration,
     /// Some messages take up to this much longer, and some datagrams are lost or arrive twice.
     pub jitter: Duration,
     /// Some connections to an app take long to open.
@@ -81,7 +83,7 @@ pub struct Network {
 
 struct Port<T> {
     id: u64,
-    /// The machine whose node has it, or [`OUTSIDE`](super::OUTSIDE).
+    /// The machine whose node has it, or [`OUTSIDE`].
     owner: Host,
     queue: VecDeque<T>,
     reader: Option<Waker>,
@@ -166,7 +168,8 @@ impl Network {
             return Duration::ZERO;
         }
         let jitter = if self.dice.one_in(8) { self.jitter.as_millis() as u64 } else { 0 };
-        self.dice.millis(0, 2 + jitter)
+        let steady = if from == OUTSIDE || to == OUTSIDE { Duration::ZERO } else { self.steady_delay };
+        steady + self.dice.millis(0, 2 + jitter)
     }
 
     fn note(&mut self, bytes: &[u8]) {

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use callboard_admin::cluster::{
     BackupAge, DepartureAnswer, GroupLabel, KeysAnswer, ListedCopy, ListedGroup, ListedMove, ListedNode, ListedNodeApp,
-    ListedNodeDisk, ListedNodeRole, ListedNodeState, ListedProblem, MovedSeat, MovesAnswer, NodeMention, NodeTally,
-    NodesAnswer, PartitionTally, PartitionsAnswer, RecoveryAnswer, RecoveryNode, ReplicasAnswer, StatusAnswer,
-    SurvivingCopy,
+    ListedNodeDisk, ListedNodeRole, ListedNodeState, ListedProblem, ListedTransfer, ListedTransferStage, MovedSeat,
+    MovesAnswer, NodeMention, NodeTally, NodesAnswer, PartitionTally, PartitionsAnswer, RecoveryAnswer, RecoveryNode,
+    ReplicasAnswer, StatusAnswer, SurvivingCopy,
 };
 use callboard_admin::parameters::AcceptedLoss;
 use callboard_admin::requests::{
     CheckReady, DrainNode, GetReplicas, GetStatus, LeaveCluster, ListMoves, ListNodes, ListPartitions, RecoverCluster,
-    RemoveNode, RotateKeys, RotateTokens, SetReplicas,
+    RemoveNode, RotateKeys, RotateTokens, SetReplicas, SplitPartitions,
 };
 use callboard_backup::continuous_backup::{self, BackupReport};
 use callboard_cluster::departure::{Error, RemainingData};
@@ -22,13 +22,14 @@ use callboard_cluster::disk_usage::{DiskUsage, DiskUsageQuestion};
 use callboard_cluster::replica_count::{self, ReplicaProgress};
 use callboard_cluster::shared_store::SharedStore;
 use callboard_cluster::status::{
-    ClusterProblem, ClusterSurvey, GroupLine, MoveLine, NodeLine, NodeState, ReplicaLine, ReplicaSeat, group_name,
+    ClusterProblem, ClusterSurvey, GroupLine, MoveLine, NodeLine, NodeState, ReplicaLine, ReplicaSeat, TransferLine,
+    group_name,
 };
-use callboard_cluster::{SHARED_STORE, SLOW_SYNC, keyring, operators, recovery};
+use callboard_cluster::{SHARED_STORE, SLOW_SYNC, keyring, operators, partition_count, recovery};
 use callboard_engine::human::rfc3339;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_machine::meta::StoredRole;
-use callboard_raft::ReplicaRole;
+use callboard_raft::{ReplicaRole, TransferStage};
 use callboard_types::{GroupId, NodeId};
 
 use super::errors::try_later;
@@ -61,6 +62,7 @@ pub async fn status(node: &NodeContext, _: GetStatus) -> Result<StatusAnswer, Ap
         },
         partitions: PartitionTally {
             total: summary.partitions,
+            splitting_to: Some(summary.target_partitions).filter(|target| *target > summary.partitions),
             unowned: summary.unowned.iter().copied().map(group_label).collect(),
             without_quorum: summary.without_quorum.iter().copied().map(group_label).collect(),
         },
@@ -68,6 +70,7 @@ pub async fn status(node: &NodeContext, _: GetStatus) -> Result<StatusAnswer, Ap
         ephemeral: settings.is_some_and(|settings| settings.ephemeral),
         shared_store: summary.storage == 1 && survey.nodes().iter().any(|line| line.has_shared_store),
         moves: summary.moves,
+        transfers: transfers(&survey),
         may_fail: summary.may_fail,
         zone_may_fail: summary.needed_zones.as_ref().map(Vec::is_empty),
         needed_zones: summary.needed_zones,
@@ -116,10 +119,18 @@ pub async fn partitions(node: &NodeContext, _: ListPartitions) -> Result<Partiti
     Ok(PartitionsAnswer { partitions: lines, meta, registry, silent })
 }
 
+pub async fn split_partitions(node: &NodeContext, request: SplitPartitions) -> Result<(), ApiError> {
+    partition_count::set(&node.cluster.joined.meta, request.count).await.map_err(|error| match error {
+        partition_count::Error::Rejected(_) => ApiError::bad_request(format_args!("{error}")),
+        partition_count::Error::Fewer(_) => ApiError::new(ApiCode::Conflict, error.to_string()),
+        partition_count::Error::NoLeader(_) => ApiError::new(ApiCode::Unavailable, error.to_string()),
+    })
+}
+
 pub async fn moves(node: &NodeContext, _: ListMoves) -> Result<MovesAnswer, ApiError> {
     let survey = node.cluster.survey().await;
     let lines: Vec<_> = survey.moves().iter().map(|line| listed_move(&survey, line)).collect();
-    Ok(MovesAnswer { moves: lines })
+    Ok(MovesAnswer { moves: lines, transfers: transfers(&survey) })
 }
 
 pub async fn ready(node: &NodeContext, _: CheckReady) -> Result<(), ApiError> {
@@ -400,6 +411,23 @@ fn listed_move(survey: &ClusterSurvey, line: &MoveLine) -> ListedMove {
         to: line.to.as_ref().map(|seats| seats.iter().map(moved).collect()),
         since: line.since.map(rfc3339),
     }
+}
+
+fn transfers(survey: &ClusterSurvey) -> Vec<ListedTransfer> {
+    let listed = |TransferLine { group, from, to, progress }| ListedTransfer {
+        partition: group_label(group),
+        from: named(survey, from),
+        to: named(survey, to),
+        stage: match progress.stage {
+            TransferStage::Snapshot => ListedTransferStage::Snapshot,
+            TransferStage::Log => ListedTransferStage::Log,
+        },
+        done: progress.done,
+        total: progress.total,
+        seconds_left: progress.time_left.map(|left| left.as_secs_f64().ceil() as u64),
+        restarts: progress.restarts.map_or(0, |(count, _)| count),
+    };
+    survey.transfers().into_iter().map(listed).collect()
 }
 
 fn seat(seat: ReplicaSeat) -> &'static str {

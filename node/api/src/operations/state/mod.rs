@@ -3,9 +3,13 @@
 //! The HTTP API, too, passes requests as messages of the gRPC API. All changes of a request in one bucket are one
 //! command, so they take effect together or not at all. Conditions on etags are checked when the log applies the
 //! command. Reads are always linearizable, whatever consistency the request asks for.
+//!
+//! The store's `partitionBy` chooses the bucket of a key for which the request names none. `layout` refuses a setting
+//! that does not fit the stored values.
 
 mod changes;
 mod errors;
+mod layout;
 mod outbox;
 
 use std::collections::{BTreeMap, HashMap};
@@ -13,7 +17,7 @@ use std::collections::{BTreeMap, HashMap};
 use bytes::Bytes;
 use callboard_actors::Error;
 use callboard_base::clock;
-use callboard_engine::placement::bucket::{StateBucket, is_reserved};
+use callboard_engine::placement::bucket::{BY_KEY_MARK, PartitionBy, StateBucket, is_reserved};
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_machine::limits;
 use callboard_machine::partition::StateValue;
@@ -40,6 +44,8 @@ pub type RequestMetadata = HashMap<String, String>;
 const PARTITION_KEY: &str = "partitionKey";
 /// How many keys are read at a time for one request. Each may have a large value.
 const PARALLEL: usize = 10;
+/// How many buckets of one request are written at a time.
+const PARALLEL_WRITES: usize = 64;
 /// The most bytes of values in one answer.
 const MAX_ANSWER: usize = 64 << 20;
 
@@ -84,8 +90,11 @@ async fn read(
 ) -> Result<Option<FoundValue>, ApiError> {
     errors::check_key(store, key)?;
     let operation = StoreOperation::Get(key);
-    let bucket = bucket_key(node, store, metadata.get(PARTITION_KEY))?;
+    let bucket = bucket_key(node, store, &partition_key(store, key, metadata))?;
     let value = node.actors.state(&bucket, key).await.map_err(|error| operation.answer(store, &error))?;
+    if value.is_none() && named_partition_key(metadata).is_none() {
+        Box::pin(layout::check_missing(node, store, operation)).await?;
+    }
     shown(store, value).map_err(|why| operation.failed(store, why))
 }
 
@@ -119,20 +128,25 @@ async fn read_bulk(
             limits::MAX_OPS
         )));
     }
-    let bucket = bucket_key(node, store, metadata.get(PARTITION_KEY))?;
+    let read = async |key: &String| {
+        let bucket = bucket_key(node, store, &partition_key(store, key, metadata))?;
+        node.actors.state(&bucket, key).await.map_err(|error| StoreOperation::GetBulk.answer(store, &error))
+    };
     let at_a_time = usize::try_from(parallelism).ok().filter(|wanted| *wanted > 0).unwrap_or(PARALLEL).min(PARALLEL);
     let left_out = || Err(format!("left out: the answer would have more than {MAX_ANSWER} bytes"));
     let (mut found, mut bytes) = (Vec::with_capacity(keys.len()), 0);
     for keys in keys.chunks(at_a_time) {
-        // All keys are in one partition, so if one cannot be read, none can.
-        for value in join_all(keys.iter().map(|key| node.actors.state(&bucket, key))).await {
-            let value = value.map_err(|error| StoreOperation::GetBulk.answer(store, &error))?;
+        for value in join_all(keys.iter().map(&read)).await {
+            let value = value?;
             bytes += value.as_ref().map_or(0, |value| value.value.len());
             found.push(if bytes > MAX_ANSWER { left_out() } else { shown(store, value) });
         }
         if bytes > MAX_ANSWER {
             break;
         }
+    }
+    if found.iter().any(|found| matches!(found, Ok(None))) && named_partition_key(metadata).is_none() {
+        Box::pin(layout::check_missing(node, store, StoreOperation::GetBulk)).await?;
     }
     found.resize_with(keys.len(), left_out);
     Ok(keys.into_iter().zip(found).map(|(key, found)| BulkItem { key, found }).collect())
@@ -145,7 +159,7 @@ pub async fn page(
     store: &StateComponent,
     after: Option<&str>,
 ) -> Result<(Vec<BulkItem>, bool), ApiError> {
-    let bucket = bucket_key(node, store, None)?;
+    let bucket = bucket_key(node, store, "")?;
     let (rows, more) =
         node.actors.state_page(&bucket, after).await.map_err(|error| StoreOperation::GetBulk.answer(store, &error))?;
     let found = rows.into_iter().map(|row| BulkItem { key: row.key, found: shown(store, Some(row.value)) });
@@ -158,6 +172,9 @@ pub async fn save(node: &NodeContext, store: &str, items: Vec<StateItem>) -> Res
 
 pub async fn delete(node: &NodeContext, store: &str, item: StateItem) -> Result<(), ApiError> {
     let key = item.key.clone();
+    if key == BY_KEY_MARK {
+        return Box::pin(layout::delete_mark(node, &*errors::store(node, store)?)).await;
+    }
     change(node, store, StoreOperation::Delete(&key), [StateChange::Delete(item)], None).await
 }
 
@@ -190,14 +207,14 @@ pub async fn transact(
         }
         None => None,
     };
-    let mut buckets: Vec<Option<String>> = Vec::new();
+    let mut buckets = Vec::new();
     let mut changes = Vec::with_capacity(operations.len());
     for operation in operations {
         let item = operation.request.unwrap_or_default();
         if outbox::is_projection(&item) && operation.operation_type == "upsert" {
             continue;
         }
-        buckets.push(bucket_of(&item));
+        buckets.push(partition_key(known, &item.key, &item.metadata));
         changes.push(match operation.operation_type.as_str() {
             "upsert" => StateChange::Set(item),
             "delete" => StateChange::Delete(item),
@@ -209,7 +226,15 @@ pub async fn transact(
     }
     buckets.dedup();
     if buckets.len() > 1 {
-        return Err(ApiError::bad_request(format_args!("the operations of a transaction have one {PARTITION_KEY}")));
+        let why = match known.partition_by {
+            PartitionBy::Prefix => String::new(),
+            PartitionBy::Key => format!(
+                ": state store {store} has partitionBy: key, so give the transaction this metadata, and read its keys with it"
+            ),
+        };
+        return Err(ApiError::bad_request(format_args!(
+            "the operations of a transaction have one {PARTITION_KEY}{why}"
+        )));
     }
     change(node, store, StoreOperation::Transact, changes, events.as_deref()).await?;
     if let Some(events) = events {
@@ -246,30 +271,47 @@ async fn write(
     events: Option<&OutboxEvents<'_>>,
 ) -> Result<(), ApiError> {
     let now = clock::wall();
-    let mut buckets: BTreeMap<Option<String>, StateChanges> = BTreeMap::new();
+    let mut buckets: BTreeMap<String, StateChanges> = BTreeMap::new();
+    let mut uses_setting = false;
     for change in changes {
         let item = change.item();
         errors::check_key(store, &item.key)?;
-        let bucket = buckets.entry(bucket_of(item)).or_default();
+        uses_setting |= named_partition_key(&item.metadata).is_none();
+        let bucket = buckets.entry(partition_key(store, &item.key, &item.metadata)).or_default();
         bucket.add(store, change, now).map_err(|unfit| operation.unfit(store, unfit))?;
     }
     let mut commands = Vec::with_capacity(buckets.len());
     for (partition_key, changes) in buckets {
-        let (bucket, mut ops) = (bucket_key(node, store, partition_key.as_ref())?, changes.into_ops());
+        let (bucket, mut ops) = (bucket_key(node, store, &partition_key)?, changes.into_ops());
         ops.extend(events.and_then(|events| events.op(&bucket)));
         callboard_machine::partition::check_ops(&ops)
             .map_err(|exceeded| operation.answer(store, &Error::Owner(exceeded.into())))?;
+        if partition_key.is_empty() {
+            layout::guard(node, store, operation, &mut ops).await?;
+        }
         commands.push((bucket, ops));
     }
-    for (bucket, ops) in commands {
-        node.actors.write(&bucket, ops, now).await.map_err(|error| operation.answer(store, &error))?;
+    if uses_setting && store.partition_by == PartitionBy::Key {
+        Box::pin(layout::mark_by_key(node, store, operation)).await?;
+    }
+    let commit = async |(bucket, ops): (ActorKey, _)| node.actors.write(&bucket, ops, now).await;
+    let mut commands = commands.into_iter().peekable();
+    while commands.peek().is_some() {
+        for written in join_all(commands.by_ref().take(PARALLEL_WRITES).map(&commit)).await {
+            written.map_err(|error| layout::write_error(node, store, operation, &error))?;
+        }
     }
     Ok(())
 }
 
-/// The partition key of an item. An empty one counts as none.
-fn bucket_of(item: &StateItem) -> Option<String> {
-    item.metadata.get(PARTITION_KEY).filter(|key| !key.is_empty()).cloned()
+/// An empty partition key counts as none.
+fn named_partition_key(metadata: &RequestMetadata) -> Option<&String> {
+    metadata.get(PARTITION_KEY).filter(|key| !key.is_empty())
+}
+
+/// The partition key that the request names for a key, or else that which the store gives it.
+fn partition_key(store: &StateComponent, key: &str, metadata: &RequestMetadata) -> String {
+    named_partition_key(metadata).cloned().unwrap_or_else(|| store.partition_by.partition_key(key))
 }
 
 /// The bucket with this app's keys in a store. `partition_key` is not checked, so it must not come from a request.
@@ -284,12 +326,7 @@ pub fn bucket_place(node: &NodeContext, store: &StateComponent, partition_key: &
 }
 
 /// The bucket that a request names. All reads and writes of the state API find their bucket here.
-fn bucket_key(
-    node: &NodeContext,
-    store: &StateComponent,
-    partition_key: Option<&String>,
-) -> Result<ActorKey, ApiError> {
-    let partition_key = partition_key.map_or("", String::as_str);
+fn bucket_key(node: &NodeContext, store: &StateComponent, partition_key: &str) -> Result<ActorKey, ApiError> {
     if is_reserved(partition_key) {
         return Err(ApiError::bad_request(format_args!("the {PARTITION_KEY} {partition_key} is reserved")));
     }

@@ -15,7 +15,7 @@
 //! Sources: Dapr's pages "State management API reference" (key scheme), "How-To: Encrypt application state", and
 //! "How-to: Enable partitioning of actor reminders".
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use anyhow::{Context, anyhow, bail, ensure};
 use base64::Engine as _;
@@ -23,7 +23,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use callboard_backup::BackupRecord;
 use callboard_engine::parse::names;
-use callboard_engine::placement::bucket::{self, StateBucket};
+use callboard_engine::placement::bucket::{self, BY_KEY_MARK, PartitionBy, RESERVED_STORES, StateBucket};
 use callboard_machine::limits::MAX_TYPES;
 use callboard_machine::partition::{ActorOp, StateValue, check_actor, check_op};
 use callboard_types::{ActorKey, Timestamp};
@@ -65,6 +65,9 @@ pub struct DaprKeyOptions {
     /// Whether the Component has a primaryEncryptionKey; needed only if values look encrypted
     #[arg(long, value_name = "BOOL")]
     pub encrypted: Option<bool>,
+    /// The Component of --store has partitionBy: key, so place each of its keys by itself
+    #[arg(long)]
+    pub partition_by_key: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -136,13 +139,24 @@ pub struct DaprKeys {
     sets: HashMap<String, String>,
     /// The first app that has state of an actor type.
     apps: HashMap<String, String>,
+    /// For each store and prefix with values that have no partition key: its bucket, and where the import puts them.
+    layouts: BTreeMap<ActorKey, PartitionBy>,
+    /// With `--partition-by-key`: the digests of the values whose partition key is their key already.
+    self_placed: HashSet<u128>,
 }
 
 impl DaprKeys {
     pub fn new(options: DaprKeyOptions) -> anyhow::Result<Self> {
         ensure!(!options.namespace().is_empty(), "--namespace is empty");
         ensure!(!options.store().is_empty() && !options.store().starts_with('@'), "--store is no name of a Component");
-        Ok(Self { options, progress: HashMap::new(), sets: HashMap::new(), apps: HashMap::new() })
+        Ok(Self {
+            options,
+            progress: HashMap::new(),
+            sets: HashMap::new(),
+            apps: HashMap::new(),
+            layouts: BTreeMap::new(),
+            self_placed: HashSet::new(),
+        })
     }
 
     /// Remembers what this row says about other rows.
@@ -179,13 +193,51 @@ impl DaprKeys {
             (SkippedRow::Mistake(error), Some(key)) => SkippedRow::Mistake(error.context(format!("{key:.200}"))),
             (skipped, _) => skipped,
         };
-        let wanted = |record: BackupRecord| {
+        let mut wanted = |record: BackupRecord| {
             if self.options.without_reminders && matches!(record, BackupRecord::Reminder { .. }) {
                 return Err(SkippedRow::Needless("reminders and jobs"));
             }
-            checked(record, now)
+            checked(self.placed(record)?, now)
         };
-        rows.into_iter().map(|row| row.and_then(wanted).map_err(with_key)).collect()
+        rows.into_iter().map(|row| row.and_then(&mut wanted).map_err(with_key)).collect()
+    }
+
+    /// Puts a value of a state store where a node looks for it.
+    fn placed(&mut self, mut record: BackupRecord) -> anyhow::Result<BackupRecord> {
+        let BackupRecord::State { actor, key, .. } = &mut record else { return Ok(record) };
+        let Some(bucket) = StateBucket::at(actor).filter(|bucket| !bucket.store.starts_with(RESERVED_STORES)) else {
+            return Ok(record);
+        };
+        let (is_mark, is_by_key) =
+            (key == BY_KEY_MARK, self.options.partition_by_key && bucket.store == self.options.store());
+        let own = StateBucket { partition_key: PartitionBy::Key.partition_key(key), ..bucket.clone() }.place();
+        let name = || short(&format!("{own:?}{key}"));
+        if !bucket.partition_key.is_empty() {
+            if is_by_key && own == *actor {
+                ensure!(self.self_placed.len() < MAX_PROGRESS, "too many values have their key as their partitionKey");
+                self.self_placed.insert(name());
+            }
+            return Ok(record);
+        }
+        let has_room = self.layouts.len() < MAX_TYPES || self.layouts.contains_key(actor);
+        ensure!(has_room, "the source has more than {MAX_TYPES} prefixes");
+        self.layouts.insert(actor.clone(), if is_mark || is_by_key { PartitionBy::Key } else { PartitionBy::Prefix });
+        if is_by_key && !is_mark {
+            let is_taken = self.may_collide() && self.self_placed.contains(&name());
+            ensure!(!is_taken, "{key:.200} has a second value, whose partitionKey is that key: remove one of the two");
+            *actor = own;
+        }
+        Ok(record)
+    }
+
+    /// Whether a row that has passed [`DaprKeys::rows_of`] may have the place of a later one. A second pass finds that out.
+    pub fn may_collide(&self) -> bool {
+        !self.self_placed.is_empty()
+    }
+
+    /// The stores and prefixes that [`DaprKeys::rows_of`] has met, each with its layout.
+    pub fn layouts(&self) -> Vec<(StateBucket, PartitionBy)> {
+        self.layouts.iter().filter_map(|(place, layout)| Some((StateBucket::at(place)?, *layout))).collect()
     }
 
     fn of_dapr(&mut self, row: &DaprRow) -> Vec<ImportRow> {

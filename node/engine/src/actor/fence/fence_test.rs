@@ -83,6 +83,24 @@ fn an_opening_dispatch_records_the_actor_and_the_next_ones_do_not() {
 }
 
 #[test]
+fn the_owner_of_a_half_fences_and_reports_the_tokens_from_before_the_split() {
+    let parent = AncestorEpoch { partition: P, recovery_generation: 0, epoch: Epoch(1) };
+    for change in [OwnershipChange::Planned, OwnershipChange::Unplanned] {
+        let (mut fence, dog) = (fence(), ActorKey::new("default", "dog", "a"));
+        go(fence.open(&cat(), opening(1, 1)));
+        let report = fence.succeed_ancestors(&[parent], change);
+        assert_eq!(
+            (report.running.len(), report.activations.len()),
+            (1, usize::from(change == OwnershipChange::Planned))
+        );
+        assert_eq!(fence.open(&dog, opening(1, 2)), DispatchVerdict::Fenced);
+        // The later epochs of the parent are those of the other half.
+        go(fence.open(&dog, opening(2, 1)));
+        assert_eq!(fence.succeed_ancestors(&[parent], change).running.len(), 1);
+    }
+}
+
+#[test]
 fn instances_of_a_withdrawn_type_end_before_they_are_opened_again() {
     let mut fence = with_instance();
     assert_eq!((fence.withdraw("dog"), fence.withdraw("cat")), (0, 1));
@@ -306,6 +324,23 @@ fn after_an_unplanned_move_older_instances_are_in_doubt() {
     assert_eq!(fence.begin_removal(&cat()), None);
     fence.removed(&cat(), removal.id, DeleteAnswer::Answered);
     assert!(fence.is_empty());
+}
+
+#[test]
+fn a_host_needs_the_leases_of_its_instances_and_all_leases_while_an_outdated_turn_runs() {
+    let [own, next] = [1, 2].map(|owner| SessionId { owner: NodeId(owner), number: 1 });
+    let needs = |fence: &ActivationFence| [own, next].map(|session| fence.needs_leases(session));
+    let mut fence = fence();
+    let pass = go(fence.open(&cat(), DispatchHeader { session: Some(own), ..opening(1, 1) }));
+    assert!(fence.may_send(&cat(), pass));
+    assert_eq!(needs(&fence), [true, false]);
+    fence.succeed(P, 0, Epoch(2), OwnershipChange::Unplanned);
+    assert_eq!(needs(&fence), [true, true]);
+    fence.ended(&cat(), pass);
+    assert_eq!(needs(&fence), [true, false]);
+    let removal = fence.begin_removal(&cat()).expect("it is in doubt");
+    fence.removed(&cat(), removal.id, DeleteAnswer::Answered);
+    assert_eq!(needs(&fence), [false, false]);
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use callboard_types::{ActorKey, FencingToken};
 
+use super::carried::{InstanceWrites, TurnRows};
 use super::session::SessionId;
 use super::verdict::RemovalId;
 use crate::Instant;
@@ -45,6 +46,9 @@ pub(super) struct TurnInFlight {
     pub(super) sent: bool,
     /// Its drain time is over: the host does not wait for it, and refuses its writes.
     pub(super) cut: bool,
+    pub(super) rows: TurnRows,
+    /// The app has read the state before `rows` were outdated.
+    pub(super) has_read: bool,
 }
 
 #[derive(Debug)]
@@ -64,6 +68,8 @@ pub(super) struct HostedInstance {
     pub(super) idle_deadline: Instant,
     /// A turn of it has reached the app.
     pub(super) given: bool,
+    /// Only writes under `token` count.
+    pub(super) writes: InstanceWrites,
 }
 
 impl OfActor for HostedInstance {
@@ -89,6 +95,7 @@ impl HostedInstance {
             in_flight: Vec::new(),
             idle_deadline: Instant::ZERO,
             given: true,
+            writes: InstanceWrites::Included,
         }
     }
 
@@ -122,6 +129,7 @@ impl HostedInstance {
         self.state = InstanceState::Live;
         self.token = Some(token);
         self.higher = None;
+        self.writes = InstanceWrites::Included;
     }
 
     /// The instance is gone from the app; a dispatch with the higher token is expected.

@@ -11,7 +11,7 @@
 
 use std::collections::BTreeMap;
 
-use callboard_types::{Activation, ActorKey, Epoch, NodeId, PartitionId};
+use callboard_types::{Activation, ActorKey, Epoch, NodeId};
 
 use super::{ExpiredHosts, HostLeases, SealReport, SealedActivation};
 use crate::Instant;
@@ -45,10 +45,9 @@ impl OwnershipChange {
 }
 
 /// The activations that live on after a hand-over, by host: the latest of each actor, but none that may have ended
-/// while its host could not be reached.
+/// while its host could not be reached. After a split, their tokens are those of the parent.
 pub fn heirs<'a>(
     sealed: &'a [(NodeId, SealReport)],
-    partition: PartitionId,
     former: Epoch,
     expired: &ExpiredHosts,
 ) -> BTreeMap<NodeId, Vec<&'a SealedActivation>> {
@@ -56,7 +55,7 @@ pub fn heirs<'a>(
     for (host, report) in sealed {
         let ended = expired.left_behind.get(host).copied();
         for one in &report.activations {
-            if (one.token.partition, one.token.epoch) != (partition, former) {
+            if one.token.epoch != former {
                 continue;
             }
             let number = one.token.activation;
@@ -77,7 +76,7 @@ pub fn heirs<'a>(
 mod tests {
     use std::time::Duration;
 
-    use callboard_types::{ClusterId, FencingToken};
+    use callboard_types::{ClusterId, FencingToken, PartitionId};
 
     use super::*;
     use crate::actor::fence::SessionConfig;
@@ -101,18 +100,17 @@ mod tests {
             (NodeId(1), report(vec![sealed("a", 7, 1), sealed("b", 7, 9), sealed("c", 6, 99)])),
             (NodeId(2), report(vec![sealed("a", 7, 4), sealed("b", 7, 2), sealed("d", 7, 3)])),
         ];
-        let found = |partition, expired: &ExpiredHosts| {
+        let found = |expired: &ExpiredHosts| {
             let ids = |(host, handed): (NodeId, Vec<&SealedActivation>)| {
                 (host.0, handed.iter().map(|one| one.actor.actor_id.to_string()).collect::<Vec<_>>().concat())
             };
-            heirs(&reports, partition, former, expired).into_iter().map(ids).collect::<Vec<_>>()
+            heirs(&reports, former, expired).into_iter().map(ids).collect::<Vec<_>>()
         };
         let owned = |host, ids: &str| (host, ids.to_owned());
-        assert_eq!(found(p, &ExpiredHosts::default()), [owned(1, "b"), owned(2, "ad")]);
-        assert_eq!(found(PartitionId(4), &ExpiredHosts::default()), []);
+        assert_eq!(found(&ExpiredHosts::default()), [owned(1, "b"), owned(2, "ad")]);
         // The host could not be reached when number 3 ended, so its instances up to that number may be old.
         let expired = ExpiredHosts { left_behind: [(NodeId(2), Activation(3))].into(), ..ExpiredHosts::default() };
-        assert_eq!(found(p, &expired), [owned(1, "b"), owned(2, "a")]);
+        assert_eq!(found(&expired), [owned(1, "b"), owned(2, "a")]);
     }
 
     #[test]

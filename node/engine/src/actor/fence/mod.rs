@@ -32,14 +32,19 @@
 //! - Write numbers rise and are never used twice.
 //! - An instance has one removal at a time.
 //!
+//! The fence also says when the state that came with a turn may answer a read (`carried`).
+//!
 //! The fence does not remember the tokens of instances that their owner has closed. No dispatch with such a token comes
 //! later: the owner closes after its turns have ended, and the host refuses the frames of older sessions (`session`).
 
+mod carried;
 mod instance;
 pub mod lease_wait;
 mod session;
 mod verdict;
 
+#[cfg(test)]
+mod carried_test;
 #[cfg(test)]
 mod fence_test;
 #[cfg(test)]
@@ -49,9 +54,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-use callboard_types::{ActorKey, Epoch, FencingToken, PartitionId, WriteNumber};
+use callboard_types::{ActorKey, AncestorEpoch, Epoch, FencingToken, PartitionId, WriteNumber};
 use smallvec::SmallVec;
 
+pub use self::carried::{CarriedRead, WriteAnswer};
 use self::instance::{HostedInstance, InstanceState, TurnInFlight};
 use self::lease_wait::OwnershipChange;
 pub use self::session::{
@@ -74,6 +80,8 @@ pub struct ActivationFence {
     /// Sealed instances without a removal under way.
     doubtful: BTreeSet<usize>,
     floors: BTreeMap<PartitionId, TokenFloor>,
+    /// The highest token whose activation an owner has ended, by partition.
+    closed: BTreeMap<PartitionId, FencingToken>,
     /// The highest recovery generation seen anywhere.
     recovery_generation: u64,
     /// Turns in flight, without those that were cut off.
@@ -93,6 +101,7 @@ impl ActivationFence {
             instances: ActorTable::default(),
             doubtful: BTreeSet::new(),
             floors: BTreeMap::new(),
+            closed: BTreeMap::new(),
             recovery_generation: 0,
             running: 0,
             serial: 0,
@@ -221,6 +230,7 @@ impl ActivationFence {
         if self.is_below_floor(&token) {
             return CloseVerdict::Fenced;
         }
+        self.note_closed(token);
         let Some(at) = self.instances.find(actor) else { return CloseVerdict::NotActive };
         let instance = &mut self.instances[at];
         if instance.highest().is_some_and(|highest| token.rank() < highest.rank()) {
@@ -251,6 +261,7 @@ impl ActivationFence {
         let of_turn = instance.token.filter(|token| in_turn && !self.is_below_floor(token));
         match self.counting_token(at).or(of_turn) {
             Some(token) => {
+                self.begin_write(at);
                 self.last_write += 1;
                 WriteToken::Token(token, WriteNumber(self.last_write))
             }
@@ -263,10 +274,14 @@ impl ActivationFence {
     /// turns that the app still has.
     pub fn seal(&mut self, partition: PartitionId, generation: u64, epoch: Epoch) -> SealReport {
         self.raise_floor(partition, (generation, epoch));
+        self.report(|token| token.partition == partition && self.is_below_floor(token))
+    }
+
+    /// The instances with such a token that the app still has, and their turns.
+    fn report(&self, is_older: impl Fn(&FencingToken) -> bool) -> SealReport {
         let mut report = SealReport::default();
         for (_, instance) in self.instances.iter() {
-            let older = instance.token.filter(|token| token.partition == partition && self.is_below_floor(token));
-            let Some(token) = older else { continue };
+            let Some(token) = instance.token.filter(&is_older) else { continue };
             if matches!(instance.state, InstanceState::CutOff | InstanceState::Vacant) {
                 continue;
             }
@@ -305,6 +320,25 @@ impl ActivationFence {
         report
     }
 
+    /// [`succeed`](Self::succeed) for the partitions from which the owner's has split off: its actors may still have their
+    /// tokens. The report also has actors of the other halves, which the owner leaves out.
+    pub fn succeed_ancestors(&mut self, ancestors: &[AncestorEpoch], change: OwnershipChange) -> SealReport {
+        let has_seen_any = ancestors.iter().any(|ancestor| self.floors.contains_key(&ancestor.partition));
+        for ancestor in ancestors {
+            self.raise_floor(ancestor.partition, (ancestor.recovery_generation, ancestor.epoch.next()));
+        }
+        if !has_seen_any {
+            return SealReport::default();
+        }
+        let is_inherited = |token: &FencingToken| ancestors.iter().any(|ancestor| ancestor.has_issued(token));
+        let mut report = self.report(is_inherited);
+        if change == OwnershipChange::Unplanned {
+            self.mark_doubtful(|instance| instance.token.as_ref().is_some_and(is_inherited));
+            report.activations.clear();
+        }
+        report
+    }
+
     /// Seals instances of older epochs that the partition's next owner has not taken over. Returns how many.
     pub fn supersede(&mut self, partition: PartitionId) -> usize {
         let floor = self.floors.get(&partition).copied();
@@ -333,6 +367,18 @@ impl ActivationFence {
         self.mark_doubtful(|instance| {
             instance.session == Some(session)
                 && partition.is_none_or(|partition| instance.highest().is_some_and(|t| t.partition == partition))
+        })
+    }
+
+    /// Whether the host needs the leases of this session: the app may have an instance whose last dispatch came in it.
+    ///
+    /// While a turn of an ended epoch runs, the host needs all leases. After a planned move, the next owner asks only
+    /// hosts with a lease for their running turns.
+    pub fn needs_leases(&self, session: SessionId) -> bool {
+        self.instances.iter().any(|(_, instance)| {
+            let is_outdated = || instance.token.is_some_and(|token| self.is_below_floor(&token));
+            (instance.session == Some(session) && instance.state != InstanceState::Vacant)
+                || (instance.running().next().is_some() && is_outdated())
         })
     }
 
@@ -535,6 +581,8 @@ impl ActivationFence {
             chain: dispatch.chain.cloned(),
             sent: false,
             cut: false,
+            rows: instance.writes.begin_turn(),
+            has_read: false,
         });
         TurnPass { serial: self.serial }
     }

@@ -15,7 +15,7 @@
 //! gives their actors to no other host: the next owner says which activations live on.
 //!
 //! The shell sends the pings and chooses their interval. With 200 ms and a lease of 600 ms, two in a row may get
-//! lost.
+//! lost. It may also send none: without pings the leases end, and that is always safe.
 //!
 //! Source: Gray and Cheriton, "Leases: An Efficient Fault-Tolerant Mechanism for Distributed File Cache Consistency",
 //! 1989.
@@ -117,7 +117,7 @@ impl OwnerLeases {
         sent: Instant,
         partitions: impl IntoIterator<Item = PartitionId>,
     ) -> Vec<PartitionId> {
-        let until = sent.saturating_add(self.config.host_lease);
+        let until = self.lease_end(sent);
         let current = self.current.get_mut(&session.owner).filter(|current| current.number == session.number);
         let Some(current) = current else { return Vec::new() };
         let mut lapsed = Vec::new();
@@ -166,6 +166,16 @@ impl OwnerLeases {
             },
             Some(_) | None => DispatchPermit::OldSession,
         }
+    }
+
+    /// The end of the lease that an answer gives to a ping that was sent at `sent`.
+    pub fn lease_end(&self, sent: Instant) -> Instant {
+        sent.saturating_add(self.config.host_lease)
+    }
+
+    /// The session with this owner, if there is one.
+    pub fn current(&self, owner: NodeId) -> Option<SessionId> {
+        self.current.get(&owner).map(|current| SessionId { owner, number: current.number })
     }
 
     /// Whether the session has neither ended nor been replaced.

@@ -58,6 +58,7 @@ pub use self::turn::{
 };
 use crate::Instant;
 use crate::actor::activation::{ActivationLife, EndReason};
+use crate::actor::carried_state::CarryPlan;
 use crate::actor::idle::IdleQueue;
 use crate::actor::table::ActorTable;
 
@@ -281,6 +282,12 @@ impl Mailboxes {
         {
             life.host = Some(host);
         }
+    }
+
+    /// The plan of a running turn's activation. `None` if the turn has ended.
+    pub fn carry_plan(&mut self, turn: TurnId) -> Option<&mut CarryPlan> {
+        self.entry_of(turn)?;
+        self.slots[turn.slot].life.as_mut().map(|life| &mut life.carry)
     }
 
     /// What happens to a request to a known actor.

@@ -38,7 +38,7 @@ use callboard_types::{ActorKey, NodeId};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::Instant;
-use crate::placement::partition::key_hash;
+use callboard_types::key_hash;
 
 /// How long a host must have offered a type before it counts in addition to others.
 pub const STABLE: Duration = Duration::from_secs(2);
@@ -184,7 +184,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::placement::partition::partition_of_key;
+    use callboard_types::PartitionMap;
 
     const SECOND: u64 = 1_000_000;
 
@@ -214,7 +214,7 @@ mod tests {
     /// Owner and host of every actor.
     fn places(hosts: &HostSelector, storage: u64, partitions: u32, count: u32) -> Vec<(NodeId, NodeId)> {
         let place = |actor: ActorKey| {
-            let owner = NodeId(u64::from(partition_of_key(&actor, partitions).0) % storage);
+            let owner = NodeId(u64::from(PartitionMap::new(partitions).partition_of(&actor).0) % storage);
             (owner, hosts.choose(owner, &actor).expect("there are hosts"))
         };
         actors(count).map(place).collect()

@@ -112,8 +112,8 @@ fn no_node_is_declared_dead_right_after_this_node_was_paused() {
     assert_eq!(shown, Some(vec![(1, 1, one), (2, 1, two)]));
     // A node that announces that it leaves is gone even in this time.
     observer.stalled(at(2_000), Duration::from_millis(600));
-    let shown = observe(&mut observer, 2_001, vec![leaving(seen(2, 1, false))]);
-    assert_eq!(shown, Some(vec![(2, 1, MemberStanding::Left { since: at(2_001) })]));
+    let shown = observe(&mut observer, 2_001, vec![seen(1, 1, false), leaving(seen(2, 1, false))]);
+    assert_eq!(shown, Some(vec![(1, 1, one), (2, 1, MemberStanding::Left { since: at(2_001) })]));
 }
 
 #[test]
@@ -138,6 +138,14 @@ fn the_version_rises_with_each_change_only() {
     assert_eq!(version(vec![seen(1, 1, true)]), None);
     assert_eq!(version(vec![saying(seen(1, 1, true), |said| said.recovery = 1)]), Some(2));
     assert_eq!(version(vec![]), Some(3));
+}
+
+#[test]
+fn a_live_member_that_gossip_no_longer_names_is_dead_before_it_is_forgotten() {
+    let mut observer = MemberObserver::default();
+    observe(&mut observer, 0, vec![seen(1, 1, true)]);
+    assert_eq!(observe(&mut observer, 5, vec![]), Some(vec![(1, 1, MemberStanding::Dead { since: at(5) })]));
+    assert_eq!([observe(&mut observer, 10_004, vec![]), observe(&mut observer, 10_005, vec![])], [None, Some(vec![])]);
 }
 
 #[test]

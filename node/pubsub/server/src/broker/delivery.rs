@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use callboard_base::shares::PermitShares;
 use callboard_network::node_client::NodeClient;
 use callboard_network::peer::{PeerFailure, PeerHandlers};
 use callboard_proto::calls as wire;
@@ -11,12 +12,13 @@ use callboard_pubsub_core::envelope::OutgoingEvent;
 use callboard_pubsub_core::shard::outcome::{DeliveredEvent, DeliveryOutcome, DeliveryRequest};
 use callboard_types::{NodeId, Timestamp, TopicKey};
 use futures_util::future::BoxFuture;
-use tokio::sync::Semaphore;
 
 /// The broker has no clock for a handler, but a call between nodes needs a limit.
 const ANSWER_LIMIT: Duration = Duration::from_secs(24 * 24 * 3_600);
 /// The most deliveries of one node at work. A link takes twice as many calls, so actors always have room.
 const MAX_AT_WORK: usize = 8_192;
+/// Each subscription may have so many more. One that hangs in all its shards can hold all the others.
+const RESERVED_AT_WORK: usize = 64;
 /// The longest reason that is taken from another node, in bytes.
 const MAX_REASON: usize = 1_024;
 
@@ -34,13 +36,13 @@ type ReceiverSlot = Arc<OnceLock<Weak<dyn EventReceiver>>>;
 /// Both ends of this node's deliveries.
 pub(super) struct DeliveryLinks {
     links: Arc<dyn NodeClient>,
-    room: Semaphore,
+    room: PermitShares,
     receiver: ReceiverSlot,
 }
 
 impl DeliveryLinks {
     pub fn new(links: Arc<dyn NodeClient>) -> Self {
-        Self { links, room: Semaphore::new(MAX_AT_WORK), receiver: Arc::default() }
+        Self { links, room: PermitShares::reserving(MAX_AT_WORK, RESERVED_AT_WORK), receiver: Arc::default() }
     }
 
     pub fn set_receiver(&self, receiver: Weak<dyn EventReceiver>) {
@@ -58,7 +60,7 @@ impl DeliveryLinks {
         request: DeliveryRequest,
         may_send: impl Fn() -> bool,
     ) -> Vec<DeliveryOutcome> {
-        let _room = self.room.acquire().await;
+        let _room = self.room.permit(&format!("{}/{}", request.group, request.shard.topic.name)).await;
         if !may_send() {
             return Vec::new();
         }

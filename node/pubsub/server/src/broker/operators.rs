@@ -10,12 +10,11 @@ use callboard_actors::owner::{Error as OwnerError, OwnedEpoch};
 use callboard_actors::protocol::ServiceRequest;
 use callboard_admin::topics::{EventContent, EventLine, EventPage, SeekCounts, TopicChange, TopicLine, TopicList};
 use callboard_engine::human::rfc3339;
-use callboard_machine::limits::MAX_PARTITIONS;
 use callboard_machine::partition::topic::{EventRecord, ParkedRecord, StoredEvent, TopicOp};
+use callboard_pubsub_core::shard::publish::SHARDS;
 use callboard_raft::PartitionReader;
 use callboard_storage::Error as StoreError;
-use callboard_types::{PartitionId, ShardKey, TopicKey, covers};
-use futures_util::future::join_all;
+use callboard_types::{HashRange, MAX_PARTITIONS, PartitionId, ShardKey, TopicKey, covers};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -28,7 +27,7 @@ use super::shard_log::ShardLog;
 
 /// The name of the broker among the services of the owners.
 pub(super) const SERVICE: &str = "pubsub";
-/// The most shards that one partition lists.
+/// The most topics that one partition lists.
 const MAX_LISTED: usize = 4_096;
 /// The most events of a page, and the most rows of one read.
 const MAX_PAGE: usize = 1_000;
@@ -90,7 +89,7 @@ pub enum TopicEdit {
 
 #[derive(Serialize, Deserialize)]
 enum OwnerQuestion {
-    /// The answer is a list of [`TopicLine`]: one for each shard, and one for each registered group.
+    /// The answer is a [`ListPart`].
     List(TopicFilter),
     /// The answer is a [`PagePart`].
     DelayedPage { topic: [String; 3], after: Option<DelayedAddress>, limit: usize },
@@ -104,6 +103,15 @@ enum OwnerQuestion {
     Seek { topic: [String; 3], seek: GroupSeek },
     /// The answer is the number of events.
     Change { topic: [String; 3], edit: TopicEdit },
+}
+
+/// What one partition has for the list of topics.
+#[derive(Serialize, Deserialize)]
+struct ListPart {
+    /// One for each shard, and one for each registered group.
+    lines: Vec<TopicLine>,
+    /// It may have more.
+    is_cut: bool,
 }
 
 /// What one partition has for a page.
@@ -134,10 +142,10 @@ impl TopicFilter {
 }
 
 pub(super) async fn topics(context: &BrokerContext, filter: TopicFilter) -> Result<TopicList, Error> {
-    let lines: Vec<Vec<TopicLine>> = ask_all(context, &OwnerQuestion::List(filter)).await?;
+    let parts: Vec<ListPart> = ask_all(context, &OwnerQuestion::List(filter)).await?;
     let directory = context.directory.borrow().clone();
-    let is_partial = lines.iter().any(|of_partition| of_partition.len() >= MAX_LISTED);
-    Ok(TopicList { is_partial, ..figures::summed(lines.into_iter().flatten(), &directory) })
+    let is_partial = parts.iter().any(|part| part.is_cut);
+    Ok(TopicList { is_partial, ..figures::summed(parts.into_iter().flat_map(|part| part.lines), &directory) })
 }
 
 pub(super) async fn events(
@@ -169,7 +177,7 @@ pub(super) async fn delayed_event(
     event: DelayedAddress,
 ) -> Result<Option<EventContent>, Error> {
     let question = OwnerQuestion::DelayedEvent { topic: names_of(topic), event };
-    ask(context, topic.shard(event.shard).partition(context.actors.partitions()), &question).await
+    Ok(ask(context, Some(event.shard), &question).await?.pop().flatten())
 }
 
 pub(super) async fn event(
@@ -179,7 +187,7 @@ pub(super) async fn event(
     event: EventAddress,
 ) -> Result<Option<EventContent>, Error> {
     let question = OwnerQuestion::Event { topic: names_of(topic), parked_of: parked_of.map(str::to_owned), event };
-    ask(context, topic.shard(event.shard).partition(context.actors.partitions()), &question).await
+    Ok(ask(context, Some(event.shard), &question).await?.pop().flatten())
 }
 
 pub(super) async fn change(context: &BrokerContext, topic: &TopicKey, edit: TopicEdit) -> Result<TopicChange, Error> {
@@ -252,23 +260,23 @@ fn joined_page<A: Ord + Copy>(parts: Vec<PagePart<A>>, limit: usize) -> EventPag
 }
 
 async fn ask_all<A: DeserializeOwned>(context: &BrokerContext, question: &OwnerQuestion) -> Result<Vec<A>, Error> {
-    let mut asked = Vec::new();
-    for partition in 0..context.actors.partitions() {
-        asked.push(ask::<A>(context, PartitionId(partition), question));
-    }
-    join_all(asked).await.into_iter().collect()
+    ask(context, None, question).await
 }
 
+/// Asks the owner of the shard with this number, or else all owners.
 async fn ask<A: DeserializeOwned>(
     context: &BrokerContext,
-    partition: PartitionId,
+    shard: Option<u32>,
     question: &OwnerQuestion,
-) -> Result<A, Error> {
+) -> Result<Vec<A>, Error> {
     // A repeated purge would delete later events, too.
     let is_idempotent = !matches!(question, OwnerQuestion::Change { .. } | OwnerQuestion::Seek { .. });
-    let request = ServiceRequest { service: SERVICE.into(), partition, body: json(question), is_idempotent };
-    let body = context.actors.ask_service(request).await?;
-    serde_json::from_slice(&body).map_err(|_| OwnerError::Unknown("the owner's answer cannot be read".into()).into())
+    let body = json(question);
+    let request = |range| ServiceRequest { service: SERVICE.into(), range, body: body.clone(), is_idempotent };
+    let answers =
+        context.actors.ask_services(|range| shard.is_none_or(|shard| range.has_shard(shard)), request).await?;
+    let unreadable = |_| OwnerError::Unknown("the owner's answer cannot be read".into()).into();
+    answers.iter().map(|answer| serde_json::from_slice(answer).map_err(unreadable)).collect()
 }
 
 fn json(value: &impl Serialize) -> Bytes {
@@ -283,15 +291,14 @@ fn names_of(topic: &TopicKey) -> [String; 3] {
 pub(super) async fn answer(context: Arc<BrokerContext>, epoch: OwnedEpoch, body: Bytes) -> Result<Bytes, OwnerError> {
     let question: OwnerQuestion =
         serde_json::from_slice(&body).map_err(|_| OwnerError::Unknown("the owner does not know the request".into()))?;
-    let (partition, partitions) = (epoch.partition(), context.actors.partitions());
-    // A shard has the number of a key's hash, or that of the partition in which an outbox or a turn has published.
+    let range = epoch.range();
+    // A shard has the number of a key's hash, or that of the actor or bucket that has published beside its state.
     let shards_of = move |[namespace, pubsub, name]: [String; 3]| -> Vec<ShardKey> {
         let topic = TopicKey::new(namespace, pubsub, name);
-        let shards = (0..MAX_PARTITIONS).map(|number| topic.shard(number));
-        shards.filter(|shard| shard.partition(partitions) == partition).collect()
+        (0..MAX_PARTITIONS).filter(|number| range.has_shard(*number)).map(|number| topic.shard(number)).collect()
     };
     match question {
-        OwnerQuestion::List(filter) => Ok(json(&epoch.read(move |reader| list(reader, partition, &filter)).await?)),
+        OwnerQuestion::List(filter) => Ok(json(&epoch.read(move |reader| list(reader, range, &filter)).await?)),
         OwnerQuestion::DelayedPage { topic, after, limit } => {
             let shards = shards_of(topic);
             Ok(json(&epoch.read(move |reader| delayed_page(reader, &shards, after, limit.clamp(1, MAX_PAGE))).await?))
@@ -334,24 +341,25 @@ pub(super) async fn answer(context: Arc<BrokerContext>, epoch: OwnedEpoch, body:
     }
 }
 
-fn list(reader: &PartitionReader, partition: PartitionId, filter: &TopicFilter) -> Result<Vec<TopicLine>, StoreError> {
+fn list(reader: &PartitionReader, range: HashRange, filter: &TopicFilter) -> Result<ListPart, StoreError> {
+    let most = MAX_LISTED * SHARDS.div_ceil(range.modulus) as usize;
     let (mut found, mut after) = (Vec::new(), None::<ShardKey>);
-    while found.len() < MAX_LISTED {
+    while found.len() < most {
         let shards = reader.shards(after.as_ref(), MAX_PAGE)?;
         let Some((last, _)) = shards.last() else { break };
         after = Some(last.clone());
         for (shard, _) in shards {
-            if found.len() < MAX_LISTED && filter.has(&shard.topic.namespace, &shard.topic.pubsub, &shard.topic.name) {
+            if found.len() < most && filter.has(&shard.topic.namespace, &shard.topic.pubsub, &shard.topic.name) {
                 found.push(figures::shard_line(reader, &shard, &reader.shard(&shard)?)?);
             }
         }
     }
-    if partition == PartitionId(0) {
+    if range.partition == PartitionId(0) {
         let groups = reader.all_groups()?.into_iter();
         let groups = groups.filter(|(of, record)| filter.has(&of.namespace, &of.pubsub, &record.topic));
-        found.extend(groups.take(MAX_LISTED).map(|(of, record)| figures::registered_line(&of, record)));
+        found.extend(groups.take(most).map(|(of, record)| figures::registered_line(&of, record)));
     }
-    Ok(found)
+    Ok(ListPart { is_cut: found.len() >= most, lines: found })
 }
 
 fn page(

@@ -1,0 +1,28 @@
+//! What this node has last found in the common bucket of each state store. `operations/state/layout.rs` has the rule.
+
+use std::collections::BTreeMap;
+
+use callboard_engine::Instant;
+use callboard_engine::placement::bucket::PartitionBy;
+use callboard_types::ActorKey;
+use parking_lot::Mutex;
+
+/// By the place of the bucket. Only stores of the resource files get here.
+pub type StoreLayouts = Mutex<BTreeMap<ActorKey, KnownLayout>>;
+
+#[derive(Debug, Clone, Copy)]
+pub struct KnownLayout {
+    /// The store had this setting at the time.
+    pub setting: PartitionBy,
+    pub found: StoredLayout,
+    pub read_at: Instant,
+}
+
+/// How a common bucket fits the setting.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StoredLayout {
+    Same,
+    /// Only for `key`: the bucket has neither values nor the mark.
+    Unmarked,
+    Other,
+}

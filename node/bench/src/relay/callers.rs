@@ -1,0 +1,116 @@
+//! Finds the node that has opened a stream.
+//!
+//! All streams come from 127.0.0.1, so the address does not tell. But the kernel lists each connection with the inode of
+//! its socket, and the sockets of each process: proc_net(5) and proc_pid_fd(5). Reading these takes milliseconds, so
+//! streams that open at the same time share one reading, and readings are rare. The first bytes of a stream may
+//! therefore not count for its caller.
+
+use std::collections::HashMap;
+use std::fs;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::node::NodeRelay;
+use crate::usage;
+
+/// The shortest time between two readings. Without it, they would take a whole core while many nodes start.
+const READ_EVERY: Duration = Duration::from_millis(500);
+
+/// The local and the remote address of a socket.
+type CallerSocket = (SocketAddr, SocketAddr);
+
+/// All nodes, and the connections that they had at the last reading.
+#[derive(Debug, Default)]
+pub struct StreamCallers {
+    pub nodes: Mutex<Vec<Arc<NodeRelay>>>,
+    reading: tokio::sync::Mutex<ConnectionReading>,
+}
+
+#[derive(Debug, Default)]
+struct ConnectionReading {
+    begun: Option<Instant>,
+    owners: HashMap<CallerSocket, Arc<NodeRelay>>,
+}
+
+impl StreamCallers {
+    /// The node that has an open connection between these addresses. `None`: no known process has it.
+    pub async fn find(&self, from: SocketAddr, to: SocketAddr) -> Option<Arc<NodeRelay>> {
+        let asked = Instant::now();
+        let mut reading = self.reading.lock().await;
+        if reading.begun.is_none_or(|begun| begun <= asked) {
+            tokio::time::sleep_until(reading.begun.map_or(asked, |begun| begun + READ_EVERY)).await;
+            let begun = Some(Instant::now());
+            let nodes = self.nodes.lock().clone();
+            let owners = tokio::task::spawn_blocking(move || read_owners(&nodes)).await.ok()?;
+            *reading = ConnectionReading { begun, owners };
+        }
+        reading.owners.get(&(from, to)).cloned()
+    }
+}
+
+fn read_owners(nodes: &[Arc<NodeRelay>]) -> HashMap<CallerSocket, Arc<NodeRelay>> {
+    let by_supervisor: HashMap<_, _> = nodes.iter().filter_map(|node| Some((*node.supervisor.get()?, node))).collect();
+    if by_supervisor.is_empty() {
+        return HashMap::new();
+    }
+    let mut by_inode = HashMap::new();
+    for (process, parent) in usage::parents() {
+        if let Some(node) = by_supervisor.get(&parent) {
+            by_inode.extend(socket_inodes(process).map(|inode| (inode, *node)));
+        }
+    }
+    let table = fs::read_to_string("/proc/net/tcp").unwrap_or_default();
+    let connections = table.lines().filter_map(parse_connection);
+    connections.filter_map(|(ends, inode)| Some((ends, Arc::clone(by_inode.get(&inode)?)))).collect()
+}
+
+fn socket_inodes(process: u32) -> impl Iterator<Item = u64> {
+    let descriptors = fs::read_dir(format!("/proc/{process}/fd")).into_iter().flatten().flatten();
+    descriptors.filter_map(|descriptor| {
+        let target = fs::read_link(descriptor.path()).ok()?;
+        target.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok()
+    })
+}
+
+/// The addresses and the inode in a line of `/proc/net/tcp`.
+fn parse_connection(line: &str) -> Option<(CallerSocket, u64)> {
+    let mut fields = line.split_whitespace();
+    let local = parse_address(fields.nth(1)?)?;
+    let remote = parse_address(fields.next()?)?;
+    Some(((local, remote), fields.nth(6)?.parse().ok()?))
+}
+
+/// The kernel prints the four bytes of the host as one number, in the byte order of the machine.
+fn parse_address(text: &str) -> Option<SocketAddr> {
+    let (host, port) = text.split_once(':')?;
+    let host = Ipv4Addr::from(u32::from_str_radix(host, 16).ok()?.to_ne_bytes());
+    Some(SocketAddr::from((host, u16::from_str_radix(port, 16).ok()?)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{TcpListener, TcpStream};
+
+    use super::super::node::LinkConditions;
+    use super::super::node::tests::relay;
+    use super::*;
+
+    #[tokio::test]
+    async fn a_stream_belongs_to_the_node_whose_process_has_opened_it() {
+        let [other, own] = [LinkConditions::FINE; 2].map(relay).map(Arc::new);
+        let callers = StreamCallers::default();
+        callers.nodes.lock().extend([other, Arc::clone(&own)]);
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let to = listener.local_addr().unwrap();
+        let stream = TcpStream::connect(to).unwrap();
+        let from = stream.local_addr().unwrap();
+        assert!(callers.find(from, to).await.is_none());
+
+        own.set_supervisor(std::os::unix::process::parent_id());
+        assert!(callers.find(from, to).await.is_some_and(|found| Arc::ptr_eq(&found, &own)));
+    }
+}

@@ -1,0 +1,54 @@
+//! Carries UDP datagrams between nodes.
+//!
+//! A datagram leaves through the socket of its sender's relay. So the receiver sees the address that the sender
+//! advertises, and its answer passes a relay, too. Datagrams of other programs are dropped.
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::net::UdpSocket;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
+
+use super::node::{NodeRelay, transmit};
+
+/// The most that UDP can carry.
+const MAX_DATAGRAM: usize = 65_535;
+/// Datagrams on their way to one node. Further ones are lost.
+const MAX_DATAGRAMS: usize = 1_024;
+
+/// A node's relay with its socket.
+#[derive(Debug, Clone)]
+pub struct DatagramPort {
+    pub node: Arc<NodeRelay>,
+    pub socket: Arc<UdpSocket>,
+}
+
+/// The ports of all nodes, by the address on which the node itself listens.
+pub type DatagramPorts = Arc<Mutex<HashMap<SocketAddr, DatagramPort>>>;
+
+/// Carries each datagram that arrives at `port` to its node.
+pub async fn serve(port: DatagramPort, senders: DatagramPorts) {
+    let mut on_their_way = JoinSet::new();
+    let mut buffer = vec![0; MAX_DATAGRAM];
+    loop {
+        // An error reports an earlier datagram that did not arrive.
+        let Ok((length, from)) = port.socket.recv_from(&mut buffer).await else { continue };
+        let Some(sender) = senders.lock().get(&from).cloned() else { continue };
+        while on_their_way.try_join_next().is_some() {}
+        let conditions = port.node.conditions();
+        if conditions.blocked || conditions.loses() || on_their_way.len() >= MAX_DATAGRAMS {
+            continue;
+        }
+        let due = transmit(Some(&sender.node), Some(&port.node), length, Instant::now()) + conditions.delay;
+        let datagram = buffer[..length].to_vec();
+        let target = port.node.target;
+        on_their_way.spawn(async move {
+            sleep_until(due).await;
+            // A datagram that cannot be sent is lost.
+            let _ = sender.socket.send_to(&datagram, target).await;
+        });
+    }
+}

@@ -1,0 +1,138 @@
+//! Measures the rows one after the other, and prints the table.
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use callboard_engine::human;
+use callboard_os::env::ProcessEnv;
+use clap::{Parser, ValueEnum};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+use super::args::ScalingBenchArgs;
+use super::cluster::RelayedCluster;
+use super::row::{ScalingCell, ScalingRow};
+use super::{growth, join, round_trips};
+use crate::place::{self, BenchPlace};
+use crate::relay::RelayNetwork;
+use crate::table::{self, TableBenchArgs};
+use crate::{measurement, report};
+
+/// The cell of a measurement that has failed. Its error goes to stderr, and the other rows are still measured.
+const FAILED: &str = "failed";
+
+/// Measures, prints the table, and returns the exit code: 1 if a row has failed.
+///
+/// # Errors
+///
+/// The measurement cannot begin, or the table cannot be printed.
+pub fn run(args: &ScalingBenchArgs, env: &ProcessEnv) -> anyhow::Result<u8> {
+    // The relays have two descriptors for each link of the cluster.
+    let most = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most }).context("raise the limit of open files")?;
+    let first = args.binary.clone().map_or_else(place::own_binary, Ok)?;
+    let binaries: Vec<_> = std::iter::once(first).chain(args.compare.iter().cloned()).collect();
+    let measured = measurement::with_places(async |places| Ok(measure_rows(args, env, &binaries, places).await))?;
+    let Some(rows) = measured else { return Ok(measurement::INTERRUPTED) };
+
+    let has_failed = rows.iter().flatten().any(|cell| cell == FAILED);
+    let compared = args.compare.iter().map(|path| path.display().to_string());
+    let head = [String::new(), "Callboard".to_owned()].into_iter().chain(compared).collect();
+    let table = table::aligned(std::iter::once(head).chain(rows).collect());
+    writeln!(std::io::stdout().lock(), "{table}\n{}. A round trip takes {:?}.", report::machine(), args.round_trip)?;
+    Ok(u8::from(has_failed))
+}
+
+/// The cells of each row: its title, and one for each binary.
+async fn measure_rows(
+    args: &ScalingBenchArgs,
+    env: &ProcessEnv,
+    binaries: &[PathBuf],
+    places: &mut Vec<BenchPlace>,
+) -> Vec<Vec<String>> {
+    let mut lines = Vec::new();
+    for row in ScalingRow::value_variants().iter().filter(|row| args.rows.is_empty() || args.rows.contains(row)) {
+        let title = title(*row, args);
+        let mut line = vec![title.clone()];
+        for binary in binaries {
+            let measured = measure_cell(*row, args, env, binary, places).await;
+            let text = measured.as_ref().map_or_else(|error| format!("{FAILED}: {error:#}"), ScalingCell::to_string);
+            eprintln!("{title}, {}: {text}", binary.display());
+            line.push(if measured.is_ok() { text } else { FAILED.to_owned() });
+        }
+        lines.push(line);
+    }
+    lines
+}
+
+/// Starts the nodes of one row, measures them and stops them.
+async fn measure_cell(
+    row: ScalingRow,
+    args: &ScalingBenchArgs,
+    env: &ProcessEnv,
+    binary: &Path,
+    places: &mut Vec<BenchPlace>,
+) -> anyhow::Result<ScalingCell> {
+    // The network outlives the nodes. Otherwise they would warn about each other while they stop.
+    let network = RelayNetwork::start().context("start the relays")?;
+    let cluster = |places| RelayedCluster::new(args, env, binary, &network, places);
+    let measured = match row {
+        ScalingRow::Join => join::measure(args, cluster(&mut *places)?).await,
+        ScalingRow::Commit => round_trips::commit(args, cluster(&mut *places)?).await,
+        ScalingRow::Rested => round_trips::rested_turn(args, cluster(&mut *places)?).await,
+        ScalingRow::GatewayTurn => round_trips::gateway_turn(args, cluster(&mut *places)?).await,
+        ScalingRow::GatewayTurnEnd => round_trips::gateway_turn_end(args, cluster(&mut *places)?).await,
+        ScalingRow::Share => growth::busiest_share(cluster(&mut *places)?).await,
+        ScalingRow::Split => growth::split_wait(args, cluster(&mut *places)?).await,
+        ScalingRow::Bandwidth => growth::limited_turns(args, cluster(&mut *places)?).await,
+        ScalingRow::IdleGateway => growth::idle_traffic(args, cluster(&mut *places)?).await,
+        ScalingRow::Loopback => loopback_turns(args, env, binary, places).await,
+    };
+    while let Some(place) = places.pop() {
+        place.stop().await;
+    }
+    measured
+}
+
+async fn loopback_turns(
+    args: &ScalingBenchArgs,
+    env: &ProcessEnv,
+    binary: &Path,
+    places: &mut Vec<BenchPlace>,
+) -> anyhow::Result<ScalingCell> {
+    let usual = TableBenchArgs::parse_from([table::SUBCOMMAND]);
+    let table_args = TableBenchArgs {
+        duration: args.duration / u32::from(usual.rounds),
+        data_dir: args.data_dir.clone(),
+        node_flags: args.node_flags.clone(),
+        ..usual
+    };
+    let rate = table::turn_rate_of_three(&table_args, env, binary, places).await?;
+    Ok(ScalingCell { figure: human::rounded(rate), details: format!("median of {} rounds", table_args.rounds) })
+}
+
+/// The text in the first column.
+fn title(row: ScalingRow, args: &ScalingBenchArgs) -> String {
+    match row {
+        ScalingRow::Join => {
+            let megabytes = f64::from(args.join_rows) * join::ROW_BYTES as f64 / 1e6;
+            format!("round trips of a join with {} MB of small rows", human::rounded(megabytes))
+        }
+        ScalingRow::Commit => format!("round trips of a commit, {} connections", round_trips::CONNECTIONS),
+        ScalingRow::Rested => format!("round trips of a turn's write after {} s of rest", round_trips::REST.as_secs()),
+        ScalingRow::GatewayTurn => "round trips of a turn with a read and a write, beside gateways".to_owned(),
+        ScalingRow::GatewayTurnEnd => "the same with --commit-at-turn-end".to_owned(),
+        ScalingRow::Share => format!("the busiest node's share of all writes, {} storage nodes", growth::MANY_NODES),
+        ScalingRow::Split => "the longest wait of a short turn during splits, in ms".to_owned(),
+        ScalingRow::Bandwidth => format!(
+            "durable turns of {} storage nodes to those of {}, {} kB/s each",
+            growth::MANY_NODES,
+            growth::FEW_NODES,
+            human::rounded(args.bandwidth.get() as f64 / 1e3)
+        ),
+        ScalingRow::IdleGateway => {
+            format!("idle traffic of a gateway among {}, to that among {}", args.gateways, growth::FEW_GATEWAYS)
+        }
+        ScalingRow::Loopback => "durable turns per second on three nodes, loopback".to_owned(),
+    }
+}

@@ -1,0 +1,46 @@
+//! Doubles the partitions on the request of an operator, while the cluster serves.
+//!
+//! One command raises the target. The planner then splits one partition after the other (`placement/splits.rs`), and every
+//! later leader of the meta group goes on with that.
+
+use std::time::Duration;
+
+use callboard_machine::meta::{MetaCommand, MetaRejection, MetaResponse};
+use callboard_network::meta::{self, MetaClient};
+
+/// This node's copy of the meta state shows a committed command within this time.
+const SEEN_WITHIN: Duration = Duration::from_secs(10);
+
+/// Why the number of partitions does not change.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum Error {
+    /// The cluster has this many already, or is on its way there.
+    #[error("the number of partitions is set to {0} already, and they never merge")]
+    Fewer(u32),
+    /// The meta group has not answered, or this node has not seen the change yet.
+    #[error(transparent)]
+    NoLeader(#[from] meta::Error),
+    /// The cluster cannot reach the number by doubling.
+    #[error("{0}")]
+    Rejected(MetaRejection),
+}
+
+/// Sets the target, and returns when this node's copy of the meta state has it. The splits have only begun then. Repeating
+/// it is harmless.
+///
+/// # Errors
+///
+/// Any [`Error`]. After [`Error::NoLeader`] the target may have changed.
+pub async fn set(client: &MetaClient, partitions: u32) -> Result<(), Error> {
+    let target = client.state().target_partitions();
+    if partitions <= target {
+        return if partitions == target { Ok(()) } else { Err(Error::Fewer(target)) };
+    }
+    if let MetaResponse::Rejected(why) = client.propose(MetaCommand::SetPartitions { partitions }).await? {
+        return Err(Error::Rejected(why));
+    }
+    tracing::info!(partitions, "an operator has raised the number of partitions");
+    let mut states = client.watch();
+    let seen = tokio::time::timeout(SEEN_WITHIN, states.wait_for(|state| state.target_partitions() >= partitions));
+    if seen.await.is_ok_and(|seen| seen.is_ok()) { Ok(()) } else { Err(meta::Error::NoLeader.into()) }
+}

@@ -1,0 +1,98 @@
+//! When partitions split. `raft/machine/src/meta/split.rs` has the steps, and the owner of each partition carries them out.
+//!
+//! Few partitions are best for speed, because each commit then carries more writes. More are needed to give each node its
+//! share, and to keep a copy small enough to move.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use callboard_base::clock;
+use callboard_machine::meta::{MetaCommand, MetaResponse, MetaState};
+use callboard_raft::GroupStatus;
+use callboard_types::{GroupId, NodeId};
+
+use super::changes::wait_for_change;
+use crate::joined_node::JoinedNode;
+
+/// With fewer, some nodes would own twice as many partitions as others, or none.
+const PARTITIONS_PER_NODE: usize = 2;
+/// How often a node looks at the size of its partitions.
+const MEASURE_EVERY: Duration = Duration::from_secs(10);
+/// How often a node with a running split looks whether it owns the child.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// For the planner: raises the target if so many storage nodes need more partitions. A single node needs only one.
+pub(super) fn target_for_nodes(state: &MetaState, nodes: usize) -> Option<MetaCommand> {
+    let wanted = u32::try_from(PARTITIONS_PER_NODE * nodes).ok().filter(|_| nodes > 1 && splits_by_itself(state))?;
+    raise_target(state, wanted)
+}
+
+/// For the planner: begins the next split, if one is wanted, and its partition is at rest on nodes that are `fit`.
+pub(super) fn next_split(state: &MetaState, is_fit: impl Fn(NodeId) -> bool) -> Option<MetaCommand> {
+    let map = state.partition_map();
+    let partition = map.next_to_split().partition;
+    let row = state.partitions.get(&partition).filter(|_| map.count() < state.target_partitions())?;
+    (row.is_at_rest() && row.replicas.iter().all(|placed| is_fit(placed.node)))
+        .then_some(MetaCommand::BeginSplit { partition, version: row.version + 1 })
+}
+
+/// Tells the meta group what only the leaders of partitions know, until the tasks stop.
+pub(super) async fn report_splits(joined: Arc<JoinedNode>) {
+    let mut changes = joined.groups().changes();
+    let mut measure_at = clock::runtime() + MEASURE_EVERY;
+    loop {
+        let state = joined.meta.state();
+        let child = state.running_split().map(|(parent, _)| parent.child());
+        let child = child.filter(|child| joined.groups().partition(*child).is_some());
+        let mut command = match child {
+            Some(child) => joined.owners().epoch(child).map(|_| MetaCommand::FinishSplit { child }),
+            None => forgotten_split(&state, &joined.groups().statuses()),
+        };
+        if command.is_none() && clock::runtime() >= measure_at {
+            measure_at = clock::runtime() + MEASURE_EVERY;
+            command = target_for_size(&joined, &state).await;
+        }
+        if let Some(command) = command {
+            let answer = joined.meta.propose(command).await;
+            tracing::debug!(?answer, "the placement table changes");
+            if let (Some(child), Ok(MetaResponse::Done)) = (child, answer) {
+                tracing::info!(%child, target = state.target_partitions(), "a partition has split");
+            }
+        }
+        // The beginning of an epoch is no change of a group.
+        let goes_on = tokio::select! {
+            biased;
+            goes_on = wait_for_change(&joined, &mut changes) => goes_on,
+            () = tokio::time::sleep(POLL_INTERVAL), if child.is_some() => true,
+        };
+        if !goes_on {
+            return;
+        }
+    }
+}
+
+/// The mean counts, and not the largest partition: no split makes one large bucket or topic smaller.
+async fn target_for_size(joined: &JoinedNode, state: &MetaState) -> Option<MetaCommand> {
+    let count = state.partition_map().count();
+    if !splits_by_itself(state) || count < state.target_partitions() || joined.groups().partitions().is_empty() {
+        return None;
+    }
+    let bytes = joined.groups().mean_partition_bytes().await?;
+    raise_target(state, count + 1).filter(|_| bytes > joined.local.config.split_size)
+}
+
+/// After a recovery, the table may be older than a split. It then goes through the steps again, and finds the child.
+fn forgotten_split(state: &MetaState, statuses: &[GroupStatus]) -> Option<MetaCommand> {
+    let is_known =
+        |status: &&GroupStatus| matches!(status.group, GroupId::Partition(id) if state.partitions.contains_key(&id));
+    raise_target(state, statuses.iter().filter(is_known).filter_map(|status| status.modulus).max()?)
+}
+
+fn splits_by_itself(state: &MetaState) -> bool {
+    state.settings.as_ref().is_some_and(|settings| settings.auto_split)
+}
+
+fn raise_target(state: &MetaState, wanted: u32) -> Option<MetaCommand> {
+    let partitions = state.partition_map().doubled_to(wanted);
+    (partitions > state.target_partitions()).then_some(MetaCommand::SetPartitions { partitions })
+}

@@ -1,0 +1,133 @@
+//! Answers a gateway: takes its announcement, and sends it the members that have changed since its last call.
+//!
+//! A call without news waits for a change (long polling). So an idle gateway and its home node exchange two small
+//! messages a second, however many nodes the cluster has.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use callboard_proto::calls as wire;
+use callboard_types::NodeId;
+use prost::Message;
+
+use super::announce::NodeAnnouncement;
+use super::gateways::GatewayVersion;
+use super::members::{GossipMember, GossipMembers, SeenMember};
+use super::{GossipHandle, ViewRole};
+use crate::peer::{PeerFailure, PeerId};
+
+/// How long an answer waits for a change.
+pub(super) const WAIT: Duration = Duration::from_millis(500);
+/// An answer ends with the member that makes it larger than this. The next call gets the rest.
+const PAGE_BYTES: usize = 128 << 10;
+
+impl GossipHandle {
+    /// Answers the call of a gateway. Any node tells which storage nodes it knows, but only a storage node becomes the
+    /// home node of the caller.
+    ///
+    /// # Errors
+    ///
+    /// The call is malformed, or this node cannot speak for the gateway: it leaves, is full, or is a gateway itself.
+    pub async fn answer_gateway(
+        self,
+        from: Arc<PeerId>,
+        call: wire::MembersFollow,
+    ) -> Result<wire::MembersUpdate, PeerFailure> {
+        self.answer(from.node, call).await
+    }
+
+    pub(super) async fn answer(
+        self,
+        from: NodeId,
+        call: wire::MembersFollow,
+    ) -> Result<wire::MembersUpdate, PeerFailure> {
+        let inner = &self.inner;
+        if inner.leave.is_cancelled() {
+            return Err(PeerFailure::busy("this node leaves"));
+        }
+        let (mut members, source_start) = (inner.members.clone(), inner.node_start);
+        let Some(caller) = call.caller else {
+            let members = members.borrow().clone();
+            let storage = members.all.iter().filter(|member| member.said.role == ViewRole::Storage);
+            return Ok(wire::MembersUpdate { members: storage.map(encode).collect(), ..Default::default() });
+        };
+        let has_announcement = self.take_call(from, &caller, call.version)?;
+        let after = if call.source_start == source_start { call.after } else { 0 };
+        if has_announcement && caller.keys.is_empty() {
+            // Without a change, the answer is empty.
+            drop(tokio::time::timeout(WAIT, members.wait_for(|members| members.last_change > after)).await);
+        }
+        let (members, upto) = changes(&members.borrow().clone(), after);
+        Ok(wire::MembersUpdate { source_start, upto, has_announcement, members })
+    }
+
+    /// Returns whether this node has the caller's latest announcement.
+    fn take_call(&self, from: NodeId, caller: &wire::Member, version: u64) -> Result<bool, PeerFailure> {
+        if !self.gossips() {
+            return Err(PeerFailure::rejected("this node is a gateway"));
+        }
+        let gossip = caller.gossip.parse().map_err(PeerFailure::rejected)?;
+        let at = GatewayVersion { node_start: caller.node_start, version, gossip };
+        let said = announcement(caller).map(|said| NodeAnnouncement { role: ViewRole::Gateway, ..said });
+        let mut taken = Ok(false);
+        self.inner.gateways.send_if_modified(|gateways| {
+            let changed = gateways.on_call(self.inner.time.now(), from, at, said, &self.inner.registered);
+            taken = changed.map(|_| gateways.has(from, at));
+            changed == Ok(true)
+        });
+        taken.map_err(PeerFailure::busy)
+    }
+}
+
+/// One page of the members that have changed after the change `after`, and the last change in it.
+fn changes(members: &GossipMembers, after: u64) -> (Vec<wire::Member>, u64) {
+    if members.last_change <= after {
+        return (Vec::new(), after);
+    }
+    let mut changed: Vec<_> = members.all.iter().filter(|member| member.last_change > after).collect();
+    changed.sort_unstable_by_key(|member| member.last_change);
+    let (mut page, mut bytes) = (Vec::new(), 0);
+    for member in changed {
+        let encoded = encode(member);
+        bytes += encoded.encoded_len();
+        page.push(encoded);
+        if bytes > PAGE_BYTES {
+            return (page, member.last_change);
+        }
+    }
+    (page, members.last_change)
+}
+
+/// Whether more members may follow at once.
+pub(super) fn is_full(update: &wire::MembersUpdate) -> bool {
+    update.encoded_len() > PAGE_BYTES
+}
+
+fn encode(member: &GossipMember) -> wire::Member {
+    wire::Member {
+        node: member.node.0,
+        node_start: member.node_start,
+        gossip: member.gossip.to_string(),
+        alive: member.is_live(),
+        keys: encode_keys(&member.said),
+    }
+}
+
+pub(super) fn encode_keys(said: &NodeAnnouncement) -> Vec<wire::AnnouncedKey> {
+    said.encode().keys.into_iter().map(|(key, value)| wire::AnnouncedKey { key, value }).collect()
+}
+
+/// `None` if the member cannot be read. Gossip is a hint, so that is no error.
+pub(super) fn decode(member: &wire::Member) -> Option<SeenMember> {
+    Some(SeenMember {
+        node: NodeId(member.node),
+        node_start: member.node_start,
+        gossip: member.gossip.parse().ok()?,
+        alive: member.alive,
+        said: Arc::new(announcement(member)?),
+    })
+}
+
+fn announcement(member: &wire::Member) -> Option<NodeAnnouncement> {
+    NodeAnnouncement::decode(member.keys.iter().map(|pair| (pair.key.as_str(), pair.value.as_str())))
+}

@@ -1,0 +1,139 @@
+//! What a gateway knows of the other nodes: the answers of its home nodes, put together.
+//!
+//! - What the home node says of a member replaces what was known.
+//! - A new home node begins with all its members. If it has just started, it does not know all gateways yet. So a member
+//!   that it leaves out is dead only after a while.
+//! - Without a home node, the storage nodes are dead. The other gateways stay as they were last known, so apps can
+//!   still call each other (fail static).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use callboard_engine::Instant;
+use callboard_machine::limits::MAX_NODES;
+use callboard_types::NodeId;
+
+use super::ViewRole;
+use super::gateways::FINDS_HOME_WITHIN;
+use super::members::SeenMember;
+
+/// The members, with those that have ended lately.
+const MAX_MEMBERS: usize = 2 * MAX_NODES;
+
+#[derive(Debug, Default)]
+pub(super) struct FollowedMembers {
+    all: BTreeMap<NodeId, FollowedMember>,
+}
+
+#[derive(Debug)]
+struct FollowedMember {
+    seen: SeenMember,
+    /// `None`: it is alive, and nothing speaks against that.
+    dead_from: Option<Instant>,
+}
+
+impl FollowedMembers {
+    /// The home node has named this member.
+    pub fn put(&mut self, now: Instant, seen: SeenMember) {
+        if self.all.len() >= MAX_MEMBERS {
+            self.forget_dead(now, Duration::ZERO);
+        }
+        if self.all.len() < MAX_MEMBERS || self.all.contains_key(&seen.node) {
+            let dead_from = (!seen.alive).then_some(now);
+            self.all.insert(seen.node, FollowedMember { seen, dead_from });
+        }
+    }
+
+    /// Another node has named this member. It may know less, so only a later start counts. Returns whether it is one.
+    pub fn put_if_later(&mut self, now: Instant, seen: SeenMember) -> bool {
+        let is_later = self.all.get(&seen.node).is_none_or(|known| {
+            let is_moved = known.dead_from.is_some() && seen.alive && known.seen.gossip != seen.gossip;
+            is_moved || known.seen.node_start < seen.node_start
+        });
+        if is_later {
+            self.put(now, seen);
+        }
+        is_later
+    }
+
+    /// A new home node is about to name all its members.
+    pub fn begin_again(&mut self, now: Instant) {
+        for known in self.all.values_mut() {
+            known.dead_from.get_or_insert(now.saturating_add(FINDS_HOME_WITHIN));
+        }
+    }
+
+    /// The home node has not named all its members yet. The time for those that it has left out so far begins again.
+    pub fn await_more(&mut self, now: Instant) {
+        for from in self.all.values_mut().filter_map(|known| known.dead_from.as_mut()).filter(|from| now < **from) {
+            *from = now.saturating_add(FINDS_HOME_WITHIN);
+        }
+    }
+
+    /// No storage node answers.
+    pub fn lose_storage_nodes(&mut self, now: Instant) {
+        for known in self.all.values_mut().filter(|known| known.seen.said.role == ViewRole::Storage) {
+            known.dead_from = Some(known.dead_from.map_or(now, |from| from.min(now)));
+        }
+    }
+
+    pub fn forget_dead(&mut self, now: Instant, after: Duration) {
+        self.all.retain(|_, known| known.dead_from.is_none_or(|from| now < from.saturating_add(after)));
+    }
+
+    pub fn seen(&self, now: Instant) -> impl Iterator<Item = SeenMember> {
+        let alive = move |known: &FollowedMember| known.dead_from.is_none_or(|from| now < from);
+        self.all.values().map(move |known| SeenMember { alive: alive(known), ..known.seen.clone() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::gossip::NodeAnnouncement;
+
+    fn at(seconds: u64) -> Instant {
+        Instant(seconds * 1_000_000)
+    }
+
+    /// Node 1 stores data.
+    fn member(node: u64, node_start: u64) -> SeenMember {
+        let role = if node == 1 { ViewRole::Storage } else { ViewRole::Gateway };
+        let said = Arc::new(NodeAnnouncement { role, ..NodeAnnouncement::default() });
+        SeenMember { node: NodeId(node), node_start, gossip: ([127, 0, 0, 1], 1).into(), alive: true, said }
+    }
+
+    fn three() -> FollowedMembers {
+        let mut members = FollowedMembers::default();
+        (1..=3).for_each(|node| members.put(at(0), member(node, 5)));
+        members
+    }
+
+    fn alive(members: &FollowedMembers, seconds: u64) -> Vec<bool> {
+        members.seen(at(seconds)).map(|member| member.alive).collect()
+    }
+
+    #[test]
+    fn a_member_that_a_new_home_node_leaves_out_is_dead_after_a_while_and_then_forgotten() {
+        let mut members = three();
+        members.begin_again(at(10));
+        members.put(at(10), member(1, 6));
+        members.await_more(at(12));
+        members.put(at(14), member(2, 5));
+        assert_eq!([alive(&members, 14), alive(&members, 15)], [[true, true, true], [true, true, false]]);
+        members.forget_dead(at(20), Duration::from_secs(5));
+        assert_eq!(alive(&members, 20), [true, true]);
+    }
+
+    #[test]
+    fn without_a_home_node_the_gateways_stay_and_only_a_later_start_brings_a_storage_node_back() {
+        let mut members = three();
+        members.lose_storage_nodes(at(10));
+        assert!(!members.put_if_later(at(11), member(1, 5)));
+        assert_eq!(alive(&members, 1_000), [false, true, true]);
+        assert!(members.put_if_later(at(12), member(1, 6)));
+        assert_eq!(alive(&members, 12), [true, true, true]);
+    }
+}

@@ -1,0 +1,339 @@
+//! The gateway's side of membership. It runs in place of gossip, and gives the node the same view.
+//!
+//! The gateway calls its home node again and again (`feed`). A call brings a changed announcement there, shows that the
+//! gateway is alive, and returns what has changed.
+//!
+//! It looks for another home node if a call fails, or if its own sees no majority of the storage nodes. In each round it
+//! then asks one more storage node, without waiting for the earlier ones (as in RFC 8305, "Happy Eyeballs"). The storage
+//! nodes may have other addresses by now. So a gateway without a home node also asks at its seeds, and at each address
+//! from which gossip of its cluster arrives.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use callboard_base::clock;
+use callboard_engine::Instant;
+use callboard_proto::calls as wire;
+use callboard_types::NodeId;
+use futures_util::future::{BoxFuture, OptionFuture};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use tokio::sync::watch;
+
+use super::announce::{AnnouncedPhase, NodeAnnouncement};
+use super::followed::FollowedMembers;
+use super::members::SeenMember;
+use super::task::{GossipChannels, STALL_GRACE};
+use super::transport::GossipSockets;
+use super::{MembershipConfig, ViewRole, feed};
+use crate::node_client::NodeClient;
+use crate::peer::NodeLinks;
+
+/// How long a node may take for an answer, beside its wait for a change.
+const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+/// The same for the first call, which may need a connection and brings a full page.
+const FIRST_ANSWER_WITHIN: Duration = Duration::from_secs(3);
+/// After this time without a home node, the storage nodes count as dead.
+const STORAGE_LOST_AFTER: Duration = Duration::from_secs(2);
+/// A gateway that leaves tries this long to tell its home node.
+const LEAVE_WITHIN: Duration = Duration::from_millis(500);
+/// Most questions of a search that wait for their answers.
+const MAX_PROBES: usize = 32;
+
+/// Whom a gateway asks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum MemberSource {
+    Node(NodeId),
+    /// The node at this address, whichever it is.
+    Address(SocketAddr),
+}
+
+/// `None`: there is no answer.
+type MembersAnswer = Option<wire::MembersUpdate>;
+
+/// How a gateway reaches other nodes. Tests implement it in memory.
+pub(super) trait MemberSources: Send + Sync + 'static {
+    fn ask(
+        &self,
+        source: MemberSource,
+        call: wire::MembersFollow,
+        limit: Duration,
+    ) -> BoxFuture<'static, MembersAnswer>;
+}
+
+/// The links of a real node.
+#[derive(Clone)]
+pub(super) struct LinkedSources {
+    pub nodes: Arc<dyn NodeClient>,
+    pub peers: NodeLinks,
+    pub sockets: Arc<GossipSockets>,
+}
+
+impl MemberSources for LinkedSources {
+    fn ask(
+        &self,
+        source: MemberSource,
+        call: wire::MembersFollow,
+        limit: Duration,
+    ) -> BoxFuture<'static, MembersAnswer> {
+        let Self { nodes, peers, sockets } = self.clone();
+        Box::pin(async move {
+            match source {
+                MemberSource::Node(node) => nodes.ask(node, &call, limit).await.ok(),
+                MemberSource::Address(address) => {
+                    sockets.show_cluster(address).await;
+                    peers.ask_address(&address.to_string(), &call, limit).await.ok()
+                }
+            }
+        })
+    }
+}
+
+/// The state of the task.
+pub(super) struct MemberFollower {
+    config: MembershipConfig,
+    channels: GossipChannels,
+    sources: Box<dyn MemberSources>,
+    said: Arc<NodeAnnouncement>,
+    /// Of `said`, as `gateways` describes it.
+    version: u64,
+    members: FollowedMembers,
+    home: Option<HomeNode>,
+    homeless_since: Instant,
+    /// `None`: `members` is not what any one node has said.
+    cursor: Option<FeedCursor>,
+    /// The running call of the home node.
+    call: Option<BoxFuture<'static, MembersAnswer>>,
+    probes: FuturesUnordered<BoxFuture<'static, (MemberSource, MembersAnswer)>>,
+    /// Chooses whom the next round asks. It begins anywhere, so that the gateways spread over the storage nodes.
+    turn: usize,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct HomeNode {
+    node: NodeId,
+    has_answered: bool,
+    /// The version of the last call.
+    sent: u64,
+    /// The version that it has confirmed.
+    has: u64,
+}
+
+/// How far this gateway has followed a node. After a failed call, it can go on there.
+#[derive(Debug, Clone, Copy)]
+struct FeedCursor {
+    node: NodeId,
+    node_start: u64,
+    /// The last of its changes that is known here.
+    upto: u64,
+}
+
+impl MemberFollower {
+    pub fn new(config: MembershipConfig, mut channels: GossipChannels, sources: Box<dyn MemberSources>) -> Self {
+        let said = Arc::new(channels.announced.borrow_and_update().clone());
+        Self {
+            homeless_since: channels.time.now(),
+            config,
+            channels,
+            sources,
+            said,
+            version: 0,
+            members: FollowedMembers::default(),
+            home: None,
+            cursor: None,
+            call: None,
+            probes: FuturesUnordered::new(),
+            turn: rand::random::<u16>().into(),
+        }
+    }
+
+    /// Follows until the tasks stop, or until the node becomes a storage node: then it returns what gossip needs. `senders`
+    /// has the last address from which gossip has come.
+    pub async fn run(
+        mut self,
+        mut senders: watch::Receiver<Option<SocketAddr>>,
+    ) -> Option<(MembershipConfig, GossipChannels)> {
+        let (left, leave) = (self.channels.left.clone().drop_guard(), self.channels.leave.clone());
+        let mut gives_up = std::pin::pin!(leave.cancelled().then(|()| tokio::time::sleep(LEAVE_WITHIN)));
+        let mut rounds = clock::beats(self.config.tuning.interval);
+        self.observe();
+        while !self.has_left() {
+            if self.said.role == ViewRole::Storage {
+                left.disarm();
+                return Some((self.config, self.channels));
+            }
+            tokio::select! {
+                biased;
+                () = self.channels.tasks.stopping() => return None,
+                () = &mut gives_up => break,
+                Ok(()) = self.channels.announced.changed() => self.on_announcement(),
+                Some(answer) = OptionFuture::from(self.call.as_mut()) => self.on_answer(answer),
+                Some((source, answer)) = self.probes.next() => self.on_probe(source, answer),
+                Ok(()) = self.channels.storage_nodes.changed() => self.search(),
+                _ = rounds.tick() => self.on_round(),
+                Ok(()) = senders.changed(), if self.home.is_none() => {
+                    let sender = *senders.borrow_and_update();
+                    self.probe(sender.map(MemberSource::Address));
+                }
+            }
+        }
+        let tasks = self.channels.tasks.clone();
+        (self.call, self.probes) = (None, FuturesUnordered::new());
+        drop(left);
+        tasks.stopping().await;
+        None
+    }
+
+    fn has_left(&self) -> bool {
+        self.said.phase == AnnouncedPhase::Leaving && self.home.is_some_and(|home| home.has == self.version)
+    }
+
+    fn on_announcement(&mut self) {
+        self.said = Arc::new(self.channels.announced.borrow_and_update().clone());
+        self.version += 1;
+        // Only a call that waits for a change is given up. After any other one, the next call follows soon.
+        if self.home.is_some_and(|home| home.has == home.sent) {
+            self.call_home();
+        }
+        self.observe();
+    }
+
+    fn call_home(&mut self) {
+        let Some(home) = &mut self.home else { return };
+        home.sent = self.version;
+        let caller = wire::Member {
+            node_start: self.config.node_start,
+            gossip: self.config.advertise.to_string(),
+            keys: if home.has == self.version { Vec::new() } else { feed::encode_keys(&self.said) },
+            ..wire::Member::default()
+        };
+        let cursor = self.cursor.filter(|cursor| cursor.node == home.node);
+        let (source_start, after) = cursor.map_or((0, 0), |cursor| (cursor.node_start, cursor.upto));
+        let call = wire::MembersFollow { caller: Some(caller), version: self.version, source_start, after };
+        let limit = if home.has_answered { feed::WAIT + ANSWER_WITHIN } else { FIRST_ANSWER_WITHIN };
+        self.call = Some(self.sources.ask(MemberSource::Node(home.node), call, limit));
+    }
+
+    fn on_answer(&mut self, answer: MembersAnswer) {
+        let now = self.channels.time.now();
+        self.call = None;
+        let Some((home, update)) = self.home.as_mut().zip(answer) else {
+            // A node that answers a search, and then refuses, is asked again only in a later round.
+            if self.home.take().is_some_and(|home| home.has_answered) {
+                self.homeless_since = now;
+                self.search();
+            }
+            return;
+        };
+        if self.cursor.is_none_or(|cursor| (cursor.node, cursor.node_start) != (home.node, update.source_start)) {
+            self.members.begin_again(now);
+            // A node that has just started takes all others for dead.
+            self.channels.observer.stalled(now, self.config.tuning.interval * STALL_GRACE);
+        }
+        if feed::is_full(&update) {
+            self.members.await_more(now);
+        }
+        self.cursor = Some(FeedCursor { node: home.node, node_start: update.source_start, upto: update.upto });
+        home.has_answered = true;
+        home.has = if update.has_announcement { home.sent } else { 0 };
+        self.call_home();
+        if !update.members.is_empty() {
+            update.members.iter().filter_map(feed::decode).for_each(|member| self.members.put(now, member));
+            self.observe();
+        }
+    }
+
+    fn on_round(&mut self) {
+        let now = self.channels.time.now();
+        self.search();
+        if self.home.is_none() && now.saturating_since(self.homeless_since) >= STORAGE_LOST_AFTER {
+            self.members.lose_storage_nodes(now);
+            self.cursor = None;
+        }
+        if self.home.is_none() {
+            let seeds = self.channels.seeds.borrow().clone();
+            let others: Vec<_> = seeds.iter().copied().filter(|seed| *seed != self.config.advertise).collect();
+            self.probe(self.in_turn(&others).map(MemberSource::Address));
+        }
+        self.members.forget_dead(now, self.config.tuning.forget_dead);
+        self.observe();
+    }
+
+    /// Asks one more storage node, unless the home node sees most of them.
+    fn search(&mut self) {
+        let live = self.live_storage_nodes();
+        let all = &*self.channels.storage_nodes.borrow_and_update() | &live;
+        let candidates = match self.home {
+            None => all,
+            Some(home) if home.has_answered && 2 * live.len() <= all.len() => &all - &live,
+            Some(_) => return,
+        };
+        self.turn += 1;
+        let candidates: Vec<_> = candidates.into_iter().filter(|node| *node != self.config.node).collect();
+        self.probe(self.in_turn(&candidates).map(MemberSource::Node));
+    }
+
+    fn in_turn<T: Copy>(&self, all: &[T]) -> Option<T> {
+        all.get(self.turn.checked_rem(all.len())?).copied()
+    }
+
+    /// Asks which storage nodes the source knows.
+    fn probe(&mut self, source: Option<MemberSource>) {
+        if let Some(source) = source.filter(|_| self.probes.len() < MAX_PROBES) {
+            let answer = self.sources.ask(source, wire::MembersFollow::default(), FIRST_ANSWER_WITHIN);
+            self.probes.push(answer.map(move |answer| (source, answer)).boxed());
+        }
+    }
+
+    fn on_probe(&mut self, source: MemberSource, answer: MembersAnswer) {
+        let Some(update) = answer else { return };
+        let storage: Vec<_> = update.members.iter().filter_map(feed::decode).collect();
+        match source {
+            MemberSource::Node(node) => {
+                let sees_more =
+                    || storage.iter().filter(|member| member.alive).count() > self.live_storage_nodes().len();
+                if self.home.is_none_or(|home| home.has_answered && sees_more()) {
+                    self.settle_at(node);
+                }
+            }
+            MemberSource::Address(_) if self.home.is_none() => {
+                for member in storage {
+                    let node = member.node;
+                    if self.members.put_if_later(self.channels.time.now(), member) {
+                        self.cursor = None;
+                        self.probe(Some(MemberSource::Node(node)));
+                    }
+                }
+                // The links learn addresses from the view.
+                self.observe();
+            }
+            MemberSource::Address(_) => {}
+        }
+    }
+
+    fn settle_at(&mut self, node: NodeId) {
+        tracing::debug!(%node, "this gateway takes a home node");
+        if self.home.is_some() {
+            self.homeless_since = self.channels.time.now();
+        }
+        self.version += 1;
+        self.home = Some(HomeNode { node, has_answered: false, sent: 0, has: 0 });
+        self.probes.clear();
+        self.call_home();
+    }
+
+    fn live_storage_nodes(&self) -> BTreeSet<NodeId> {
+        let members = self.channels.members.borrow();
+        members.live().filter(|member| member.said.role == ViewRole::Storage).map(|member| member.node).collect()
+    }
+
+    fn observe(&mut self) {
+        let MembershipConfig { node, node_start, advertise, .. } = self.config;
+        let me = SeenMember { node, node_start, gossip: advertise, alive: true, said: self.said.clone() };
+        let now = self.channels.time.now();
+        let seen = self.members.seen(now).filter(|member| member.node != node).chain([me]).collect();
+        self.channels.show(seen);
+    }
+}

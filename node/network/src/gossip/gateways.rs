@@ -1,0 +1,260 @@
+//! How a storage node speaks for its gateways. It is their *home node*: they announce themselves here, and it repeats
+//! that in its own gossip. So a gateway costs gossip nothing until it changes.
+//!
+//! | key | value |
+//! |---|---|
+//! | `g/<node>/me`, `g/<node>/t/<type>` | the keys of the gateway's announcement (`announce`) |
+//! | `g/<node>/via` | JSON: its start, its address, the version of its announcement, and whether it has called lately |
+//!
+//! `via` is written last, so a reader never sees half of an announcement. A gateway raises the version with each change,
+//! and when it takes another home node. So of two home nodes, the one with the higher version is right.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use callboard_engine::Instant;
+use callboard_machine::limits::MAX_NODES;
+use callboard_types::NodeId;
+use chitchat::NodeState;
+use serde::{Deserialize, Serialize};
+
+use super::admitted::{MAX_STRANGERS, RegisteredNodes};
+use super::announce::{self, GossipKeys, NodeAnnouncement};
+use super::members::SeenMember;
+
+const PREFIX: &str = "g/";
+/// It sorts behind all keys of an announcement.
+const VIA: &str = "via";
+/// A gateway that has not called for this long is dead. It calls twice a second, and looks for another home node after
+/// 1.5 seconds without an answer.
+pub(super) const SILENCE: Duration = Duration::from_millis(2_500);
+/// The gateways of a home node that has ended count as alive for this long, while they look for another one.
+pub(super) const FINDS_HOME_WITHIN: Duration = Duration::from_secs(3);
+/// Most bytes of the announcements of all gateways of one home node.
+const MAX_BYTES: usize = 16 << 20;
+
+/// Which announcement of a gateway a home node has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct GatewayVersion {
+    pub node_start: u64,
+    /// From 1.
+    pub version: u64,
+    pub gossip: SocketAddr,
+}
+
+/// The value of `via`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+struct GatewayVia {
+    #[serde(flatten)]
+    at: GatewayVersion,
+    alive: bool,
+}
+
+/// The home node has no room for a gateway.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("this node speaks for as many gateways as it can")]
+pub(super) struct HomeIsFull;
+
+/// The gateways of one home node.
+#[derive(Debug, Default)]
+pub(super) struct HomeGateways {
+    all: BTreeMap<NodeId, HomeGateway>,
+}
+
+#[derive(Debug)]
+struct HomeGateway {
+    via: GatewayVia,
+    keys: GossipKeys,
+    heard: Instant,
+    /// A gateway that stops takes itself out of the cluster's log, and is no stranger for that.
+    was_registered: bool,
+}
+
+impl HomeGateways {
+    /// A gateway has called. `said` is missing if the gateway thinks that this node has it. Returns whether the keys of
+    /// gossip have changed.
+    pub fn on_call(
+        &mut self,
+        now: Instant,
+        node: NodeId,
+        at: GatewayVersion,
+        said: Option<NodeAnnouncement>,
+        registered: &RegisteredNodes,
+    ) -> Result<bool, HomeIsFull> {
+        let same_start = self.all.get_mut(&node).filter(|known| known.via.at.node_start == at.node_start);
+        // A call may be overtaken by a later one.
+        if let Some(known) = same_start.filter(|known| known.via.at.version >= at.version) {
+            known.heard = now;
+            known.was_registered = known.was_registered || registered.contains(node);
+            return Ok(!std::mem::replace(&mut known.via.alive, true));
+        }
+        let Some(said) = said else { return Ok(false) };
+        let was_registered = registered.contains(node) || self.all.get(&node).is_some_and(|known| known.was_registered);
+        let via = GatewayVia { at, alive: true };
+        let gateway = HomeGateway { via, keys: said.encode().keys, heard: now, was_registered };
+        if !self.has_room(node, &gateway) {
+            self.all.retain(|_, known| known.via.alive);
+            self.has_room(node, &gateway).then_some(()).ok_or(HomeIsFull)?;
+        }
+        self.all.insert(node, gateway);
+        Ok(true)
+    }
+
+    fn has_room(&self, node: NodeId, gateway: &HomeGateway) -> bool {
+        let all = || self.all.iter().filter(|(other, _)| **other != node).map(|(_, known)| known).chain([gateway]);
+        let bytes = all().flat_map(|known| &known.keys).map(|(key, value)| key.len() + value.len());
+        let strangers = all().filter(|known| !known.was_registered);
+        all().count() <= MAX_NODES
+            && bytes.sum::<usize>() <= MAX_BYTES
+            && (gateway.was_registered || strangers.count() <= MAX_STRANGERS)
+    }
+
+    /// Whether this node has exactly that announcement.
+    pub fn has(&self, node: NodeId, at: GatewayVersion) -> bool {
+        self.all.get(&node).is_some_and(|known| known.via.at == at)
+    }
+
+    /// This node was paused until `now`, so no gateway could call it.
+    pub fn stalled(&mut self, now: Instant) {
+        self.all.values_mut().filter(|known| known.via.alive).for_each(|known| known.heard = now);
+    }
+
+    /// Marks silent gateways as dead. Forgets a dead one after `forget_dead`, or when it `has_other_home`. Returns whether
+    /// the keys of gossip have changed.
+    pub fn expire(&mut self, now: Instant, forget_dead: Duration, has_other_home: impl Fn(NodeId) -> bool) -> bool {
+        let mut has_changed = false;
+        self.all.retain(|node, known| {
+            let silence = now.saturating_since(known.heard);
+            // The second `SILENCE` lets the node's own view take in the first.
+            let is_gone = silence >= forget_dead || silence >= 2 * SILENCE && has_other_home(*node);
+            has_changed |= is_gone || silence >= SILENCE && std::mem::take(&mut known.via.alive);
+            !is_gone
+        });
+        has_changed
+    }
+
+    /// What the home node adds to its own keys.
+    pub fn keys(&self) -> impl Iterator<Item = (String, String)> {
+        self.all.iter().flat_map(|(node, known)| {
+            let via = (VIA, serde_json::to_string(&known.via).unwrap_or_default());
+            let keys = known.keys.iter().map(|(key, value)| (key.as_str(), value.clone())).chain([via]);
+            keys.map(move |(key, value)| (format!("{PREFIX}{node}/{key}"), value))
+        })
+    }
+}
+
+/// The gateways that one participant of gossip speaks for.
+#[derive(Debug, Default)]
+pub(super) struct GossipedGateways {
+    all: BTreeMap<NodeId, (GatewayVia, Arc<NodeAnnouncement>)>,
+    /// When the participant was last seen alive.
+    home_alive_at: Option<Instant>,
+}
+
+impl GossipedGateways {
+    /// Replaces the gateways by those in the gossip keys of their home node. Decodes only announcements that have changed.
+    pub fn read(&mut self, state: &NodeState) {
+        let before = std::mem::take(&mut self.all);
+        let gateway = |(key, via): (&str, &str)| {
+            let (name, VIA) = key.strip_prefix(PREFIX)?.split_once('/')? else { return None };
+            let (node, via) = (announce::node_of(name)?, serde_json::from_str::<GatewayVia>(via).ok()?);
+            let known = before.get(&node).filter(|(known, _)| known.at == via.at).map(|(_, said)| said.clone());
+            let said = known.or_else(|| {
+                let prefix = key.strip_suffix(VIA)?;
+                let keys = state.iter_prefix(prefix).map(|(key, value)| (&key[prefix.len()..], value.value.as_str()));
+                NodeAnnouncement::decode(keys).map(Arc::new)
+            });
+            Some((node, (via, said?)))
+        };
+        self.all = state.key_values().filter_map(gateway).take(MAX_NODES).collect();
+    }
+
+    pub fn note_home_alive(&mut self, now: Instant) {
+        self.home_alive_at = Some(now);
+    }
+}
+
+/// Each start of each gateway once, as its latest home node sees it.
+pub(super) fn seen<'a>(now: Instant, homes: impl Iterator<Item = &'a GossipedGateways>) -> Vec<SeenMember> {
+    let mut latest: BTreeMap<(NodeId, u64), ((u64, bool), SeenMember)> = BTreeMap::new();
+    for home in homes {
+        let is_trusted = home.home_alive_at.is_some_and(|at| now.saturating_since(at) < FINDS_HOME_WITHIN);
+        for (node, (via, said)) in &home.all {
+            let GatewayVersion { node_start, version, gossip } = via.at;
+            let alive = via.alive && is_trusted;
+            if latest.get(&(*node, node_start)).is_none_or(|(rank, _)| *rank < (version, alive)) {
+                let member = SeenMember { node: *node, node_start, gossip, alive, said: said.clone() };
+                latest.insert((*node, node_start), ((version, alive), member));
+            }
+        }
+    }
+    latest.into_values().map(|(_, member)| member).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FORGET: Duration = Duration::from_secs(900);
+
+    fn at(millis: u64) -> Instant {
+        Instant(millis * 1_000)
+    }
+
+    fn version(node_start: u64, version: u64) -> GatewayVersion {
+        GatewayVersion { node_start, version, gossip: ([127, 0, 0, 1], 1).into() }
+    }
+
+    fn named(name: &str) -> Option<NodeAnnouncement> {
+        Some(NodeAnnouncement { name: name.into(), ..NodeAnnouncement::default() })
+    }
+
+    #[test]
+    fn the_latest_announcement_counts_and_a_call_without_a_change_changes_no_key() {
+        let (mut home, registered) = (HomeGateways::default(), RegisteredNodes::default());
+        let calls = [
+            (version(5, 1), None, false, false),
+            (version(5, 2), named("second"), true, true),
+            (version(5, 2), None, false, true),
+            (version(5, 1), named("overtaken"), false, false),
+            (version(5, 3), None, false, false),
+            (version(4, 1), named("restarted with its clock set back"), true, true),
+        ];
+        for (called, said, changes, is_known) in calls {
+            assert_eq!(home.on_call(at(0), NodeId(1), called, said, &registered), Ok(changes), "{called:?}");
+            assert_eq!(home.has(NodeId(1), called), is_known, "{called:?}");
+        }
+        assert!(home.keys().last().is_some_and(|(key, _)| key.ends_with(VIA)));
+    }
+
+    #[test]
+    fn a_silent_gateway_is_dead_until_it_calls_and_is_forgotten_later() {
+        let (mut home, registered) = (HomeGateways::default(), RegisteredNodes::default());
+        for node in [1, 2] {
+            home.on_call(at(0), NodeId(node), version(1, 1), named("shop"), &registered).unwrap();
+        }
+        let alive = |home: &HomeGateways| home.all.values().map(|known| known.via.alive).collect::<Vec<_>>();
+        home.stalled(at(1_000));
+        assert!(!home.expire(at(3_499), FORGET, |_| true));
+        assert!(home.expire(at(3_500), FORGET, |_| true) && !home.expire(at(3_600), FORGET, |_| true));
+        assert_eq!(home.on_call(at(3_700), NodeId(2), version(1, 1), None, &registered), Ok(true));
+        assert_eq!(alive(&home), [false, true]);
+        assert!(home.expire(at(20_000), FORGET, |node| node == NodeId(1)));
+        assert_eq!(alive(&home), [false]);
+        assert!(home.expire(at(3_700).saturating_add(FORGET), FORGET, |_| false) && home.all.is_empty());
+    }
+
+    #[test]
+    fn invented_gateways_are_limited_and_do_not_keep_out_those_of_the_cluster() {
+        let (mut home, registered) = (HomeGateways::default(), RegisteredNodes::default());
+        registered.replace([NodeId(1)]);
+        let call =
+            |home: &mut HomeGateways, node| home.on_call(at(0), NodeId(node), version(1, 1), named(""), &registered);
+        assert_eq!((100..1_000).filter(|node| call(&mut home, *node).is_ok()).count(), MAX_STRANGERS);
+        assert_eq!([call(&mut home, 1), call(&mut home, 2)], [Ok(true), Err(HomeIsFull)]);
+        home.expire(at(0).saturating_add(SILENCE), FORGET, |_| false);
+        assert_eq!(call(&mut home, 2), Ok(true), "the dead ones make room");
+    }
+}

@@ -1,0 +1,93 @@
+//! One request to another replica, and its answer. Every request has a time limit.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use callboard_proto::raft::message::Body;
+use callboard_types::GroupId;
+use openraft::RPCTypes;
+use openraft::errors::{NetworkError, RPCError, Timeout, Unreachable};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::rate_limit::TransferRate;
+use super::transfers::{StateTransfers, TransferKey};
+use super::{MessageTarget, RaftLane, RaftTransport, TransportError};
+use crate::convert::peer::{ReplicaResponse, encode_message};
+use crate::type_config::{LogId, ReplicaMember, TypeConfig, Vote};
+use crate::vote_promise::VotePromise;
+
+/// How much we expect even a slow link to carry in a second, for one of many groups.
+const BYTES_PER_SECOND: u64 = 128 << 10;
+
+pub type RpcError = RPCError<TypeConfig>;
+
+/// What the senders of one replica share.
+#[derive(Clone)]
+pub struct GroupNetwork {
+    pub transport: Arc<dyn RaftTransport>,
+    pub group: GroupId,
+    pub replica: u64,
+    /// The last entry in the log of this replica.
+    pub log_end: watch::Receiver<Option<LogId>>,
+    pub transfers: Arc<StateTransfers>,
+    /// Of the whole node.
+    pub rate: Arc<TransferRate>,
+    pub promise: Arc<Mutex<VotePromise>>,
+}
+
+/// The way to one other replica of the group.
+pub struct ReplicaLink {
+    pub network: GroupNetwork,
+    pub target: u64,
+    pub member: ReplicaMember,
+}
+
+impl ReplicaLink {
+    pub fn encode(&self, body: Body) -> Bytes {
+        encode_message(self.network.group, self.target, body)
+    }
+
+    /// Sends an encoded message. An invalid answer counts as a refusal, so that openraft waits before it asks again.
+    pub async fn ask(
+        &self,
+        lane: RaftLane,
+        message: Bytes,
+        timeout: Duration,
+    ) -> Result<ReplicaResponse, TransportError> {
+        let to = MessageTarget { node: self.member.node, address: &self.member.address };
+        let sent = self.network.transport.send(to, lane, message, timeout);
+        // This limit also holds if the transport ignores it.
+        let answer = tokio::time::timeout(timeout, sent).await.unwrap_or(Err(TransportError::TimedOut))?;
+        ReplicaResponse::decode(&answer).map_err(|error| TransportError::Refused(error.to_string()))
+    }
+
+    /// The replica has sent an answer that does not belong to the request.
+    pub fn foreign(&self, response: &ReplicaResponse) -> TransportError {
+        TransportError::Refused(format!("replica {} of {} answered {response:?}", self.target, self.network.group))
+    }
+
+    /// The error for openraft. After `Unreachable` it waits before it tries again.
+    pub fn failed(&self, action: RPCTypes, timeout: Duration, error: TransportError) -> RpcError {
+        match error {
+            TransportError::Unreachable(_) | TransportError::Refused(_) => {
+                RPCError::Unreachable(Unreachable::from_string(error))
+            }
+            TransportError::Lost(_) => RPCError::Network(NetworkError::from_string(error)),
+            TransportError::TimedOut => {
+                RPCError::Timeout(Timeout { action, id: self.network.replica, target: self.target, timeout })
+            }
+        }
+    }
+
+    /// Names the transfer to this replica by the leader that has `vote`.
+    pub fn transfer_key(&self, vote: &Vote) -> TransferKey {
+        TransferKey { term: vote.leader_id.term, replica: self.target }
+    }
+}
+
+/// The time that a message gets for its own bytes, and for those in flight before it.
+pub fn carried_in(bytes: usize) -> Duration {
+    Duration::from_micros(bytes as u64 * 1_000_000 / BYTES_PER_SECOND)
+}

@@ -1,0 +1,348 @@
+//! Sends the appends of a leader to one replica, several at a time. A write then waits one round trip, and not for the
+//! append before it.
+//!
+//! # When an append leaves
+//!
+//! With nothing in flight, it leaves at once. Otherwise the [`SendWindow`] must have room, and a small append must be
+//! some time after the last one ([`AppendProgress::spacing`]): many small appends cost more than one batch. The next
+//! append is taken from openraft only then, so it has all entries up to that moment.
+//!
+//! # Order
+//!
+//! The links may reorder appends. So an append says that it is *pipelined*, and the replica then waits for the entries
+//! before it (`group/server.rs`). If those do not come, the replica answers with a conflict. That says nothing about its
+//! log, so the pipeline only starts again. openraft gets the answers in the order of its requests.
+//!
+//! # The lease
+//!
+//! openraft counts the leader's lease, and the reads that a quorum confirms, from the time at which it has made an
+//! append. But it credits an answer to the *last* append that ends with the acknowledged entry. If that is a later
+//! append without entries, the replica may never get it, and the lease would outlast the replica's promise. So an answer
+//! is withheld while such an append follows it ([`AppendPipeline::on_success`]). To make that rare, the pipeline takes
+//! a further append only when the log has grown.
+//!
+//! # The commit index
+//!
+//! Followers of a partition of actors learn up to [`COMMIT_DELAY`] later what is committed, so they apply many entries
+//! in one batch. No call reads their state.
+//!
+//! Source: Ongaro's thesis, section 10.2.2.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use callboard_proto::raft::Append;
+use callboard_proto::raft::message::Body;
+use callboard_types::GroupId;
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, Fuse, FuturesOrdered, Stream, StreamExt};
+use openraft::RPCTypes;
+use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::link::{ReplicaLink, RpcError, carried_in};
+use super::window::SendWindow;
+use super::{RaftLane, TransportError};
+use crate::convert::Storable;
+use crate::convert::peer::{AppendAnswer, ReplicaResponse, append_out};
+use crate::type_config::{LogId, TypeConfig, Vote, log_id, term_of};
+
+/// With more bytes than this in flight, appends go over [`RaftLane::Bulk`], so that heartbeats do not wait for them.
+const LARGE: usize = 256 << 10;
+/// An append of this size is a whole batch: the next one need not wait. It also counts for the rate of transfers.
+const BATCH_BYTES: usize = 32 << 10;
+/// How long a replica may take for an append, beside the time for its bytes. TCP loses nothing, and a link
+/// notices by itself that it is dead. A shorter time would only send the entries twice when the link is full.
+/// openraft has a shorter limit of its own for a heartbeat.
+const APPEND_TIMEOUT: Duration = Duration::from_secs(3);
+/// A replica that answers faster than this is near. A round trip to it costs a write less than a smaller batch would.
+const NEAR: Duration = Duration::from_millis(3);
+/// The time between two small appends in flight to a near replica.
+const NEAR_SPACING: Duration = Duration::from_millis(20);
+/// About so many small appends leave in one round trip to a far replica.
+const APPENDS_PER_ROUND_TRIP: u32 = 16;
+/// How much later than the leader a follower of a partition may learn what is committed.
+const COMMIT_DELAY: Duration = Duration::from_millis(50);
+
+type AppendRequest = AppendEntriesRequest<TypeConfig>;
+/// What openraft gets for an append.
+pub type AppendOutcome = Result<StreamAppendResult<TypeConfig>, RpcError>;
+
+/// What a leader knows of one replica, from one pipeline to the next.
+pub struct AppendProgress {
+    window: SendWindow,
+    /// The vote of the leader that sends the appends.
+    leader: Option<Vote>,
+    /// The last entry that the replica has confirmed to this leader.
+    acknowledged: Option<LogId>,
+    /// The last append had no answer, or was refused. The next one goes alone and has only one entry: if the disk is full
+    /// there, it is refused again.
+    has_failed: bool,
+}
+
+impl AppendProgress {
+    pub fn new() -> Self {
+        Self { window: SendWindow::new(Instant::now()), leader: None, acknowledged: None, has_failed: false }
+    }
+
+    /// How long after a small append the next one may leave, while the first has no answer.
+    fn spacing(&self) -> Duration {
+        match self.window.round_trip() {
+            Some(round_trip) if round_trip >= NEAR => round_trip / APPENDS_PER_ROUND_TRIP,
+            Some(_) | None => NEAR_SPACING,
+        }
+    }
+}
+
+/// One stream of appends. It ends with the first answer that is no success.
+pub struct AppendPipeline<'c, S> {
+    link: &'c ReplicaLink,
+    progress: &'c mut AppendProgress,
+    source: AppendSource<S>,
+    /// The appends in flight, and their answers, in the same order.
+    sent: VecDeque<SentAppend>,
+    answers: FuturesOrdered<BoxFuture<'c, Result<ReplicaResponse, TransportError>>>,
+    /// The next append waits until then if another one is in flight.
+    spaced_until: Option<Instant>,
+    /// The next append waits until then in any case, because of the rate of transfers.
+    paid_until: Option<Instant>,
+    /// What was committed when the pipeline began. Only these entries count for the rate of transfers.
+    backlog_end: Option<Option<LogId>>,
+    takes_more: bool,
+}
+
+/// An append in flight.
+struct SentAppend {
+    vote: Vote,
+    previous: Option<LogId>,
+    /// The same as `previous` if it has no entries.
+    last: Option<LogId>,
+    /// What the leader had committed when it made the append.
+    committed: Option<LogId>,
+    is_pipelined: bool,
+    bytes: usize,
+    at: Instant,
+    timeout: Duration,
+}
+
+impl SentAppend {
+    fn is_empty(&self) -> bool {
+        self.last == self.previous
+    }
+}
+
+impl<'c, S: Stream<Item = AppendRequest> + Unpin + Send + 'c> AppendPipeline<'c, S> {
+    /// Sends `appends`, and returns their outcomes. An outcome may stand for several appends.
+    pub fn run(
+        link: &'c ReplicaLink,
+        progress: &'c mut AppendProgress,
+        appends: S,
+    ) -> impl Stream<Item = AppendOutcome> + Send + 'c {
+        progress.window.abandon();
+        let pipeline = Box::new(Self {
+            link,
+            progress,
+            source: AppendSource::new(link, appends),
+            sent: VecDeque::new(),
+            answers: FuturesOrdered::new(),
+            spaced_until: None,
+            paid_until: None,
+            backlog_end: None,
+            takes_more: true,
+        });
+        stream::unfold(pipeline, |mut pipeline| async move { Some((pipeline.next_outcome().await?, pipeline)) })
+    }
+
+    async fn next_outcome(&mut self) -> Option<AppendOutcome> {
+        loop {
+            let in_flight = self.sent.back().map(|sent| sent.last);
+            let has_room = in_flight.is_none() || (self.progress.window.is_open() && !self.progress.has_failed);
+            let not_before = in_flight.and(self.spaced_until).max(self.paid_until);
+            tokio::select! {
+                biased;
+                Some(answer) = self.answers.next() => if let Some(outcome) = self.on_answer(answer) {
+                    return Some(outcome);
+                },
+                append = self.source.next(not_before, in_flight), if self.takes_more && has_room => match append {
+                    Some(append) => self.send(append),
+                    None => self.takes_more = false,
+                },
+                else => return None,
+            }
+        }
+    }
+
+    fn send(&mut self, mut request: AppendRequest) {
+        let now = Instant::now();
+        if self.progress.leader.replace(request.vote) != Some(request.vote) {
+            // Another leader may have replaced these entries since.
+            self.progress.acknowledged = None;
+        }
+        if self.progress.has_failed && request.entries.len() > 1 {
+            request.entries.truncate(1);
+            // openraft's next append would follow the last of all entries.
+            self.takes_more = false;
+        }
+        let committed = request.leader_commit;
+        request.leader_commit = self.source.commit_to_tell(&request, now);
+        let is_pipelined = self.sent.iter().any(|sent| !sent.is_empty());
+        let message = self.link.encode(Body::Append(Append {
+            acknowledged: self.progress.acknowledged.map_or(0, |last| last.index),
+            pipelined: is_pipelined,
+            ..append_out(&request, request.entries.iter().map(Storable::encode).collect())
+        }));
+        let bytes = message.len();
+        self.progress.window.sent(bytes);
+        let in_flight = self.progress.window.bytes();
+        let timeout = APPEND_TIMEOUT + carried_in(in_flight);
+        let lane = if in_flight > LARGE { RaftLane::Bulk } else { RaftLane::Raft };
+        self.answers.push_back(Box::pin(self.link.ask(lane, message, timeout)));
+        let previous = request.prev_log_id;
+        let last = request.entries.last().map(|entry| entry.log_id).or(previous);
+        let sent = SentAppend { vote: request.vote, previous, last, committed, is_pipelined, bytes, at: now, timeout };
+        self.pace_after(&sent);
+        self.sent.push_back(sent);
+    }
+
+    /// Sets the earliest time of the next append.
+    fn pace_after(&mut self, sent: &SentAppend) {
+        let is_batch = sent.bytes >= BATCH_BYTES;
+        let is_backlog = sent.last <= *self.backlog_end.get_or_insert(sent.committed);
+        self.spaced_until = (!is_batch && !sent.is_empty()).then(|| sent.at + self.progress.spacing());
+        self.paid_until =
+            (is_batch && is_backlog).then(|| sent.at + self.link.network.rate.charge(sent.bytes, sent.at));
+    }
+
+    /// `None`: openraft gets nothing for this answer.
+    fn on_answer(&mut self, answer: Result<ReplicaResponse, TransportError>) -> Option<AppendOutcome> {
+        let sent = self.sent.pop_front()?;
+        let answer = match answer {
+            Ok(ReplicaResponse::Appended(answer)) => answer,
+            Ok(
+                other @ (ReplicaResponse::Voted(_) | ReplicaResponse::Transferred(_) | ReplicaResponse::Received(_)),
+            ) => {
+                return Some(self.on_failure(&sent, self.link.foreign(&other)));
+            }
+            Err(error) => return Some(self.on_failure(&sent, error)),
+        };
+        self.progress.has_failed = false;
+        self.progress.window.answered(sent.bytes, sent.at, Instant::now());
+        match answer {
+            AppendAnswer::Success => self.on_success(&sent),
+            AppendAnswer::Conflict { log_end } => self.on_conflict(&sent, log_end),
+            AppendAnswer::HigherVote(vote) => {
+                self.end();
+                Some(Ok(Err(StreamAppendError::HigherVote(vote))))
+            }
+        }
+    }
+
+    fn on_success(&mut self, sent: &SentAppend) -> Option<AppendOutcome> {
+        self.progress.acknowledged = self.progress.acknowledged.max(sent.last);
+        if let Some(last) = sent.last.filter(|_| !sent.is_empty()) {
+            let key = self.link.transfer_key(&sent.vote);
+            let committed = sent.committed.map_or(0, |committed| committed.index);
+            if let Err(outgrown) = self.link.network.transfers.log_advanced(key, last.index, committed, Instant::now())
+            {
+                // openraft purges no entries while a pipeline may still send them.
+                return Some(self.on_failure(sent, TransportError::Refused(outgrown.to_string())));
+            }
+        }
+        // openraft would take this answer for that of the next append, and count the lease from a later time. The answer
+        // to that append says the same.
+        let is_ambiguous = self.sent.front().is_some_and(SentAppend::is_empty);
+        (!is_ambiguous).then_some(Ok(Ok(sent.last)))
+    }
+
+    /// The replica lacks the entry before the append. `log_end` is the index after its last entry.
+    fn on_conflict(&mut self, sent: &SentAppend, log_end: u64) -> Option<AppendOutcome> {
+        self.end();
+        let previous = sent.previous.filter(|_| !sent.is_pipelined)?;
+        if Some(previous) <= self.progress.acknowledged {
+            tracing::error!(
+                group = %self.link.network.group, node = %self.link.member.node,
+                "a node has lost entries that it had on disk: it runs with an older copy of its data, or a file was cut. It gets them \
+                 again"
+            );
+            self.progress.acknowledged = None;
+        }
+        // openraft uses only the index. Without the end of the log, it would search for it, one round trip after another.
+        let conflict = log_id(term_of(&previous), previous.index.min(log_end));
+        Some(Ok(Err(StreamAppendError::Conflict(conflict))))
+    }
+
+    fn on_failure(&mut self, sent: &SentAppend, error: TransportError) -> AppendOutcome {
+        self.end();
+        self.progress.has_failed = true;
+        if matches!(error, TransportError::Refused(_)) && !sent.is_empty() {
+            self.link.network.transfers.entries_refused(self.link.transfer_key(&sent.vote));
+        }
+        Err(self.link.failed(RPCTypes::AppendEntries, sent.timeout, error))
+    }
+
+    /// Gives up the appends in flight. openraft begins the next pipeline after the last entry that it knows as acknowledged.
+    fn end(&mut self) {
+        self.takes_more = false;
+        self.sent.clear();
+        self.answers = FuturesOrdered::new();
+    }
+}
+
+/// The appends that openraft makes. It makes each one when it is asked for it.
+struct AppendSource<S> {
+    appends: Fuse<S>,
+    log_end: watch::Receiver<Option<LogId>>,
+    /// Zero for groups whose followers serve reads.
+    commit_delay: Duration,
+    /// The commit index that the replica was told last, and since when.
+    told: Option<(Instant, Option<LogId>)>,
+}
+
+impl<S: Stream<Item = AppendRequest> + Unpin> AppendSource<S> {
+    fn new(link: &ReplicaLink, appends: S) -> Self {
+        let commit_delay = match link.network.group {
+            GroupId::Partition(partition) if partition.holds_actors() => COMMIT_DELAY,
+            GroupId::Partition(_) | GroupId::Meta => Duration::ZERO,
+        };
+        Self { appends: appends.fuse(), log_end: link.network.log_end.clone(), commit_delay, told: None }
+    }
+
+    /// `in_flight`: the last entry of the latest append in flight. Only with that, the future may be dropped at any time.
+    async fn next(&mut self, not_before: Option<Instant>, in_flight: Option<Option<LogId>>) -> Option<AppendRequest> {
+        if let Some(not_before) = not_before.filter(|at| *at > Instant::now()) {
+            tokio::time::sleep_until(not_before).await;
+        }
+        let Some(last_sent) = in_flight else { return self.next_when_idle().await };
+        self.log_end.wait_for(|end| *end > last_sent).await.ok()?;
+        self.appends.next().await
+    }
+
+    /// An append without entries only tells the commit index. It waits for the delay, and the next append replaces it. A
+    /// heartbeat is the only append of its stream, so it does not wait.
+    async fn next_when_idle(&mut self) -> Option<AppendRequest> {
+        let mut append = self.appends.next().await?;
+        let until = Instant::now() + self.commit_delay;
+        while append.entries.is_empty()
+            && Instant::now() < until
+            && let Ok(Some(next)) = tokio::time::timeout_at(until, self.appends.next()).await
+        {
+            append = next;
+        }
+        Some(append)
+    }
+
+    /// In appends with entries, the commit index rises only once in the delay.
+    fn commit_to_tell(&mut self, append: &AppendRequest, now: Instant) -> Option<LogId> {
+        let told = match self.told {
+            Some((at, commit)) if now < at + self.commit_delay && !append.entries.is_empty() => (at, commit),
+            Some(_) | None => (now, append.leader_commit),
+        };
+        self.told = Some(told);
+        told.1
+    }
+}
+
+#[cfg(test)]
+#[path = "pipeline_test.rs"]
+mod tests;

@@ -1,0 +1,218 @@
+//! Sends a snapshot to one replica: an offer, the chunks, and an end. `group/snapshot_transfer.rs` receives it.
+//!
+//! As many chunks are in flight as the [`SendWindow`] allows, and all snapshots of the node share one rate. The receiver
+//! puts the chunks in order and ignores one that it has. So a chunk is simply sent again if its connection is lost, and
+//! so is the end. A long transfer survives that.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use callboard_proto::raft::message::Body;
+use callboard_proto::raft::{SnapshotChunk, SnapshotEnd};
+use futures_util::stream::{self, FusedStream, FuturesOrdered, Stream, StreamExt};
+use openraft::errors::{ErrorSource, StreamingError, Unreachable};
+use openraft::impls::BoxedErrorSource;
+use openraft::{RPCTypes, StorageError};
+use tokio::time::Instant;
+
+use super::link::{ReplicaLink, carried_in};
+use super::transfers::{LogOutgrown, RestartCause, TransferKey};
+use super::window::SendWindow;
+use super::{RaftLane, TransportError};
+use crate::convert::peer::{ReplicaResponse, SnapshotReceipt, begin_out};
+use crate::state::snapshot::{GroupSnapshot, SnapshotChunks};
+use crate::type_config::{TypeConfig, Vote};
+
+/// How long the receiver may take for one step, beside the time for its bytes. A step is also repeated for this long.
+const STEP_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long the receiver may take to install the rows.
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// The pause before a step is repeated.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+type SnapshotError = StreamingError<TypeConfig>;
+
+/// Sends one snapshot. When it is dropped before the snapshot has arrived, the log does not wait for the replica any more.
+pub struct SnapshotSender<'l> {
+    link: &'l ReplicaLink,
+    vote: Vote,
+    key: TransferKey,
+    /// Names the snapshot in its messages.
+    id: u64,
+    has_arrived: bool,
+}
+
+impl<'l> SnapshotSender<'l> {
+    pub fn new(link: &'l ReplicaLink, vote: Vote) -> Self {
+        Self { link, vote, key: link.transfer_key(&vote), id: rand::random(), has_arrived: false }
+    }
+
+    /// Returns the vote of the receiver. If that is higher than the sender's, it has not installed the snapshot.
+    pub async fn send(mut self, snapshot: GroupSnapshot) -> Result<Vote, SnapshotError> {
+        let network = &self.link.network;
+        let index = snapshot.meta.last_log_id.map_or(0, |last| last.index);
+        network.transfers.snapshot_offered(self.key, index, Instant::now());
+        let offer = self.link.encode(Body::SnapshotBegin(begin_out(self.id, &self.vote, &snapshot.meta)));
+        let replaced = match self.step(offer, STEP_TIMEOUT).await.map_err(|error| self.failed(error))? {
+            SnapshotReceipt::Vote(vote) => return Ok(vote),
+            SnapshotReceipt::Replaces => Some(RestartCause::Interrupted),
+            SnapshotReceipt::GoOn => None,
+        };
+        let (bytes, chunks) = read(snapshot.snapshot, |chunks| chunks.estimate_bytes()).await?;
+        let restarts = network.transfers.snapshot_began(self.key, bytes, replaced, Instant::now());
+        self.log_beginning(bytes, restarts);
+        let chunks = self.send_chunks(chunks).await?;
+        let end = self.link.encode(Body::SnapshotEnd(SnapshotEnd { transfer: self.id, chunks }));
+        let receipt = self.repeated_step(end, INSTALL_TIMEOUT).await.map_err(|error| self.failed(error))?;
+        let SnapshotReceipt::Vote(vote) = receipt else {
+            return Err(self.failed(self.link.foreign(&ReplicaResponse::Received(receipt))));
+        };
+        self.has_arrived = true;
+        let log_end = network.log_end.borrow().map_or(0, |last| last.index);
+        // If the log has outgrown the disk meanwhile, openraft sends another snapshot.
+        let _ = network.transfers.log_advanced(self.key, index, log_end, Instant::now());
+        Ok(vote)
+    }
+
+    /// Returns how many chunks there were.
+    async fn send_chunks(&self, chunks: SnapshotChunks) -> Result<u64, SnapshotError> {
+        let mut chunks = pin!(self.paced(chunks).fuse());
+        let mut window = SendWindow::new(Instant::now());
+        let mut in_flight = FuturesOrdered::new();
+        let mut sequence = 0;
+        loop {
+            tokio::select! {
+                biased;
+                Some(answer) = in_flight.next() => self.on_answer(answer, &mut window)?,
+                chunk = chunks.next(), if window.is_open() && !chunks.is_terminated() => if let Some(chunk) = chunk {
+                    let chunk: Bytes = chunk?;
+                    window.sent(chunk.len());
+                    in_flight.push_back(self.send_chunk(sequence, chunk, window.bytes()));
+                    sequence += 1;
+                },
+                else => return Ok(sequence),
+            }
+        }
+    }
+
+    fn on_answer(
+        &self,
+        answer: Result<(usize, Instant), TransportError>,
+        window: &mut SendWindow,
+    ) -> Result<(), SnapshotError> {
+        let (bytes, sent) = answer.map_err(|error| self.failed(error))?;
+        let now = Instant::now();
+        window.answered(bytes, sent, now);
+        let advanced = self.link.network.transfers.snapshot_advanced(self.key, bytes as u64, now);
+        advanced.map_err(|outgrown: LogOutgrown| Unreachable::from_string(outgrown).into())
+    }
+
+    /// The chunks, each when the rate of the node allows it.
+    fn paced(&self, chunks: SnapshotChunks) -> impl Stream<Item = Result<Bytes, SnapshotError>> {
+        stream::try_unfold(chunks, move |chunks| async move {
+            let (Some(chunk), rest) = read(chunks, |chunks| chunks.next().transpose()).await? else { return Ok(None) };
+            let wait = self.link.network.rate.charge(chunk.len(), Instant::now());
+            if !wait.is_zero() {
+                tokio::time::sleep(wait).await;
+            }
+            Ok(Some((chunk, rest)))
+        })
+    }
+
+    /// Returns the size of the chunk, and when it has left. `in_flight`: its bytes, and those before it without an answer.
+    async fn send_chunk(
+        &self,
+        sequence: u64,
+        chunk: Bytes,
+        in_flight: usize,
+    ) -> Result<(usize, Instant), TransportError> {
+        let bytes = chunk.len();
+        let message = self.link.encode(Body::SnapshotChunk(SnapshotChunk { transfer: self.id, sequence, chunk }));
+        let sent = Instant::now();
+        match self.repeated_step(message, STEP_TIMEOUT + carried_in(in_flight)).await? {
+            SnapshotReceipt::GoOn => Ok((bytes, sent)),
+            other @ (SnapshotReceipt::Replaces | SnapshotReceipt::Vote(_)) => {
+                Err(self.link.foreign(&ReplicaResponse::Received(other)))
+            }
+        }
+    }
+
+    /// Sends the message again while the connection is lost.
+    async fn repeated_step(&self, message: Bytes, timeout: Duration) -> Result<SnapshotReceipt, TransportError> {
+        let mut lost_since = None;
+        loop {
+            let answer = self.step(message.clone(), timeout).await;
+            let is_lost = matches!(answer, Err(TransportError::Unreachable(_) | TransportError::Lost(_)));
+            if !is_lost || lost_since.get_or_insert_with(Instant::now).elapsed() >= STEP_TIMEOUT {
+                return answer;
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    async fn step(&self, message: Bytes, timeout: Duration) -> Result<SnapshotReceipt, TransportError> {
+        match self.link.ask(RaftLane::Bulk, message, timeout).await? {
+            ReplicaResponse::Received(receipt) => Ok(receipt),
+            other @ (ReplicaResponse::Appended(_) | ReplicaResponse::Voted(_) | ReplicaResponse::Transferred(_)) => {
+                Err(self.link.foreign(&other))
+            }
+        }
+    }
+
+    fn failed(&self, error: TransportError) -> SnapshotError {
+        tracing::debug!(group = %self.link.network.group, node = %self.link.member.node, %error, "a snapshot has failed");
+        self.link.failed(RPCTypes::InstallSnapshot, STEP_TIMEOUT, error).into()
+    }
+
+    fn log_beginning(&self, bytes: u64, restarts: Option<(u32, RestartCause)>) {
+        let group = self.link.network.group;
+        let node = self.link.member.node;
+        match restarts {
+            None => tracing::info!(%group, %node, bytes, "this node sends a snapshot"),
+            // A node with a full disk refuses several snapshots in a second.
+            Some((restarts, cause)) if restarts.is_power_of_two() => {
+                tracing::warn!(%group, %node, bytes, restarts, ?cause, "a transfer starts again with another snapshot");
+            }
+            Some(_) => {}
+        }
+    }
+}
+
+impl Drop for SnapshotSender<'_> {
+    fn drop(&mut self) {
+        if !self.has_arrived {
+            self.link.network.transfers.release(self.key);
+        }
+    }
+}
+
+/// Reads from the snapshot on a thread that may block. Damage fails only this transfer. An error of the storage would end
+/// the node, which may have the only copy, or a vote that its groups need.
+async fn read<T: Send + 'static>(
+    mut chunks: SnapshotChunks,
+    step: fn(&mut SnapshotChunks) -> Result<T, callboard_storage::Error>,
+) -> Result<(T, SnapshotChunks), SnapshotError> {
+    let read = tokio::task::spawn_blocking(move || step(&mut chunks).map(|found| (found, chunks)));
+    let failed = |error: &dyn std::fmt::Display| {
+        StreamingError::StorageError(StorageError::read_snapshot(None, BoxedErrorSource::from_string(error)))
+    };
+    match read.await {
+        Ok(Ok(found)) => Ok(found),
+        Ok(Err(error)) if error.is_damage() => Err(StreamingError::Unreachable(Unreachable::from_string(error))),
+        Ok(Err(error)) => Err(failed(&error)),
+        Err(error) => Err(failed(&error)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn damaged_rows_fail_a_snapshot_and_do_not_end_its_sender() {
+        let chunks = SnapshotChunks::new(std::iter::once(Err(crate::convert::corrupt("row", "a bit has changed"))));
+        let read = read(chunks, |chunks| chunks.next().transpose()).await;
+        assert!(matches!(read, Err(StreamingError::Unreachable(_))));
+    }
+}

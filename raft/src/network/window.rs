@@ -1,0 +1,185 @@
+//! How many messages may be in flight to one replica. Pure code: the time is an argument.
+//!
+//! A long link needs many bytes in flight, or it stands idle. On a slow link the same bytes wait in a queue, and delay
+//! the heartbeats that share the link. So the window follows the delay: it grows while answers come as fast as the
+//! fastest one, and shrinks when they come [`QUEUE_DELAY`] later.
+//!
+//! Source: RFC 6817 (LEDBAT) has this signal and this target. The window doubles or halves in a round trip, because TCP
+//! below it does the fine control.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// The most messages in flight.
+const MAX_MESSAGES: usize = 64;
+/// The bounds of the window, in bytes. The larger one carries 200 MB/s at a round trip of 20 ms.
+const MIN_BYTES: usize = 256 << 10;
+const MAX_BYTES: usize = 4 << 20;
+/// An answer that takes this much longer than the fastest one has waited in a queue.
+const QUEUE_DELAY: Duration = Duration::from_millis(100);
+/// How long the fastest answer counts as the delay of the empty link. A queue must not last that long.
+const BASE_PERIOD: Duration = Duration::from_secs(15);
+/// How long it counts as the current round trip.
+const RECENT_PERIOD: Duration = Duration::from_secs(1);
+
+/// The messages in flight to one replica, and their limit.
+#[derive(Debug)]
+pub struct SendWindow {
+    limit: usize,
+    messages: usize,
+    bytes: usize,
+    base: FastestAnswer,
+    recent: FastestAnswer,
+}
+
+/// The fastest answer of the last one or two periods. Older ones do not count, because a link can become slower.
+#[derive(Debug)]
+struct FastestAnswer {
+    period: Duration,
+    period_began: Instant,
+    /// Of the period before this one, and of this one. `MAX`: there was none.
+    took: [Duration; 2],
+}
+
+impl FastestAnswer {
+    fn new(period: Duration, now: Instant) -> Self {
+        Self { period, period_began: now, took: [Duration::MAX; 2] }
+    }
+
+    fn note(&mut self, took: Duration, now: Instant) {
+        if now >= self.period_began + self.period {
+            self.took = [self.took[1], Duration::MAX];
+            self.period_began = now;
+        }
+        self.took[1] = self.took[1].min(took);
+    }
+
+    fn get(&self) -> Option<Duration> {
+        self.took.into_iter().min().filter(|fastest| *fastest < Duration::MAX)
+    }
+}
+
+impl SendWindow {
+    pub fn new(now: Instant) -> Self {
+        let base = FastestAnswer::new(BASE_PERIOD, now);
+        Self { limit: MIN_BYTES, messages: 0, bytes: 0, base, recent: FastestAnswer::new(RECENT_PERIOD, now) }
+    }
+
+    /// Whether one more message may leave. It may have any size.
+    pub fn is_open(&self) -> bool {
+        self.messages < MAX_MESSAGES && self.bytes < self.limit
+    }
+
+    /// The bytes in flight.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The time of the fastest recent answer. `None`: there was no answer yet.
+    pub fn round_trip(&self) -> Option<Duration> {
+        self.recent.get()
+    }
+
+    /// A message of so many bytes has left.
+    pub fn sent(&mut self, bytes: usize) {
+        self.messages += 1;
+        self.bytes += bytes;
+    }
+
+    /// A message of so many bytes, which has left at `sent`, has its answer.
+    pub fn answered(&mut self, bytes: usize, sent: Instant, now: Instant) {
+        let took = now.saturating_duration_since(sent);
+        self.base.note(took, now);
+        self.recent.note(took, now);
+        if self.base.get().is_some_and(|base| took > base + QUEUE_DELAY) {
+            self.limit = self.limit.saturating_sub(bytes / 2).max(MIN_BYTES);
+        } else if self.bytes >= self.limit / 2 {
+            // A window that is hardly used says nothing about the link (RFC 7661).
+            self.limit = (self.limit + bytes).min(MAX_BYTES);
+        }
+        self.messages -= 1;
+        self.bytes -= bytes;
+    }
+
+    /// The sender waits for none of the messages in flight any more.
+    pub fn abandon(&mut self) {
+        if self.messages > 0 {
+            self.limit = MIN_BYTES;
+            self.messages = 0;
+            self.bytes = 0;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+
+    use super::*;
+
+    const CHUNK: usize = 128 << 10;
+
+    /// Keeps the window full for a minute. Returns the bytes that have arrived in a second, and the slowest answer.
+    fn over_link(bytes_per_second: u32, round_trip: Duration) -> (usize, Duration) {
+        let start = Instant::now();
+        let mut window = SendWindow::new(start);
+        let mut in_flight = VecDeque::new();
+        let mut now = start;
+        let mut link_is_free = start;
+        let mut arrived = 0;
+        let mut slowest = Duration::ZERO;
+        while now < start + Duration::from_secs(60) {
+            while window.is_open() {
+                window.sent(CHUNK);
+                link_is_free = link_is_free.max(now) + Duration::from_secs(CHUNK as u64) / bytes_per_second;
+                in_flight.push_back((now, link_is_free + round_trip));
+            }
+            assert!(window.bytes() < MAX_BYTES + CHUNK);
+            let (sent, answered) = in_flight.pop_front().unwrap();
+            now = answered;
+            window.answered(CHUNK, sent, now);
+            arrived += CHUNK;
+            slowest = slowest.max(now - sent);
+        }
+        (arrived / 60, slowest)
+    }
+
+    #[test]
+    fn the_window_fills_a_link_and_keeps_its_queue_short() {
+        for (bytes_per_second, millis) in
+            [(1 << 20, 1), (1 << 20, 150), (10 << 20, 20), (10 << 20, 150), (100 << 20, 20)]
+        {
+            let round_trip = Duration::from_millis(millis);
+            let (arrived, slowest) = over_link(bytes_per_second, round_trip);
+            let link = format!("{bytes_per_second} bytes a second, {millis} ms");
+            assert!(arrived > bytes_per_second as usize * 8 / 10, "{link}: {arrived} arrive");
+            assert!(slowest < round_trip + Duration::from_millis(700), "{link}: an answer takes {slowest:?}");
+        }
+    }
+
+    #[test]
+    fn small_messages_are_limited_by_their_number_and_do_not_widen_the_window() {
+        let now = Instant::now();
+        let mut window = SendWindow::new(now);
+        while window.is_open() {
+            window.sent(100);
+        }
+        assert_eq!(window.bytes(), 100 * MAX_MESSAGES);
+        (0..MAX_MESSAGES).for_each(|_| window.answered(100, now, now));
+        assert_eq!((window.limit, window.bytes()), (MIN_BYTES, 0));
+    }
+
+    #[test]
+    fn the_round_trip_follows_a_link_that_has_become_slower() {
+        let start = Instant::now();
+        let mut window = SendWindow::new(start);
+        assert_eq!(window.round_trip(), None);
+        for (second, took, round_trip) in [(0, 1, 1), (1, 80, 1), (2, 90, 80), (2, 5, 5)] {
+            let sent = start + Duration::from_millis(second * 1_100);
+            window.sent(0);
+            window.answered(0, sent, sent + Duration::from_millis(took));
+            assert_eq!(window.round_trip(), Some(Duration::from_millis(round_trip)), "second {second}");
+        }
+    }
+}

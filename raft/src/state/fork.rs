@@ -1,0 +1,45 @@
+//! The replica of a split's child, as each replica of the parent writes it when it applies the split.
+//!
+//! The child gets a few system rows, and shares the row prefix of the values and reminders (`shared_rows`). So a split costs
+//! the same for any size. The rows are in the batch of the split itself: no crash leaves a parent without its child.
+//!
+//! For Raft, the child is a new group that begins with a snapshot. It has the members of the parent, under the same ids.
+//! That snapshot is at the index of the split, and of term 0, so no replica has voted in the child yet.
+
+use callboard_machine::partition::{PartitionRows, SplitCommand};
+use callboard_storage::{Error, StateTable, keyspace};
+use callboard_types::GroupId;
+
+use super::group_state::GroupState;
+use super::partition_tables::{PartitionHeader, PartitionTables};
+use super::state_machine::PartitionRules;
+use super::write_batch::WriteBatch;
+use crate::convert::{ReplicaPrefixes, ReplicaRecord, Storable};
+use crate::type_config::{LogId, StoredMembership, log_id};
+
+/// Adds the child of the entry `id` to the batch. `parent` has applied that entry, and `system_prefix` is unused.
+pub fn write(
+    rows: &mut WriteBatch,
+    (state, parent): (&GroupState, &PartitionRules),
+    membership: &StoredMembership,
+    (id, split): (LogId, &SplitCommand),
+    system_prefix: u64,
+) -> Result<(), Error> {
+    let (child, lineage) = parent.header.lineage.child(parent.partition, split, id.index);
+    let prefixes = ReplicaPrefixes { data: state.row_prefix(), system: system_prefix };
+    let mut tables = PartitionTables { rows, header: &mut PartitionHeader::default(), prefixes, index: id.index };
+    tables.set_lineage(lineage)?;
+    parent.header.ownership.map_or(Ok(()), |ownership| tables.set_ownership(ownership))?;
+    tables.set_clock(parent.header.clock)?;
+    tables.set_revision_offset(parent.header.revision_offset)?;
+    tables.set_hold((*parent.header.hold).clone())?;
+
+    let begin = log_id(0, id.index);
+    let membership = StoredMembership::new(Some(begin), membership.membership().clone());
+    let record = ReplicaRecord { replica: state.replica, prefixes, dropped: false };
+    rows.put(StateTable::System, keyspace::applied(system_prefix), begin.encode());
+    rows.put(StateTable::System, keyspace::membership(system_prefix), membership.encode());
+    rows.put(StateTable::System, keyspace::fork(GroupId::Partition(child), system_prefix), record.encode());
+    rows.put(StateTable::System, keyspace::last_split(state.prefixes().system), id.encode());
+    Ok(())
+}

@@ -1,0 +1,75 @@
+//! Finds the actors, buckets and shards that take much of the disk, without reading their rows.
+//!
+//! The store knows the size of any range of keys. A range that is too large is halved between two actors, again and
+//! again, until it is small or has only one actor. So the work grows with the size of the store divided by the limit.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use bytes::Bytes;
+use callboard_storage::{Error, StateTable, StateView, keyspace};
+use callboard_types::{ActorKey, GroupId};
+
+use super::shared_rows;
+
+/// The places whose values take more than `limit` bytes, each with its size.
+pub fn find(view: &dyn StateView, limit: u64) -> Result<Vec<(ActorKey, u64)>, Error> {
+    let is_of_actors = |(group, _): &(GroupId, _)| matches!(group, GroupId::Partition(id) if id.holds_actors());
+    let users = shared_rows::users(view)?.into_iter().filter(is_of_actors);
+    let prefixes: BTreeSet<u64> = users.map(|(_, record)| record.prefixes.data).collect();
+    search(view, prefixes.into_iter().map(keyspace::prefix_range).collect(), limit)
+}
+
+fn search(view: &dyn StateView, mut open: Vec<Range<Bytes>>, limit: u64) -> Result<Vec<(ActorKey, u64)>, Error> {
+    let first_of = |rows| Ok::<_, Error>(view.keys(StateTable::State, rows, 1)?.pop());
+    let mut found = Vec::new();
+    while let Some(rows) = open.pop() {
+        if view.stored_bytes(StateTable::State, rows.clone())? <= limit {
+            continue;
+        }
+        let last = view.scan_back(StateTable::State, rows.clone(), 1)?.pop();
+        let Some((first, (last, _))) = first_of(rows.clone())?.zip(last) else { continue };
+        let (place, own) = keyspace::parse_actor_rows(StateTable::State, &first)?;
+        if last < own.end {
+            let bytes = view.stored_bytes(StateTable::State, own)?;
+            found.extend((bytes > limit).then_some((place, bytes)));
+            continue;
+        }
+        let middle = first_of(between(&first, &last)..rows.end.clone())?.unwrap_or(last);
+        let cut = keyspace::parse_actor_rows(StateTable::State, &middle)?.1.start.max(own.end);
+        open.extend([own.start..cut.clone(), cut..rows.end]);
+    }
+    Ok(found)
+}
+
+/// A key in the middle of two others, and not behind the second.
+fn between(first: &[u8], last: &[u8]) -> Bytes {
+    let common = first.iter().zip(last).take_while(|(one, other)| one == other).count();
+    let middle = first.get(common).zip(last.get(common)).map(|(low, high)| high - (high - low) / 2);
+    last[..common].iter().copied().chain(middle).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use callboard_storage::{MemoryDisk, StateBatch};
+    use proptest::collection::btree_map;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn exactly_the_places_above_the_limit_are_found(rows_by_id in btree_map("[a-c\0é]{0,4}", 1..20_u64, 0..40)) {
+            let (db, mut batch) = (MemoryDisk::new().open().state, StateBatch::default());
+            let place = |id: &String| ActorKey::new("default", "Cat", id.as_str());
+            for (id, row) in rows_by_id.iter().flat_map(|(id, rows)| (0..*rows).map(move |row| (id, row))) {
+                let key = keyspace::actor_state(7, &place(id), &row.to_string());
+                batch.put(StateTable::State, key, vec![0; 1_000].into());
+            }
+            db.write(batch).unwrap();
+            let found = search(&*db, vec![keyspace::prefix_range(7)], 15_000).unwrap();
+            let found: BTreeSet<_> = found.into_iter().map(|(place, _)| place).collect();
+            prop_assert_eq!(found, rows_by_id.iter().filter(|(_, rows)| **rows >= 15).map(|(id, _)| place(id)).collect());
+        }
+    }
+}

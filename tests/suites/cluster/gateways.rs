@@ -1,0 +1,84 @@
+//! Gateways take no part in gossip, and hold leases only where their apps have actors.
+
+use std::time::Duration;
+
+use callboard_tests::cluster::{Cluster, Told, Writers, acknowledged};
+use callboard_tests::node::Node;
+use callboard_tests::ports;
+use callboard_tests::wait::{TIMEOUT, busy, eventually};
+use serde_json::json;
+
+use crate::CAT;
+use crate::growth::{MOVED, at_rest};
+
+const STORAGE: &[&str] = &["--role=storage"];
+const GATEWAY: &[&str] = &["--role=gateway"];
+
+async fn call(node: &Node, kind: &str) {
+    node.put(&format!("/v1.0/actors/{kind}/felix/method/stroke")).send().await.expect(200);
+}
+
+async fn pings_within(node: &Node, span: Duration) -> u64 {
+    let before = node.metric("callboard_host_pings_total").await;
+    busy(span).await;
+    node.metric("callboard_host_pings_total").await - before
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn gateways_call_each_other_without_their_storage_node_and_find_it_at_another_port() {
+    let hosts = json!({"entities": [CAT]});
+    let mut cluster = Cluster::each_as(&[(STORAGE, json!({})), (GATEWAY, hosts), (GATEWAY, json!({}))]).await;
+    cluster.app(1).answers("/hello", 200, "");
+    call(cluster.node(2), CAT).await;
+    cluster.kill(0);
+    eventually(TIMEOUT, "the gateway misses the storage node", async || {
+        (cluster.node(2).metric("callboard_nodes_up").await == 2).then_some(())
+    })
+    .await;
+    cluster.node(2).get("/v1.0/invoke/app-1/method/hello").send().await.expect(200);
+
+    cluster.node_mut(0).change(|setup| setup.peer_port(ports::free()));
+    cluster.node_mut(0).restart_ready().await;
+    call(cluster.node(2), CAT).await;
+    assert_eq!(at_rest(cluster.node(2), 1, 0).await["nodes"]["up"], 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_host_without_actors_ends_its_pings_until_its_next_turn_and_one_with_an_actor_goes_on() {
+    let (keeps, ends) = (json!({"entities": [CAT]}), json!({"entities": ["dog"], "actorIdleTimeout": "500ms"}));
+    let cluster = Cluster::each_as(&[(STORAGE, json!({})), (GATEWAY, keeps), (GATEWAY, ends)]).await;
+    call(cluster.node(0), CAT).await;
+    call(cluster.node(0), "dog").await;
+    eventually(MOVED, "the session of the second host rests", async || {
+        (pings_within(cluster.node(2), Duration::from_secs(2)).await == 0).then_some(())
+    })
+    .await;
+    assert!(pings_within(cluster.node(1), Duration::from_secs(2)).await > 0);
+    let before = cluster.node(2).metric("callboard_host_pings_total").await;
+    call(cluster.node(0), "dog").await;
+    assert!(cluster.node(2).metric("callboard_host_pings_total").await > before, "a turn has run without a lease");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make soak"]
+async fn a_hundred_gateways_serve_through_the_loss_of_a_storage_node() {
+    let mut cluster = Cluster::each_as(&[0; 3].map(|_| (STORAGE, json!({})))).await;
+    for _ in 0..100 {
+        cluster.join_as(GATEWAY, json!({"entities": [CAT]})).await;
+    }
+    assert_eq!(at_rest(cluster.node(0), 3, 1).await["nodes"]["up"], 103);
+    let entrances = [3, 50, 102];
+    let writers = Writers::start(&cluster, &entrances, CAT, Told::fresh(6));
+    busy(Duration::from_secs(5)).await;
+    let killed = cluster.kill(1);
+    let served = cluster.all_answer(&entrances, CAT, &callboard_tests::cluster::ids("any", 64), killed).await;
+    let told = writers.stop().await;
+    println!("100 gateways: all partitions answer {served:.1?} after the kill; {} writes", acknowledged(&told));
+    assert_eq!(cluster.check(&entrances, CAT, &told).await, Vec::<String>::new());
+    for at in (0..cluster.len()).filter(|at| *at != 1) {
+        eventually(MOVED, "each node sees all others", async || {
+            (cluster.node(at).metric("callboard_nodes_up").await == 102).then_some(())
+        })
+        .await;
+    }
+}
