@@ -280,6 +280,13 @@ impl App {
         self.inner.calls.lock().clone()
     }
 
+    /// The same without the node's own questions. It may ask those again at any time.
+    pub fn invocations(&self) -> Vec<Call> {
+        let mut calls = self.calls();
+        calls.retain(|call| !["/dapr/config", "/dapr/subscribe"].contains(&call.path.as_str()));
+        calls
+    }
+
     /// Requests whose path begins with `prefix`.
     pub fn calls_to(&self, prefix: &str) -> Vec<Call> {
         self.inner.calls.lock().iter().filter(|call| call.path.starts_with(prefix)).cloned().collect()

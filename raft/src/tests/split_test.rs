@@ -42,17 +42,21 @@ async fn leading(groups: &Groups, partition: u32) -> PartitionReplica {
     replica
 }
 
-/// The cats that a replica lists. Each of them must have its value.
 fn listed(partition: &PartitionReplica) -> BTreeSet<ActorKey> {
-    let reader = partition.reader();
-    let cats: BTreeSet<_> = reader.scan_due(None, 2 * CATS).unwrap().into_iter().map(|due| due.cursor.actor).collect();
-    assert!(cats.iter().all(|cat| reader.state(cat, "food", NOW).unwrap().is_some()));
-    cats
+    partition.reader().scan_due(None, 2 * CATS).unwrap().into_iter().map(|due| due.cursor.actor).collect()
 }
 
+/// The replica lists exactly these cats, and has the value of each.
+fn assert_has(partition: &PartitionReplica, cats: &BTreeSet<ActorKey>) {
+    assert_eq!(listed(partition), *cats);
+    assert!(cats.iter().all(|cat| partition.reader().state(cat, "food", NOW).unwrap().is_some()));
+}
+
+/// The values are read only after the wait. Until then, a snapshot can take a listed cat away between two reads.
 async fn await_cats(groups: &Groups, partition: u32, modulus: u32) {
-    let replica = opened(groups, partition).await;
-    eventually("the replica has its cats", || (listed(&replica) == cats(partition, modulus)).then_some(())).await;
+    let (replica, own) = (opened(groups, partition).await, cats(partition, modulus));
+    eventually("the replica has its cats", || (listed(&replica) == own).then_some(())).await;
+    assert_has(&replica, &own);
 }
 
 /// The values that are in a store under the prefix of a replica, with those of other replicas.
@@ -91,7 +95,7 @@ async fn in_both_halves_the_old_epoch_is_over_and_all_numbers_keep_rising() {
     assert_eq!(groups.partitions().len(), 2);
     for half in groups.partitions() {
         let own = cats(half.id().0, 2);
-        assert_eq!(listed(&half), own);
+        assert_has(&half, &own);
         let (cat, reader) = (own.last().unwrap().clone(), half.reader());
         let numbers = || {
             let revision = reader.state(&cat, "food", NOW).unwrap().unwrap().revision;
@@ -135,7 +139,7 @@ async fn a_half_that_leaves_the_node_takes_only_its_own_rows_with_it() {
         memory.crash();
         let groups = open(memory.open()).await;
         eventually("the sweep", || (stored_values(&groups, row_prefix) <= cats(stays, 2).len()).then_some(())).await;
-        assert_eq!(listed(&opened(&groups, stays).await), cats(stays, 2));
+        assert_has(&opened(&groups, stays).await, &cats(stays, 2));
         groups.drop_replica(GroupId::Partition(PartitionId(stays)), replica).await.unwrap();
         assert_eq!(stored_values(&groups, row_prefix), 0);
         groups.shutdown().await;

@@ -199,7 +199,7 @@ async fn large_metadata_reaches_an_app_beside_another_node() {
     let mut request = tonic::Request::new(InvokeServiceRequest { id: "metadata".to_owned(), message });
     request.metadata_mut().insert("x-large", "x".repeat(300_000).parse().expect("a value"));
     client(&caller).await.invoke_service(request).await.expect("an answer");
-    assert_eq!(app.calls().pop().expect("a call").header("x-large").map(str::len), Some(300_000));
+    assert_eq!(app.invocations().pop().expect("a call").header("x-large").map(str::len), Some(300_000));
 }
 
 /// DESIGN 2.4: for calls with a hash key, a hash ring selects the instance of the app.

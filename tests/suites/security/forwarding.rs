@@ -26,7 +26,7 @@ async fn seen(edge: &IngressNode, app: &App, path: &str) -> Call {
         (claiming.send().await.status == 200).then_some(())
     })
     .await;
-    app.calls().pop().expect("a call")
+    app.invocations().pop().expect("a call")
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -74,7 +74,7 @@ async fn random_methods_and_data_of_a_grpc_caller_reach_an_http_app_unchanged() 
         request.message.as_mut().expect("a message").data = Some(Any { type_url: String::new(), value: value.clone() });
         let answer = client.invoke_service(request).await.unwrap_or_else(|status| panic!("{method:?}: {status}"));
         assert_eq!(answer.into_inner().data.expect("data").value, value, "{method:?}");
-        let seen = app.calls().pop().expect("a call");
+        let seen = app.invocations().pop().expect("a call");
         let path = percent_decode(seen.path.as_bytes(), PlusMeaning::Itself).expect("a path");
         assert_eq!(
             (String::from_utf8_lossy(&path), seen.query.as_deref()),
@@ -116,7 +116,7 @@ async fn a_grpc_caller_reaches_an_http_app() {
         (answer.content_type.as_str(), &answer.data.expect("data").value[..]),
         ("c/d", &b"/b%2Fc a=1&b=%20 in"[..])
     );
-    let call = app.calls().pop().expect("a call");
+    let call = app.invocations().pop().expect("a call");
     assert_eq!(
         (call.method.as_str(), call.header("content-type"), call.header("x-mine")),
         ("PUT", Some("text/plain"), Some("3"))

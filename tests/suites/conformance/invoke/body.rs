@@ -100,7 +100,7 @@ async fn a_fixed_length_body_reaches_the_app_with_its_length() {
         let body = Bytes::from(vec![b'f'; 100_000]);
         let answer = node.request(verb, "/v1.0/invoke/myapp/method/fixed").body(body.clone()).send().await.expect(200);
         assert_eq!(answer.body, body);
-        assert_eq!(app.calls().pop().expect("a call").header("content-length"), Some("100000"));
+        assert_eq!(app.invocations().pop().expect("a call").header("content-length"), Some("100000"));
     }
 }
 

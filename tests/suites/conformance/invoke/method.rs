@@ -190,7 +190,7 @@ async fn random_requests_come_back_as_they_were_in_both_forms() {
             }
             app.forget_calls();
             let answer = request.send().await;
-            let calls = app.calls();
+            let calls = app.invocations();
             let Some(expected) = &expected else {
                 assert_eq!((answer.status, calls.len()), (400, 0), "{what}");
                 assert_eq!(answer.json()["errorCode"], "ERR_DIRECT_INVOKE", "{what}");

@@ -29,14 +29,14 @@ async fn path_header_and_basic_forms_reach_the_same_method() {
         let basic = format!("Basic {}", BASE64_STANDARD.encode(format!("{user}:myapp")));
         let answer = node.get("/a/b?x=1&y=%20").header("authorization", &basic).send().await.expect(200);
         assert_eq!(answer.text(), "/a/b|x=1&y=%20");
-        let seen = app.calls().pop().expect("a call");
+        let seen = app.invocations().pop().expect("a call");
         assert_eq!(seen.header("authorization"), Some(basic.as_str()), "the authorization is forwarded");
     }
     // The header names the target, so the whole path is the method.
     let answer = node.get("/v1.0/other/thing").header("dapr-app-id", "myapp").send().await.expect(200);
     assert_eq!(answer.text(), "/v1.0/other/thing|");
     assert_eq!(node.get("/").header("dapr-app-id", "myapp").send().await.expect(200).text(), "/|");
-    assert!(app.calls().iter().all(|call| call.header("dapr-app-id").is_none() || is_of_start(&call.path)));
+    assert!(app.invocations().iter().all(|call| call.header("dapr-app-id").is_none()));
 }
 
 /// dapr.md 0.2: the node's own routes have priority.
@@ -87,12 +87,7 @@ async fn an_invoke_url_with_an_app_alone_is_400() {
         assert_eq!(answer.status, 400, "{path}: {}", answer.text());
         assert!(answer.json()["errorCode"].is_string());
     }
-    assert_eq!(app.calls().iter().filter(|call| !is_of_start(&call.path)).count(), 0);
-}
-
-/// Whether the node itself asks the app for this path when it starts.
-fn is_of_start(path: &str) -> bool {
-    ["/dapr/config", "/dapr/subscribe"].contains(&path)
+    assert_eq!(app.invocations().len(), 0);
 }
 
 /// dapr.md 1.3, 1.6
@@ -116,7 +111,7 @@ async fn the_own_namespace_comes_from_the_environment() {
     let node = Setup::default().app(&app).env("NAMESPACE", "theatre").ready().await;
     for target in ["myapp", "myapp.theatre"] {
         node.get(&format!("/v1.0/invoke/{target}/method/a")).send().await.expect(200);
-        let seen = app.calls().pop().expect("a call");
+        let seen = app.invocations().pop().expect("a call");
         assert_eq!(seen.header("dapr-caller-namespace"), Some("theatre"));
     }
     node.get("/v1.0/invoke/myapp.default/method/a").send().await.expect(500);

@@ -176,7 +176,7 @@ async fn giant_names_and_keys_are_refused() {
 #[tokio::test]
 async fn nul_and_traversal_in_names_are_refused_and_never_reach_the_app() {
     let victim = Victim::start().await;
-    let before = victim.app.calls().len();
+    let before = victim.app.invocations().len();
     let send = async |method: &str, url: &str| {
         (victim.node.request(method, url).body("{\"dueTime\":\"1h\"}").send().await, format!("{method} {url}"))
     };
@@ -214,7 +214,7 @@ async fn nul_and_traversal_in_names_are_refused_and_never_reach_the_app() {
     // `%25` is an escaped percent sign: the name is `a%00`, four plain characters.
     let (answer, what) = send("POST", "/v1.0/actors/cat/a%2500/reminders/r").await;
     is_answered(&answer, 204, "", &what);
-    assert_eq!(victim.app.calls().len(), before);
+    assert_eq!(victim.app.invocations().len(), before);
     victim.must_be_unharmed().await;
 }
 

@@ -103,7 +103,7 @@ async fn the_outside_gets_what_the_compose_file_publishes_and_nothing_else() {
         let answer = request(door, "POST", path).header("dapr-app-id", &format!("http://{api}")).send().await;
         assert_eq!(answer.status, status, "{path}: {}", answer.text());
     }
-    assert!(app.calls().is_empty(), "{:?}", app.calls());
+    assert!(app.invocations().is_empty(), "{:?}", app.invocations());
     assert_eq!(node.get("/v1.0/healthz").send().await.status, 204);
 }
 
