@@ -291,7 +291,7 @@ pub fn actor_calls(data: &[u8]) {
     });
     crossed(data, |answer| convert::decode_actor_response(answer).ok().map(convert::encode_actor_response));
     crossed(data, |report| {
-        convert::decode_seal_report(cluster, report, now).ok().map(|one| convert::encode_seal_report(&one, now))
+        convert::decode_seal_report(cluster, report, now).ok().map(|one| convert::encode_seal_report(&one, 0, now))
     });
     crossed(data, |hosted| Some(convert::encode_hosted(&convert::decode_hosted(hosted))));
     crossed(data, |handing| {

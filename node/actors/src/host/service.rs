@@ -89,10 +89,7 @@ impl HostService {
         if !report.activations.is_empty() || !report.running.is_empty() {
             self.sessions.wake(owner);
         }
-        wire::SealReport {
-            session: self.sessions.number(owner),
-            ..convert::encode_seal_report(&report, clock::monotonic())
-        }
+        convert::encode_seal_report(&report, self.sessions.number(owner), clock::monotonic())
     }
 
     /// Gives idle activations tokens of the next epoch, and says for each whether it continues.

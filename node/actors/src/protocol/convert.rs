@@ -467,7 +467,8 @@ pub fn decode_seal(seal: wire::Seal) -> EpochSeal {
 }
 
 /// A host's answer to a seal. Idle deadlines are sent as the time that is left at `now`.
-pub fn encode_seal_report(report: &SealReport, now: Instant) -> wire::SealReport {
+/// `session` is the number of its session with that owner, or 0.
+pub fn encode_seal_report(report: &SealReport, session: u64, now: Instant) -> wire::SealReport {
     let activations = report.activations.iter().map(|one| wire::Activation {
         actor: Some(encode_actor(&one.actor)),
         token: Some(encode_token(&one.token)),
@@ -477,7 +478,7 @@ pub fn encode_seal_report(report: &SealReport, now: Instant) -> wire::SealReport
         actor: Some(encode_actor(&turn.actor)),
         chain: encode_chain(turn.chain.as_ref()),
     });
-    wire::SealReport { activations: activations.collect(), running: running.collect(), session: 0 }
+    wire::SealReport { activations: activations.collect(), running: running.collect(), session }
 }
 
 /// What a host has of a partition. Idle deadlines count from `now`.
