@@ -99,16 +99,22 @@ pub async fn split_wait(args: &ScalingBenchArgs, mut cluster: RelayedCluster<'_>
     })
 }
 
-/// The rate of turns of many nodes to that of few, when the bandwidth of each node is the limit.
+/// The rate of turns of many nodes to that of few, when the bandwidth of each node is the limit. The details have
+/// the rate at each size on the way.
 pub async fn limited_turns(args: &ScalingBenchArgs, mut cluster: RelayedCluster<'_>) -> anyhow::Result<ScalingCell> {
     let few = limited_rate(args, &mut cluster, FEW_NODES).await?;
-    let many = limited_rate(args, &mut cluster, MANY_NODES).await?;
-    Ok(ScalingCell { figure: format!("{:.2}", many.rate / few.rate), details: format!("{many}; to {few}") })
+    let (mut many, mut curve) = (few, vec![few.to_string()]);
+    for nodes in (FEW_NODES..=MANY_NODES).step_by(2).skip(1) {
+        many = limited_rate(args, &mut cluster, nodes).await?;
+        curve.push(many.to_string());
+    }
+    Ok(ScalingCell { figure: format!("{:.2}", many.rate / few.rate), details: curve.join("; ") })
 }
 
 /// One run with a limited bandwidth.
 #[derive(Debug, Clone, Copy)]
 struct LimitedRun {
+    nodes: usize,
     /// Turns per second.
     rate: f64,
     /// The part of its bandwidth that the busiest link has used. If it is far below 1, something else was the limit.
@@ -119,7 +125,8 @@ struct LimitedRun {
 
 impl fmt::Display for LimitedRun {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{:.0}/s, {:.0} % full, sent {:.1} times", self.rate, 100.0 * self.fullness, self.amplification)
+        let Self { nodes, rate, fullness, amplification } = self;
+        write!(out, "{nodes} nodes {rate:.0}/s, {:.0} % full, sent {amplification:.1} times", 100.0 * fullness)
     }
 }
 
@@ -151,6 +158,7 @@ async fn limited_rate(
     let sent: u64 = carried.iter().map(|bytes| bytes.sent).sum();
     let rate = outcome.throughput();
     Ok(LimitedRun {
+        nodes,
         rate,
         fullness: most as f64 / seconds / args.bandwidth.get() as f64,
         amplification: sent as f64 / seconds / (rate * LARGE_VALUE as f64),
