@@ -5,6 +5,9 @@
 //! *rests*: its leases end, and the owner's next request waits for one ping. So an owner's load follows its actors, and
 //! not the number of sidecars.
 //!
+//! On a node that stops, a session rests as soon as its last actor is gone. If the node ended with a lease, a partition
+//! that moves at that moment would have to wait for the end of that lease.
+//!
 //! A request of another node's owner may reach the app only while the lease is valid; `HostSessions::permits` checks
 //! that right before the first byte. When a lease expires, the fence marks the activations of that owner as doubtful.
 //! The rule itself is in [`OwnerLeases`] (`node/engine/src/actor/fence/session.rs`). As in Gray and Cheriton,
@@ -152,19 +155,26 @@ impl HostSessions {
         }
     }
 
-    /// Pings one owner as long as the session lasts, except while it rests.
-    async fn ping_until_ended(self, session: SessionId, requests: Arc<Notify>) {
-        let goes_on = || !self.inner.tasks.is_stopping() && self.inner.table.lock().is_current(session);
-        // The first answered ping has told the owner the session.
+    fn goes_on(&self, session: SessionId) -> bool {
+        !self.inner.tasks.is_stopping() && self.inner.table.lock().is_current(session)
+    }
+
+    /// Tells the owner the number of a new session: pings until it has answered once.
+    async fn introduce(&self, session: SessionId, requests: &Notify) {
         let end = clock::monotonic().saturating_add(REST_AFTER);
-        while goes_on() && !self.ping(session).await && clock::monotonic() < end {
+        while self.goes_on(session) && !self.ping(session).await && clock::monotonic() < end {
             tokio::select! {
                 biased;
-                () = requests.notified() => self.ping_for(session, REST_AFTER).await,
+                () = requests.notified() => return self.ping_for_period(session).await,
                 () = clock::next_beat(PING_EVERY) => {}
             }
         }
-        while goes_on() {
+    }
+
+    /// Pings one owner as long as the session lasts, except while it rests.
+    async fn ping_until_ended(self, session: SessionId, requests: Arc<Notify>) {
+        self.introduce(session, &requests).await;
+        while self.goes_on(session) {
             // A request of the last period has left its notification. Only without one, look at the instances.
             if requests.notified().now_or_never().is_none() && !self.inner.host.needs_leases(session) {
                 tokio::select! {
@@ -173,13 +183,14 @@ impl HostSessions {
                     () = requests.notified() => {}
                 }
             }
-            self.ping_for(session, REST_AFTER).await;
+            self.ping_for_period(session).await;
         }
     }
 
-    async fn ping_for(&self, session: SessionId, span: Duration) {
-        let end = clock::monotonic().saturating_add(span);
-        while clock::monotonic() < end && self.inner.table.lock().is_current(session) {
+    /// Pings for [`REST_AFTER`]. On a node that stops, the period has only one ping.
+    async fn ping_for_period(&self, session: SessionId) {
+        let end = clock::monotonic().saturating_add(REST_AFTER);
+        while self.goes_on(session) {
             // In a task of its own, so that a slow ping does not delay the next one.
             let sessions = self.clone();
             self.inner.tasks.spawn(TaskKind::Work, "ping", async move {
@@ -189,6 +200,9 @@ impl HostSessions {
                 biased;
                 () = self.inner.tasks.stopping() => return,
                 () = clock::next_beat(PING_EVERY) => {}
+            }
+            if clock::monotonic() >= end || self.inner.host.is_draining() {
+                return;
             }
         }
     }
@@ -248,3 +262,7 @@ impl HostSessions {
         }
     }
 }
+
+#[cfg(test)]
+#[path = "sessions_test.rs"]
+mod tests;
