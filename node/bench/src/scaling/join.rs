@@ -30,7 +30,9 @@ const ROWS_PER_REQUEST: usize = 1_000;
 /// The requests that are in memory at a time.
 const REQUESTS_PER_BATCH: usize = 100;
 
-/// A node purges a log when it flushes its state, if the log has 1,024 entries. It flushes after 16 MiB of log.
+/// A node purges a log when it flushes its state, if the log has 1,024 entries. With this memory, it flushes after 16 MiB
+/// of log.
+const STORE_MEMORY: &str = "64Mi";
 const SMALL_WRITES: usize = 1_100;
 const LARGE_WRITES: usize = 17;
 const LARGE_BYTES: usize = 1 << 20;
@@ -43,6 +45,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub async fn measure(args: &ScalingBenchArgs, mut cluster: RelayedCluster<'_>) -> anyhow::Result<ScalingCell> {
     cluster.default_flag("--partitions", "1");
     cluster.variables.push(("CALLBOARD_AUTO_SPLIT".to_owned(), "false".to_owned()));
+    cluster.variables.push(("CALLBOARD_STORE_MEMORY".to_owned(), STORE_MEMORY.to_owned()));
     cluster.grow(NodeDuty::Storage, 1).await?;
     let first = cluster.nodes[0].clone();
     purge_log(&first).await.context("fill the log")?;
