@@ -11,11 +11,11 @@ use std::path::{Path, PathBuf};
 use super::{mark_file, verify};
 use crate::Error;
 
-/// The disk format that this program reads and writes. The next one is 4: a number that differs in one bit from an
+/// The disk format that this program reads and writes. The next one is 7: a number that differs in one bit from an
 /// earlier one means that the file is damaged.
-pub const FORMAT: u32 = 2;
-/// The format of the builds before the first release.
-const OUTDATED_FORMAT: u32 = 1;
+pub const FORMAT: u32 = 4;
+/// The formats of the builds before the first release.
+const OUTDATED_FORMATS: [u32; 2] = [1, 2];
 
 const FORMAT_FILE: &str = "FORMAT";
 const LOCK_FILE: &str = "LOCK";
@@ -33,7 +33,8 @@ pub fn is_made(path: &Path) -> bool {
 
 /// Whether the stores in the directory have a format that this program no longer reads. Changes nothing.
 pub fn is_outdated(path: &Path) -> bool {
-    fs::read_to_string(path.join(FORMAT_FILE)).is_ok_and(|text| text.trim().parse() == Ok(OUTDATED_FORMAT))
+    fs::read_to_string(path.join(FORMAT_FILE))
+        .is_ok_and(|text| text.trim().parse().is_ok_and(|found| OUTDATED_FORMATS.contains(&found)))
 }
 
 /// Removes the stores of a directory that no process uses. [`is_made`] is still true for it.
@@ -127,8 +128,12 @@ impl LockedDirectory {
         };
         match text.trim().parse::<u32>() {
             Ok(FORMAT) => Ok(()),
-            Ok(OUTDATED_FORMAT) => Err(Error::newer(WHAT, format!("{} has an outdated format", self.shown()))),
-            Ok(found) if (1..=FORMAT).any(|known| (found ^ known).count_ones() == 1) => {
+            Ok(found) if OUTDATED_FORMATS.contains(&found) => {
+                Err(Error::newer(WHAT, format!("{} has an outdated format", self.shown())))
+            }
+            Ok(found)
+                if OUTDATED_FORMATS.into_iter().chain([FORMAT]).any(|known| (found ^ known).count_ones() == 1) =>
+            {
                 Err(Error::corrupt(WHAT, format!("{}/{FORMAT_FILE} is damaged", self.shown())))
             }
             Err(_) => Err(Error::corrupt(WHAT, format!("{}/{FORMAT_FILE} holds no format number", self.shown()))),

@@ -138,18 +138,20 @@ fn the_error_for_a_directory_in_use_names_the_process() {
 fn another_format_is_rejected_and_nothing_is_changed() {
     let dir = tempfile::tempdir().unwrap();
     drop(reopen(dir.path()).unwrap());
-    assert_eq!(fs::read_to_string(dir.path().join("FORMAT")).unwrap(), "2\n");
-    fs::write(dir.path().join("FORMAT"), "1\n").unwrap();
-    assert!(!refusal(dir.path()).is_damage(), "a node replaces damaged data");
-    fs::write(dir.path().join("FORMAT"), "4\n").unwrap();
+    assert_eq!(fs::read_to_string(dir.path().join("FORMAT")).unwrap(), "4\n");
+    for outdated in ["1\n", "2\n"] {
+        fs::write(dir.path().join("FORMAT"), outdated).unwrap();
+        assert!(!refusal(dir.path()).is_damage(), "a node replaces damaged data");
+    }
+    fs::write(dir.path().join("FORMAT"), "7\n").unwrap();
     let error = refusal(dir.path()).to_string();
-    assert!(error.ends_with("names format 4; this program reads up to 2: use a newer one"), "{error}");
+    assert!(error.ends_with("names format 7; this program reads up to 4: use a newer one"), "{error}");
     assert!(!refusal(dir.path()).is_damage());
     fs::write(dir.path().join("FORMAT"), "x").unwrap();
     assert!(refusal(dir.path()).to_string().ends_with("holds no format number"));
     fs::remove_file(dir.path().join("FORMAT")).unwrap();
     assert!(refusal(dir.path()).to_string().ends_with("holds stores but no FORMAT file"));
-    fs::write(dir.path().join("FORMAT"), "2\n").unwrap();
+    fs::write(dir.path().join("FORMAT"), "4\n").unwrap();
     assert!(reopen(dir.path()).unwrap().paired);
 }
 
