@@ -7,6 +7,7 @@
 //! A prefix gets a new user only by a split of a present one. So a row without a user never gets one again, and an older
 //! list of the users is safe to decide by.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,15 +55,17 @@ pub fn clocks(view: &dyn StateView) -> Result<Vec<ReplicaClock>, Error> {
     users(view)?.into_iter().map(clock).collect()
 }
 
-/// About how many bytes of values and reminders a partition has on this node, on average. `None`: there is none, or
-/// rows of replicas that have left would count.
+/// About how many bytes of values and reminders a partition has on this node, on average. `None`: there is none, or a
+/// sweep runs.
+///
+/// The rows of a half that has left stay in the files until a compaction. So that half still counts: otherwise a node
+/// that gives its partitions away would see the last ones grow, and split them. Its new node measures it exactly.
 pub fn mean_bytes(view: &dyn StateView) -> Result<Option<u64>, Error> {
-    let is_of_actors = |(group, _): &(GroupId, _)| matches!(group, GroupId::Partition(id) if id.holds_actors());
-    let mut prefixes: Vec<_> =
-        users(view)?.into_iter().filter(is_of_actors).map(|(_, record)| record.prefixes.data).collect();
-    let replicas = prefixes.len() as u64;
-    prefixes.sort_unstable();
-    prefixes.dedup();
+    let mut all = [records(view)?, forks(view)?].concat();
+    all.retain(|(group, _)| matches!(group, GroupId::Partition(id) if id.holds_actors()));
+    let prefixes: BTreeSet<_> =
+        all.iter().filter(|(_, record)| !record.dropped).map(|(_, record)| record.prefixes.data).collect();
+    let replicas = all.iter().filter(|(_, record)| prefixes.contains(&record.prefixes.data)).count() as u64;
     let mut bytes = 0;
     for (row_prefix, table) in prefixes.into_iter().flat_map(|row_prefix| SHARED.map(|table| (row_prefix, table))) {
         bytes += view.stored_bytes(table, keyspace::prefix_range(row_prefix))?;

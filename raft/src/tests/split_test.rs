@@ -2,7 +2,7 @@
 
 use callboard_machine::meta::MetaCommand;
 use callboard_machine::partition::{PartitionResponse, SplitCommand};
-use callboard_storage::{StateTable, keyspace};
+use callboard_storage::{StateBatch, StateTable, keyspace};
 use callboard_types::{GroupId, HashRange};
 
 use super::cluster::{Cluster, P0, eventually, node};
@@ -144,6 +144,26 @@ async fn a_half_that_leaves_the_node_takes_only_its_own_rows_with_it() {
         assert_eq!(stored_values(&groups, row_prefix), 0);
         groups.shutdown().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_half_does_not_seem_to_grow_when_the_other_one_leaves() {
+    let (groups, _) = halved(&MemoryDisk::new()).await;
+    let (db, row_prefix) = (groups.inner.stores.state.clone(), first(&groups).replica().state.row_prefix());
+    let mean = || shared_rows::mean_bytes(&*db.view().unwrap()).unwrap();
+    let before = mean().unwrap();
+    let mut uncompacted = StateBatch::default();
+    for table in [StateTable::State, StateTable::Reminder] {
+        for (key, row) in db.scan(table, keyspace::prefix_range(row_prefix), usize::MAX).unwrap() {
+            uncompacted.put(table, key, row);
+        }
+    }
+    groups.drop_replica(P1, first(&groups).replica_id()).await.unwrap();
+    eventually("the sweep", mean).await;
+    // This store frees deleted rows at once. The files of RocksDB keep them.
+    db.write(uncompacted).unwrap();
+    assert_eq!(mean(), Some(before));
+    groups.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
