@@ -177,6 +177,17 @@ fn the_halves_of_a_split_lack_an_owner_but_that_is_a_problem_only_if_a_node_fail
 }
 
 #[test]
+fn a_split_that_waits_hides_no_other_partition_without_an_owner() {
+    let mut survey = three();
+    change(&mut survey, |state| {
+        state.settings.iter_mut().for_each(|settings| (settings.partitions, settings.target_partitions) = (4, 8));
+        state.partitions.extend((1..4).map(|id| (PartitionId(id), row(4, 4, placed(&[1, 2, 3], &[])))));
+    });
+    let texts = texts(&survey).join("\n");
+    assert!(texts.contains("without a known owner: 2, 3"), "{texts}");
+}
+
+#[test]
 fn a_healthy_cluster_of_three_may_lose_one_and_has_nothing_to_say() {
     let survey = three();
     let summary = survey.summary();

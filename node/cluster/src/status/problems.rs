@@ -10,7 +10,7 @@ use callboard_engine::human;
 use callboard_machine::meta::StoredRole;
 use callboard_network::peer::LinkRoute;
 use callboard_raft::RestartCause;
-use callboard_types::{GroupId, NodeId};
+use callboard_types::{GroupId, HashRange, NodeId, PartitionId, PartitionMap};
 
 use super::lines::{ClusterSummary, ClusterSurvey, NodeState, group_name};
 use crate::clock_offsets::describe_offset;
@@ -176,7 +176,9 @@ impl ProblemSearch<'_> {
         // The halves of each split have no owner for a moment. That only lasts if a node fails.
         let splits_in_order =
             summary.partitions < summary.target_partitions && summary.down == 0 && self.survey.silent.is_empty();
-        if let Some(groups) = group_names(summary.unowned.iter().copied()).filter(|_| !splits_in_order) {
+        let map = self.survey.state.partition_map();
+        let unowned = summary.unowned.iter().copied().filter(|group| !(splits_in_order && may_split_now(map, *group)));
+        if let Some(groups) = group_names(unowned) {
             let what = format!("partitions without a known owner: {groups}");
             self.of_cluster([Problem::new(ProblemKind::NoOwner, what, advice)]);
         }
@@ -318,6 +320,12 @@ fn few_copies(survey: &ClusterSurvey, summary: &ClusterSummary) -> Option<Proble
         ),
         _ => None,
     }
+}
+
+/// Whether the group is a half of the running split. The reports of a survey may be one split behind its table, or ahead.
+fn may_split_now(map: PartitionMap, group: GroupId) -> bool {
+    let parents = (map.count() - 1..=map.count() + 1).filter_map(|child| map.parent_of(PartitionId(child)));
+    parents.flat_map(HashRange::halves).any(|half| group == GroupId::Partition(half.partition))
 }
 
 /// `None`: there are no groups.
