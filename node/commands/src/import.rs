@@ -28,6 +28,7 @@ use callboard_admin::requests::GetStatus;
 use callboard_base::clock;
 use callboard_base::tasks::ShutdownSignal;
 use callboard_engine::placement::bucket;
+use callboard_machine::partition::ActorOp;
 use callboard_os::signals;
 use callboard_raft::PartitionReader;
 use callboard_types::{ClusterId, PartitionId, PartitionMap, Timestamp};
@@ -40,6 +41,7 @@ use source::{ImportSource, StoreCopy};
 use crate::context::{ClientContext, NodeSelector};
 use crate::loader::{ImportClient, LoadMode, LoadTotals, RoundSize};
 use crate::progress_line::ProgressLine;
+use crate::store_layout::SourceLayout;
 
 mod foreign;
 mod progress;
@@ -110,7 +112,7 @@ pub async fn run(context: ClientContext<'_>, args: ImportArgs, out: &mut impl Wr
     let totals = LoadTotals::default();
     let mut target = ImportTarget { client, cluster, overwrite: args.overwrite, began, progress, totals };
     let mut copies = Vec::new();
-    let result = read_in(&mut target, sources.values(), &mut copies).await;
+    let result = read_in(&context, &mut target, sources.values(), &mut copies).await;
     for copy in copies {
         copy.close().await;
     }
@@ -151,6 +153,7 @@ fn open_progress(source: &ImportSource, now: Timestamp) -> Option<ImportProgress
 
 /// Opens a copy of each directory and imports the rows, until the user interrupts it.
 async fn read_in(
+    context: &ClientContext<'_>,
     target: &mut ImportTarget<'_>,
     sources: impl Iterator<Item = &ImportSource>,
     copies: &mut Vec<StoreCopy>,
@@ -166,12 +169,28 @@ async fn read_in(
         anyhow::ensure!(!shutdown.graceful.is_cancelled(), "interrupted");
     }
     latest.print_missing();
+    let partitions = latest.readers();
+    for batch in partitions.iter().flat_map(|reader| batches(reader.clone(), target.began)) {
+        anyhow::ensure!(!shutdown.graceful.is_cancelled(), "interrupted");
+        check_layout(context, batch.context("read the copy of the store")?).await?;
+    }
     let imported = tokio::select! {
         biased;
         () = shutdown.graceful.cancelled() => Err(anyhow::anyhow!("interrupted")),
-        imported = target.import(latest.readers()) => imported,
+        imported = target.import(partitions) => imported,
     };
     imported.with_context(|| format!("stopped after {}; run the same command again to continue", target.totals))
+}
+
+async fn check_layout(context: &ClientContext<'_>, batch: ImportBatch) -> anyhow::Result<()> {
+    // The task that watches for signals must get its turn.
+    tokio::task::consume_budget().await;
+    if let Some(ActorOp::Upsert { key, .. }) = batch.ops.first().filter(|_| batch.is_first)
+        && let Some(layout) = SourceLayout::of_row(&batch.actor, key)
+    {
+        layout.check(context).await?;
+    }
+    Ok(())
 }
 
 /// Prints to stderr. Errors are ignored.

@@ -34,6 +34,7 @@ mod restore;
 mod schedules;
 mod services;
 mod settings;
+mod store_layout;
 mod table;
 pub mod terminal;
 mod tls;

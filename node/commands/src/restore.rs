@@ -34,6 +34,7 @@ use crate::backups::BackupPlaceArgs;
 use crate::context::{ClientContext, NodeSelector};
 use crate::loader::{ImportClient, LoadTotals, RowLoader, parsed};
 use crate::progress_line::ProgressLine;
+use crate::store_layout::SourceLayout;
 use crate::table::printable;
 
 /// The progress is shown again after this many rows.
@@ -88,6 +89,15 @@ struct UnseenNames {
     ids: BTreeSet<String>,
 }
 
+/// A backup that is read and checked.
+struct ReadBackup {
+    rows: FoldedRows,
+    /// That of the named actors, if any.
+    namespace: String,
+    /// Also those of rows that were deleted before the restored moment.
+    layouts: BTreeSet<SourceLayout>,
+}
+
 pub async fn run(context: ClientContext<'_>, args: RestoreArgs, out: &mut impl Write) -> anyhow::Result<u8> {
     let RestoreArgs { place, abandon, at, rows: wanted, overwrite, node } = args;
     let context = context.at(node);
@@ -109,7 +119,10 @@ pub async fn run(context: ClientContext<'_>, args: RestoreArgs, out: &mut impl W
     }
     describe(&point, at, &wanted, out)?;
 
-    let (mut rows, namespace) = read(&store, &point, &wanted).await?;
+    let ReadBackup { mut rows, namespace, layouts } = read(&store, &point, &wanted).await?;
+    if overwrite && target.open.is_none() {
+        check_layouts(&context, &store, &point, layouts).await?;
+    }
     request.plan.namespace = namespace;
     if !wanted.is_whole() {
         check_not_half_done(&mut rows, &request.plan)?;
@@ -234,14 +247,11 @@ async fn choose(
     Ok(store.choose(BackupChoice { at, cluster }).await?)
 }
 
-/// Reads and checks the whole backup. Also returns the namespace of the named actors, if any.
-async fn read(
-    store: &BackupStore,
-    point: &RestorePoint,
-    wanted: &RestoredRows,
-) -> anyhow::Result<(FoldedRows, String)> {
+/// Reads and checks the whole backup.
+async fn read(store: &BackupStore, point: &RestorePoint, wanted: &RestoredRows) -> anyhow::Result<ReadBackup> {
     let namespaces = Arc::new(Mutex::new(BTreeSet::new()));
-    let (found, rows) = (namespaces.clone(), wanted.clone());
+    let layouts = Arc::new(Mutex::new(BTreeSet::new()));
+    let (found, shown, rows) = (namespaces.clone(), layouts.clone(), wanted.clone());
     let keep = move |name: &RecordName| {
         let is_kept = rows.has(name);
         if let RecordName::State { actor, .. } | RecordName::Reminder { actor, .. } = name
@@ -250,6 +260,7 @@ async fn read(
         {
             found.lock().insert(target_namespace(&actor.namespace).to_owned());
         }
+        shown.lock().extend(layout_of(name).filter(|_| is_kept));
         is_kept
     };
     let (mut line, all) = (ProgressLine::new(), point.summary.bytes);
@@ -260,7 +271,32 @@ async fn read(
     ensure!(wanted.is_whole() || !namespaces.is_empty(), "{NO_SUCH_ACTOR}");
     let names = namespaces.join(", ");
     ensure!(namespaces.len() < 2, "the namespaces {names} have such actors; name one with --namespace");
-    Ok((rows, first))
+    Ok(ReadBackup { rows, namespace: first, layouts: std::mem::take(&mut layouts.lock()) })
+}
+
+fn layout_of(name: &RecordName) -> Option<SourceLayout> {
+    let RecordName::State { actor, key } = name else { return None };
+    SourceLayout::of_row(actor, key)
+}
+
+/// If a layout does not fit the cluster, this reads the backup again: its rows may be gone at the restored moment.
+async fn check_layouts(
+    context: &ClientContext<'_>,
+    store: &BackupStore,
+    point: &RestorePoint,
+    layouts: BTreeSet<SourceLayout>,
+) -> anyhow::Result<()> {
+    for layout in layouts {
+        if layout.fits(context).await? {
+            continue;
+        }
+        let unfit = Some(layout.clone());
+        let mut rows = store.fold(point, &std::env::temp_dir(), move |name| layout_of(name) == unfit, drop).await?;
+        if rows.next().transpose()?.is_some() {
+            layout.check(context).await?;
+        }
+    }
+    Ok(())
 }
 
 async fn load(

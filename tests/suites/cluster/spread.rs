@@ -29,8 +29,11 @@ async fn get(node: &Node, key: &str) -> Answer {
 }
 
 async fn last_entries(node: &Node) -> Vec<u64> {
-    let listed = node.get("/cluster/v1/partitions").send().await.expect(200).json();
-    listed["partitions"].as_array().expect("a list").iter().take(16).filter_map(|one| one["lastLog"].as_u64()).collect()
+    eventually(TIMEOUT, "all leaders report", async || {
+        let listed = node.get("/cluster/v1/partitions").send().await.expect(200).json();
+        listed["partitions"].as_array()?.iter().take(16).map(|one| one["lastLog"].as_u64()).collect()
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -129,4 +132,26 @@ async fn an_export_is_imported_with_each_key_by_itself_and_never_into_the_other_
     old.post("/v1.0/state/orders").json(&second).send().await.expect_empty();
     export().await;
     fails_with(&new, &by_key, "some rows cannot be read").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn neither_a_backup_nor_a_data_directory_goes_into_the_other_layout() {
+    for (used, other) in [("prefix", "key"), ("key", "prefix")] {
+        let (mut old, new) =
+            tokio::join!(with_store(Setup::new("shop"), used).start(), with_store(Setup::new("shop"), other).start());
+        let keys = ids("order", 2);
+        save(&old, &keys).await.expect_empty();
+        save(&new, &keys[..1]).await.expect_empty();
+        let backup = old.setup().home().join("backup").display().to_string();
+        printed(&old, &["backup", &backup]).await;
+        printed(&old, &["restore", &backup, "--overwrite"]).await;
+        old.terminate();
+        old.wait_end(TIMEOUT).await;
+
+        let why = "the store orders has another partitionBy";
+        fails_with(&new, &["restore", &backup, "--overwrite"], why).await;
+        fails_with(&new, &["import", &old.setup().data().display().to_string()], why).await;
+        get(&new, "order-1").await.expect(204);
+        save(&new, &keys).await.expect_empty();
+    }
 }

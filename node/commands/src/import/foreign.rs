@@ -21,12 +21,11 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
 use callboard_admin::client::AdminClient;
-use callboard_admin::parameters::PageLimit;
-use callboard_admin::requests::{GetState, GetStatus, ListStoreValues};
+use callboard_admin::requests::{GetState, GetStatus};
 use callboard_backup::BackupRecord;
 use callboard_base::clock;
 use callboard_cluster::import_mark;
-use callboard_engine::placement::bucket::{BY_KEY_MARK, BY_KEY_VALUE, PartitionBy, StateBucket};
+use callboard_engine::placement::bucket::{BY_KEY_MARK, BY_KEY_VALUE, PartitionBy};
 use callboard_machine::partition::StateValue;
 use callboard_types::Timestamp;
 use clap::Args;
@@ -41,6 +40,7 @@ use crate::context::ClientContext;
 use crate::loader::{LoadMode, LoadTotals, RowLoader};
 use crate::local_tokens;
 use crate::progress_line::ProgressLine;
+use crate::store_layout::SourceLayout;
 
 mod dapr_keys;
 mod line;
@@ -132,8 +132,8 @@ pub async fn run(
     ensure!(!survey.is_empty(), "the source has nothing to import");
     // An import of a part does not stop an import of the rest.
     let [whole, mark] = ["", &filters].map(|filters| import_mark::key(&store, &format!("{}{filters}", input.name)));
-    for (bucket, layout) in input.keys.layouts() {
-        check_layout(context, bucket, layout).await?;
+    for (bucket, partition_by) in input.keys.layouts() {
+        check_layout(context, SourceLayout { bucket, partition_by }).await?;
     }
     let is_done = is_marked(context, &namespace, &whole).await? || is_marked(context, &namespace, &mark).await?;
     if is_done && !args.again && mode == LoadMode::Keep {
@@ -257,21 +257,17 @@ fn show(progress: &mut ProgressLine, title: &str, done: u64, total: u64) {
     }
 }
 
-/// Values in the wrong layout would make the nodes refuse the whole store.
-async fn check_layout(context: &ClientContext<'_>, bucket: StateBucket, layout: PartitionBy) -> anyhow::Result<()> {
-    let StateBucket { namespace, store, prefix, .. } = bucket;
-    let (namespace, prefix) = (Some(namespace), Some(prefix));
-    let request = ListStoreValues { namespace, store: store.clone(), prefix, limit: PageLimit(1), after: None };
-    // The bucket without a partition key comes first.
-    let first = context.ask(request).await?.values.into_iter().find(|first| first.partition_key.is_empty());
-    match (first.map(|first| first.line.key == BY_KEY_MARK), layout) {
-        (Some(true), PartitionBy::Prefix) => {
-            bail!("the store {store} has partitionBy: key. Give --store {store} --partition-by-key")
-        }
-        (Some(false), PartitionBy::Key) => {
+/// This import can change the layout, so it has advice of its own.
+async fn check_layout(context: &ClientContext<'_>, layout: SourceLayout) -> anyhow::Result<()> {
+    if layout.fits(context).await? {
+        return Ok(());
+    }
+    let store = layout.bucket.store;
+    match layout.partition_by {
+        PartitionBy::Prefix => bail!("the store {store} has partitionBy: key. Give --store {store} --partition-by-key"),
+        PartitionBy::Key => {
             bail!("the store {store} has values with partitionBy: prefix. Import into a store with another name")
         }
-        (None, _) | (Some(true), PartitionBy::Key) | (Some(false), PartitionBy::Prefix) => Ok(()),
     }
 }
 

@@ -40,7 +40,7 @@ pub const BY_KEY_VALUE: &[u8] = b"\"key\"";
 const PLACING_BYTES: usize = 2_048;
 
 /// Where a state store puts the keys of requests that name no partition key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum PartitionBy {
     /// All in one bucket, so that a transaction can change any of them.
     #[default]
@@ -62,7 +62,7 @@ impl PartitionBy {
 }
 
 /// The keys of one state store that share a prefix. One transaction may change any of them.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StateBucket {
     /// The namespace of the apps that use it.
     pub namespace: String,
