@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use callboard_tests::cluster::{Cluster, Relayed};
 use callboard_tests::wait::{Gate, TIMEOUT, eventually};
+use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use crate::CAT;
@@ -140,11 +141,11 @@ async fn the_next_owner_sends_the_state_after_a_kill() {
     let mut cats = GatewayCats::start(3, &[], &[]).await;
     cats.write("felix", json!([upsert("k", 1)])).await;
     cats.expect_carried("felix", "k", "1").await;
-    let mut owned = Vec::new();
-    for at in 0..3 {
-        owned.push(cats.cluster.node(at).metric("callboard_partitions_owned").await);
-    }
-    let owner = owned.iter().position(|count| *count == 1).expect("the partition has an owner");
+    let owner = eventually(TIMEOUT, "the partition has an owner", async || {
+        let owned = join_all((0..3).map(|at| cats.cluster.node(at).metric("callboard_partitions_owned"))).await;
+        owned.iter().position(|count| *count == 1)
+    })
+    .await;
     cats.entrance = (owner + 1) % 3;
     let killed = cats.cluster.kill(owner);
     cats.cluster.all_answer(&[cats.entrance], CAT, &["felix".to_owned()], killed).await;

@@ -55,7 +55,7 @@ async fn join_under_writes(rows: usize, round_trip: Duration) {
         let relay = network.add(setup.peer()).expect("open a relay");
         let host = relay.address().ip();
         opened.lock().push(relay);
-        setup.advertised(host).arg("--role=storage")
+        setup.splitting().advertised(host).arg("--role=storage")
     })
     .await;
     load(cluster.node(0), rows).await;

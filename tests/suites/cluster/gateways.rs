@@ -43,8 +43,9 @@ async fn gateways_call_each_other_without_their_storage_node_and_find_it_at_anot
     assert_eq!(at_rest(cluster.node(2), 1, 0).await["nodes"]["up"], 3);
 }
 
+/// The cat stays active only while no stall of the machine outlasts a lease.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_host_without_actors_ends_its_pings_until_its_next_turn_and_one_with_an_actor_goes_on() {
+async fn only_a_host_without_actors_ends_its_pings_until_its_next_turn_on_a_quiet_machine() {
     let (keeps, ends) = (json!({"entities": [CAT]}), json!({"entities": ["dog"], "actorIdleTimeout": "500ms"}));
     let cluster = Cluster::each_as(&[(STORAGE, json!({})), (GATEWAY, keeps), (GATEWAY, ends)]).await;
     call(cluster.node(0), CAT).await;
