@@ -30,7 +30,10 @@ use crate::{BackupKey, BackupStore, BackupUrl};
 
 /// How often a node asks the one that runs the driver.
 const ASK_DRIVER: Duration = Duration::from_secs(1);
-/// How often that node looks for a second one.
+/// A node that has just started reaches the running ones within this time. It asks them at this interval.
+const REACHED_WITHIN: Duration = Duration::from_secs(3);
+const REACH_AGAIN: Duration = Duration::from_millis(200);
+/// How often the driver's node looks for a second one.
 const LOOK_FOR_OTHERS: Duration = Duration::from_secs(15);
 /// A node takes over after it has written this often in a row, while the driver could not. If the bucket is back for
 /// all, the driver notices that sooner.
@@ -187,6 +190,7 @@ impl ContinuousBackup {
         }
         let cluster = cluster.to_string();
         let roles = async {
+            let _some_are_down = tokio::time::timeout(REACHED_WITHIN, self.reach_others(&questions)).await;
             loop {
                 let drives = match self.role(me, &questions).await {
                     BackupRole::Drive => true,
@@ -201,6 +205,20 @@ impl ContinuousBackup {
             biased;
             () = tasks.stopping() => {}
             () = roles => {}
+        }
+    }
+
+    /// Waits until the driver answers, or all nodes do. A node that starts takes the others for dead. As a second driver,
+    /// it would report a gap that does not exist, and begin a needless base.
+    async fn reach_others(&self, questions: &NodeQuestions) {
+        let to = self.0.store.url().to_string();
+        loop {
+            let gathered = questions.ask_all(&BackupQuestion).await;
+            let has_driver = gathered.answers.values().flatten().any(|report| report.is_driving && report.to == to);
+            if has_driver || gathered.silent.is_empty() {
+                return;
+            }
+            tokio::time::sleep(REACH_AGAIN).await;
         }
     }
 

@@ -87,6 +87,7 @@ async fn grows_to(nodes: usize, partitions: u64) {
     until_counted("events", ledger.acknowledged(), async || ledger.handled(GROUP)).await;
     assert_eq!(cluster.overlaps(CAT), Vec::<String>::new());
     until_saved(cluster.node(0), MOVED).await;
+    assert!(!cluster.node(1).log().contains("this node makes the backups"), "a node that joins is no second driver");
     cluster.kill_all();
     drop((load, cluster));
     for (url, at_least) in [(single, before_backup), (continuous, at_end)] {
