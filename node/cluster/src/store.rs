@@ -104,9 +104,11 @@ pub async fn open_store(
     let path = dir.join(STORE);
     let unusable = || format!("the store in {} cannot be opened", dir.display());
     private_dir::create(&path).with_context(unusable)?;
-    let stores = tokio::task::spawn_blocking(move || callboard_storage::open(&path, &options)).await?;
-    let stores = stores.with_context(unusable)?;
-    let state = Arc::downgrade(&stores.state);
+    let open = || {
+        let (path, options) = (path.clone(), options.clone());
+        tokio::task::spawn_blocking(move || callboard_storage::open(&path, &options))
+    };
+    let stores = open().await?.with_context(unusable)?;
     tasks.spawn(TaskKind::Service, "store-clock", tell_time(wall_clock, tasks.clone()));
     let transport = Arc::new(GroupTransport(peers.clone()));
     let flush_bytes = (share.memory / 4).min(FLUSH_BYTES).min(disk.flush());
@@ -116,7 +118,19 @@ pub async fn open_store(
         flush_bytes,
         ..groups_config(node)
     };
-    let groups = Groups::recover(sized, stores, alone, owners.observer(), transport).await;
+    let recover = |stores| Groups::recover(sized.clone(), stores, alone.clone(), owners.observer(), transport.clone());
+    let first_state = stores.state.clone();
+    let mut state = Arc::downgrade(&first_state);
+    let mut groups = recover(stores).await;
+    // RocksDB compacts as soon as it is open. If that meets damage, it refuses all writes, also those of the start.
+    // A marked store compacts nothing, so an only copy then serves all that it can read.
+    if matches!(&groups, Err(StartError::Storage(error)) if error.is_damage()) {
+        tokio::task::spawn_blocking(move || first_state.mark_damaged(true)).await?;
+        if let Ok(stores) = open().await? {
+            state = Arc::downgrade(&stores.state);
+            groups = recover(stores).await;
+        }
+    }
     let groups = groups.map_err(|error| with_way_out(error, dir)).with_context(unusable)?;
     Ok(OpenedStore { groups, owners, node, pauses_compactions, state })
 }
