@@ -51,11 +51,12 @@ async fn join_under_writes(rows: usize, round_trip: Duration) {
     network.set_all(LinkConditions::with_round_trip(round_trip));
     let relays = Arc::new(Mutex::new(Vec::<Arc<NodeRelay>>::new()));
     let opened = Arc::clone(&relays);
-    let mut cluster = Cluster::prepared(&[json!({})], Ipv4Addr::LOCALHOST.into(), move |_, setup| {
+    let mut cluster = Cluster::prepared(&[json!({})], Ipv4Addr::LOCALHOST.into(), move |at, setup| {
         let relay = network.add(setup.peer()).expect("open a relay");
         let host = relay.address().ip();
         opened.lock().push(relay);
-        setup.splitting().advertised(host).arg("--role=storage")
+        // Only the nodes of one app share its keys.
+        setup.named("shop").arg(format!("--node-name=app-{at}")).splitting().advertised(host).arg("--role=storage")
     })
     .await;
     load(cluster.node(0), rows).await;
