@@ -39,7 +39,7 @@ pub async fn free(node: &NodeContext, request: FreeName) -> Result<NameOwnership
     let (namespace, name) = name_of(node, request.namespace, &request.kind, &request.name)?;
     // The next user of a group would get the events that wait for it.
     if name.kind == OwnedKind::ConsumerGroup {
-        let filter = TopicFilter { namespace: Some(namespace.clone()), pubsub: None, topic: None };
+        let filter = TopicFilter { namespace: Some(namespace.clone()), ..TopicFilter::default() };
         let listed = node.broker.topics(filter).await.map_err(unavailable)?;
         if let Some(line) = listed.topics.iter().find(|line| line.groups.iter().any(|known| known.group == name.text)) {
             let why = format!("the topic {:?} has this group: run `callboard topics remove-group` first", line.topic);

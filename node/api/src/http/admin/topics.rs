@@ -17,7 +17,7 @@ use crate::context::NodeContext;
 
 pub async fn list(node: &NodeContext, request: ListTopics) -> Result<TopicList, ApiError> {
     let ListTopics { namespace, pubsub, topic } = request;
-    node.broker.topics(TopicFilter { namespace, pubsub, topic }).await.map_err(unavailable)
+    node.broker.topics(TopicFilter { namespace, pubsub, topic, pattern: None }).await.map_err(unavailable)
 }
 
 pub async fn events(node: &NodeContext, request: ListEvents) -> Result<EventPage, ApiError> {
@@ -82,8 +82,7 @@ pub async fn seek(node: &NodeContext, request: SeekConsumerGroup) -> Result<Seek
     let to = SeekTime::parse(&request.to, clock::wall()).ok_or_else(|| ApiError::bad_request(wrong))?;
     let topic = topic_of(node, request.namespace, &request.pubsub, &request.topic, Some(&request.group)).await?;
     let seek = GroupSeek { group: request.group, to, applies_again: request.apply_again };
-    let counts = node.broker.seek(&topic, seek).await;
-    counts.map_err(|error| ApiError::new(ApiCode::Unavailable, format!("a part of the seek may be done: {error}")))
+    node.broker.seek(&topic, seek).await.map_err(change_failed)
 }
 
 pub async fn discard(node: &NodeContext, request: DiscardParked) -> Result<TopicChange, ApiError> {
@@ -113,8 +112,12 @@ async fn topic_of(
     name: &str,
     group: Option<&str>,
 ) -> Result<TopicKey, ApiError> {
-    let filter =
-        TopicFilter { namespace: namespace.clone(), pubsub: Some(pubsub.to_owned()), topic: Some(name.to_owned()) };
+    let filter = TopicFilter {
+        namespace: namespace.clone(),
+        pubsub: Some(pubsub.to_owned()),
+        topic: Some(name.to_owned()),
+        pattern: None,
+    };
     let TopicList { topics, .. } = node.broker.topics(filter).await.map_err(unavailable)?;
     let namespace =
         choose_namespace(node, namespace.as_deref(), topics.iter().map(|line| line.namespace.as_str()).collect())?;
@@ -130,13 +133,15 @@ async fn topic_of(
 }
 
 async fn change(node: &NodeContext, topic: &TopicKey, edit: TopicEdit) -> Result<TopicChange, ApiError> {
-    node.broker.change(topic, edit).await.map_err(|error| {
-        if let Error::Invalid(why) = error {
-            ApiError::new(ApiCode::Conflict, why)
-        } else {
-            ApiError::new(ApiCode::Unavailable, format!("a part of the change may be done: {error}"))
-        }
-    })
+    node.broker.change(topic, edit).await.map_err(change_failed)
+}
+
+fn change_failed(error: Error) -> ApiError {
+    if let Error::Invalid(why) = error {
+        ApiError::new(ApiCode::Conflict, why)
+    } else {
+        ApiError::new(ApiCode::Unavailable, format!("a part of the change may be done: {error}"))
+    }
 }
 
 fn address(parameter: &str, text: &str) -> Result<EventAddress, ApiError> {

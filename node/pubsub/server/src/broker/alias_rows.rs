@@ -48,7 +48,8 @@ impl AliasRows<'_> {
             let (before, revision) = self.read(namespace).await?;
             let mut used = UsedNames::new();
             for name in before.names_to_inspect(components) {
-                let filter = TopicFilter { namespace: Some(namespace.to_owned()), pubsub: Some(name), topic: None };
+                let filter =
+                    TopicFilter { namespace: Some(namespace.to_owned()), pubsub: Some(name), ..TopicFilter::default() };
                 for line in self.stored_topics(filter).await?.topics {
                     add_use(&mut used, line);
                 }
@@ -98,7 +99,7 @@ impl AliasRows<'_> {
         for namespace in namespaces {
             let (table, _) = self.read(&namespace).await?;
             let pubsub = filter.pubsub.as_deref().map(|name| table.stored_name(name).to_owned());
-            let exact = TopicFilter { namespace: Some(namespace), pubsub, topic: filter.topic.clone() };
+            let exact = TopicFilter { namespace: Some(namespace), pubsub, ..filter.clone() };
             let is_cut_off = all.is_partial && exact.pubsub.is_some();
             let narrow = if is_cut_off { Some(self.stored_topics(exact.clone()).await?) } else { None };
             let found = narrow.as_ref().unwrap_or(&all);

@@ -45,6 +45,8 @@ pub struct TopicFilter {
     pub pubsub: Option<String>,
     /// The stored name of the topic.
     pub topic: Option<String>,
+    /// Only the topics that a subscription with this stored name [`covers`].
+    pub pattern: Option<String>,
 }
 
 /// Names an event within its topic.
@@ -138,6 +140,7 @@ impl TopicFilter {
     pub(super) fn has(&self, namespace: &str, pubsub: &str, topic: &str) -> bool {
         let parts = [(&self.namespace, namespace), (&self.pubsub, pubsub), (&self.topic, topic)];
         parts.into_iter().all(|(wanted, found)| wanted.as_deref().is_none_or(|wanted| wanted == found))
+            && self.pattern.as_deref().is_none_or(|pattern| covers(pattern, topic))
     }
 }
 
@@ -217,11 +220,12 @@ pub(super) async fn seek(context: &BrokerContext, topic: &TopicKey, seek: GroupS
 /// The names of `pattern` itself, and of all other topics that it covers.
 async fn covered_topics(context: &BrokerContext, pattern: &TopicKey) -> Result<Vec<[String; 3]>, Error> {
     let [namespace, pubsub, name] = names_of(pattern);
-    let list = topics(context, TopicFilter { namespace: Some(namespace), pubsub: Some(pubsub), topic: None }).await?;
-    let others = list.topics.into_iter().filter(|line| line.topic != name && covers(&name, &line.topic));
+    let filter = TopicFilter { namespace: Some(namespace), pubsub: Some(pubsub), topic: None, pattern: Some(name) };
+    let list = topics(context, filter).await?;
+    let others = list.topics.into_iter().filter(|line| *line.topic != *pattern.name);
     let mut covered: Vec<[String; 3]> = others.map(|line| [line.namespace, line.pubsub, line.topic]).collect();
     if list.is_partial && !covered.is_empty() {
-        return Err(Error::Invalid("the component has too many topics for a wildcard: name each topic".to_owned()));
+        return Err(Error::Invalid("the wildcard covers too many topics: name each topic".to_owned()));
     }
     covered.push(names_of(pattern));
     Ok(covered)
@@ -516,6 +520,12 @@ mod tests {
         let page = joined_page(parts, limit);
         let events: Vec<_> = page.events.into_iter().map(|line| line.event).collect();
         format!("{} > {}", events.join(" "), page.next.unwrap_or_default())
+    }
+
+    #[test]
+    fn topics_outside_a_pattern_take_no_room_in_its_list() {
+        let filter = TopicFilter { pattern: Some("orders.*".to_owned()), ..TopicFilter::default() };
+        assert_eq!(["audit", "orders.new"].map(|topic| filter.has("default", "pubsub", topic)), [false, true]);
     }
 
     #[test]
