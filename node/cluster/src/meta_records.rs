@@ -106,6 +106,10 @@ pub fn cluster_settings(config: &Config) -> ClusterSettings {
 /// got the port or address that the other one had before.
 pub fn is_replaced(state: &MetaState, node: NodeId, is_live: impl Fn(NodeId) -> bool) -> bool {
     let Some(record) = state.nodes.get(&node).filter(|record| !record.address.is_empty()) else { return false };
+    // No group waits for a gateway. This also saves a search through all nodes for each of a thousand gateways.
+    if record.role == StoredRole::Gateway && is_live(node) {
+        return false;
+    }
     let has_its_place = |other: &NodeRecord| {
         (&other.name, &other.address, other.role) == (&record.name, &record.address, record.role)
             && other.node_start > record.node_start

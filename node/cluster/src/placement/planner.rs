@@ -47,13 +47,7 @@ impl PlacementPlanner {
             if let Some(status) = status {
                 let now = clock::monotonic();
                 let stops = |node| self.stops(node, &state) || self.has_damaged_only_votes(node, &state);
-                // The second question reads all rows of the registry, so it is not asked for each of a thousand gateways.
-                let is_live_gateway = |node| {
-                    self.gossip.is_live(node)
-                        && state.nodes.get(&node).is_some_and(|record| record.role == StoredRole::Gateway)
-                };
-                let is_replaced =
-                    |node| !is_live_gateway(node) && is_replaced(&state, node, |other| self.gossip.is_live(other));
+                let is_replaced = |node| is_replaced(&state, node, |other| self.gossip.is_live(other));
                 let standing = |nodes: &LivenessTracker, node| match is_replaced(node) {
                     // It must not count as a node that could come back: groups would wait for it.
                     true => NodeStanding::Out,
