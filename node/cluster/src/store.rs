@@ -126,9 +126,12 @@ pub async fn open_store(
     // A marked store compacts nothing, so an only copy then serves all that it can read.
     if matches!(&groups, Err(StartError::Storage(error)) if error.is_damage()) {
         tokio::task::spawn_blocking(move || first_state.mark_damaged(true)).await?;
-        if let Ok(stores) = open().await? {
-            state = Arc::downgrade(&stores.state);
-            groups = recover(stores).await;
+        match open().await? {
+            Ok(stores) => {
+                state = Arc::downgrade(&stores.state);
+                groups = recover(stores).await;
+            }
+            Err(error) => tracing::warn!(%error, "cannot open the damaged store again"),
         }
     }
     let groups = groups.map_err(|error| with_way_out(error, dir)).with_context(unusable)?;
