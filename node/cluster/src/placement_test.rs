@@ -3,8 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use callboard_engine::Instant;
 use callboard_engine::placement::NodeStanding;
-use callboard_machine::meta::{MetaCommand, MetaState, NodeRecord, PartitionRecord, ReplicaPlacement, StoredRole};
+use callboard_machine::meta::{
+    ClusterSettings, MetaCommand, MetaState, NodeRecord, PartitionRecord, ReplicaPlacement, StoredRole,
+};
 use callboard_raft::{GroupStatus, ReplicaRole};
 use callboard_types::{GroupId, NodeId, PartitionId, ReplicaId};
 
@@ -12,6 +15,7 @@ use super::driver::{awaits_sound_copy, is_recent};
 use super::planner::remove_silent_nodes;
 use super::registry::next_registry_row;
 use super::rows::{members, observed};
+use super::splits::SplitProgress;
 use crate::meta_records::is_replaced;
 
 const NODE: NodeId = NodeId(1);
@@ -54,6 +58,42 @@ fn record(role: StoredRole) -> NodeRecord {
         protocol: 0,
         operator_secret: None,
         wants_name_owners: false,
+    }
+}
+
+#[test]
+fn splits_are_stalled_after_a_minute_without_progress() {
+    let mut progress = SplitProgress::default();
+    // The second, the number of partitions, their target, whether the next one splits, and the problem.
+    let table = [
+        (0, 2, 2, false, None),
+        (100, 2, 4, false, None),
+        (159, 2, 4, false, None),
+        (160, 2, 4, false, Some("the cluster stays at 2 of 4 partitions: the split of partition 0 has not begun")),
+        (165, 2, 4, true, None),
+        (170, 3, 4, true, None),
+        (230, 3, 4, true, Some("the cluster stays at 3 of 4 partitions: the split of partition 1 has not ended")),
+        (240, 4, 4, false, None),
+        (900, 4, 4, false, None),
+    ];
+    for (second, count, target_partitions, is_splitting, expected) in table {
+        let settings = ClusterSettings {
+            name: "test".into(),
+            partitions: 1,
+            replicas: 3,
+            target_partitions,
+            auto_split: true,
+            hash_version: 1,
+            ring_version: 1,
+            host_lease_ms: 600,
+            max_clock_offset_ms: 1_000,
+            ephemeral: false,
+        };
+        let row = |number| (PartitionId(number), PartitionRecord { is_splitting, ..PartitionRecord::default() });
+        let state =
+            MetaState { settings: Some(settings), partitions: (0..count).map(row).collect(), ..MetaState::default() };
+        let problem = progress.observe(&state, Instant::ZERO.saturating_add(Duration::from_secs(second)));
+        assert_eq!(problem.map(|problem| problem.what).as_deref(), expected, "at {second} s");
     }
 }
 

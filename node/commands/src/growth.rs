@@ -49,6 +49,8 @@ pub struct PartitionsArgs {
 #[derive(Debug, Subcommand)]
 enum PartitionAction {
     /// Double the partitions while the cluster serves; they never merge again
+    ///
+    /// The command waits for the last split. If you end it sooner, the splits go on.
     Split {
         /// Double them until there are so many
         #[arg(long, value_name = "N")]

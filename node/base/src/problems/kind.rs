@@ -70,6 +70,8 @@ kinds! {
     TopicBudgetFull = "topic-budget-full", critical: false;
     /// A bucket, a shard or an actor is larger than a partition should be, and no split divides it.
     PartitionOutgrown = "partition-outgrown", critical: false;
+    /// The cluster wants more partitions, and no split has begun or ended for a minute.
+    SplitStalled = "split-stalled", critical: false;
     /// The clock of a node differs from the others.
     ClockOff = "clock-off", critical: false;
     /// A node cannot reach a port of another node.

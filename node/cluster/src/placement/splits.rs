@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::clock;
+use callboard_base::problems::{Problem, ProblemKind};
+use callboard_engine::Instant;
 use callboard_machine::meta::{MetaCommand, MetaResponse, MetaState};
 use callboard_raft::GroupStatus;
 use callboard_types::{GroupId, NodeId};
@@ -20,6 +22,45 @@ const PARTITIONS_PER_NODE: usize = 2;
 const MEASURE_EVERY: Duration = Duration::from_secs(10);
 /// How often a node with a running split looks whether it owns the child.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// A split usually takes less than a second. One that waits for a hanging subscriber takes about 45 s.
+const STALLED_AFTER: Duration = Duration::from_secs(60);
+
+/// Notices when the wanted splits make no progress.
+#[derive(Default)]
+pub(super) struct SplitProgress {
+    /// The present step, and when it began. `None`: no split is wanted.
+    waiting: Option<(SplitStep, Instant)>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct SplitStep {
+    partitions: u32,
+    is_running: bool,
+}
+
+impl SplitProgress {
+    /// Notes the table of this moment. Returns a problem if the next step is overdue.
+    pub fn observe(&mut self, state: &MetaState, now: Instant) -> Option<Problem> {
+        let (map, target) = (state.partition_map(), state.target_partitions());
+        let count = map.count();
+        let step = SplitStep { partitions: count, is_running: state.running_split().is_some() };
+        let since = self.waiting.filter(|(seen, _)| *seen == step).map_or(now, |(_, since)| since);
+        self.waiting = (count < target).then_some((step, since));
+        if self.waiting.is_none() || now.saturating_since(since) < STALLED_AFTER {
+            return None;
+        }
+        let (overdue, advice) = if step.is_running {
+            ("ended", "look for long turns with `callboard calls`, and read the logs of that partition's nodes")
+        } else {
+            ("begun", "solve the problems of that partition's nodes; if it moves, wait for the end of the move")
+        };
+        let partition = map.next_to_split().partition;
+        let what = format!(
+            "the cluster stays at {count} of {target} partitions: the split of partition {partition} has not {overdue}"
+        );
+        Some(Problem::new(ProblemKind::SplitStalled, what, advice))
+    }
+}
 
 /// For the planner: raises the target if so many storage nodes need more partitions. A single node needs only one.
 pub(super) fn target_for_nodes(state: &MetaState, nodes: usize) -> Option<MetaCommand> {
@@ -36,12 +77,16 @@ pub(super) fn next_split(state: &MetaState, is_fit: impl Fn(NodeId) -> bool) -> 
         .then_some(MetaCommand::BeginSplit { partition, version: row.version + 1 })
 }
 
-/// Tells the meta group what only the leaders of partitions know, until the tasks stop.
+/// Tells the meta group what only the leaders of partitions know, and lists a stalled split, until the tasks stop.
 pub(super) async fn report_splits(joined: Arc<JoinedNode>) {
     let mut changes = joined.groups().changes();
     let mut measure_at = clock::runtime() + MEASURE_EVERY;
+    let mut progress = SplitProgress::default();
     loop {
         let state = joined.meta.state();
+        // The few nodes of the meta group are enough to say it.
+        let stalled = progress.observe(&state, clock::monotonic()).filter(|_| state.meta.on(joined.node()).is_some());
+        joined.tasks().problems().set(ProblemKind::SplitStalled, stalled);
         let child = state.running_split().map(|(parent, _)| parent.child());
         let child = child.filter(|child| joined.groups().partition(*child).is_some());
         let mut command = match child {

@@ -164,7 +164,7 @@ fn change(survey: &mut ClusterSurvey, change: impl FnOnce(&mut MetaState)) {
 }
 
 #[test]
-fn the_halves_of_a_split_lack_an_owner_but_that_is_a_problem_only_if_a_node_fails() {
+fn the_halves_of_a_split_lack_an_owner_but_that_is_a_problem_only_if_a_node_fails_or_it_stalls() {
     let mut survey = three();
     change(&mut survey, |state| {
         state.settings.iter_mut().for_each(|settings| settings.target_partitions = 2);
@@ -173,6 +173,11 @@ fn the_halves_of_a_split_lack_an_owner_but_that_is_a_problem_only_if_a_node_fail
     survey.reports.values_mut().for_each(|report| report.groups[0].modulus = Some(2));
     assert_eq!(survey.summary().unowned, [GroupId::Partition(PartitionId(1))]);
     assert_eq!(texts(&survey), Vec::<String>::new());
+    let problem = Problem::new(ProblemKind::SplitStalled, "no progress", "wait");
+    survey.reports.values_mut().for_each(|report| report.problems.push(problem.clone()));
+    let kinds: Vec<_> = problems_of(&survey).iter().map(|listed| listed.problem.kind).collect();
+    assert_eq!(kinds, [ProblemKind::NoOwner, ProblemKind::SplitStalled]);
+    survey.reports.values_mut().for_each(|report| report.problems.clear());
     assert!(texts(&down(survey, &[3])).iter().any(|text| text.contains("without a known owner: 1")));
 }
 

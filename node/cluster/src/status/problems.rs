@@ -20,7 +20,8 @@ use crate::shared_folder::SHARED_STORE;
 /// The most problems of one kind that are named. A wrong firewall rule may affect each pair of nodes.
 const MAX_OF_KIND: usize = 20;
 /// For these kinds it does not matter which nodes report them. Each subject is listed once.
-const OF_WHOLE_CLUSTER: [ProblemKind; 8] = [
+const OF_WHOLE_CLUSTER: [ProblemKind; 9] = [
+    ProblemKind::SplitStalled,
     ProblemKind::RestoreUnfinished,
     ProblemKind::BackupFailing,
     ProblemKind::BackupKeysDiffer,
@@ -173,9 +174,12 @@ impl ProblemSearch<'_> {
             let what = format!("no leader has reported for: {groups}");
             self.of_cluster([Problem::new(ProblemKind::NoLeader, what, advice)]);
         }
-        // The halves of each split have no owner for a moment. That only lasts if a node fails.
-        let splits_in_order =
-            summary.partitions < summary.target_partitions && summary.down == 0 && self.survey.silent.is_empty();
+        // The halves of each split have no owner for a moment. That only lasts if a node fails, or the split stalls.
+        let mut reported = self.survey.reports.values().flat_map(|report| &report.problems);
+        let splits_in_order = summary.partitions < summary.target_partitions
+            && summary.down == 0
+            && self.survey.silent.is_empty()
+            && !reported.any(|problem| problem.kind == ProblemKind::SplitStalled);
         let map = self.survey.state.partition_map();
         let unowned = summary.unowned.iter().copied().filter(|group| !(splits_in_order && may_split_now(map, *group)));
         if let Some(groups) = group_names(unowned) {
