@@ -205,6 +205,25 @@ async fn a_backup_that_has_lost_an_object_is_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_backup_that_has_missed_writes_is_listed_with_its_gap() {
+    const TO: &str = "CALLBOARD_BACKUP_TO";
+    let folders = [(); 2].map(|()| tempfile::tempdir().expect("a folder"));
+    let [usual, other] = folders.each_ref().map(|folder| folder.path().to_str().expect("a path"));
+    let mut node = Setup::default().env(TO, usual).start().await;
+    for next in [other, usual] {
+        node.post("/v1.0/state/statestore").json(&json!([{"key": "k", "value": next}])).send().await.expect_empty();
+        until_saved(&node, TIMEOUT).await;
+        assert_eq!(node.listed_problem("backup-gap").await, None);
+        node.terminate();
+        node.wait_end(TIMEOUT).await;
+        node.change(|setup| setup.env(TO, next));
+        node.restart().await;
+    }
+    let gap = eventually(TIMEOUT, "the gap is listed", async || node.listed_problem("backup-gap").await).await;
+    assert!(gap["subject"].as_str().is_some_and(|url| url.contains(usual)), "{gap}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_bucket_that_is_gone_holds_up_no_write_and_gives_no_age() {
     let app = App::hosting(&[CAT]).await;
     let url = format!("s3://shop/backups?endpoint=http://127.0.0.1:{}&region=us-east-1", ports::free());

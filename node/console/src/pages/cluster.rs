@@ -311,6 +311,16 @@ mod tests {
     }
 
     #[test]
+    fn a_transfer_shows_its_progress_and_the_time_left() {
+        let transfer = serde_json::json!({
+            "partition": "3", "from": {"id": "1", "name": "old"}, "to": {"id": "2", "name": "new"},
+            "stage": "snapshot", "done": 3 << 20, "total": 12 << 20, "secondsLeft": 9, "restarts": 0,
+        });
+        let html = transfer_table(&[serde_json::from_value(transfer).unwrap()], &NodeColours::of(&[])).to_string();
+        assert!(html.contains("3.0 MiB of about 12 MiB (25 %)") && html.contains("9 s"), "{html}");
+    }
+
+    #[test]
     fn the_plan_of_a_drain_says_what_is_left_or_why_there_is_none() {
         use ListedNodeState::{Down, Leaving, Up};
         for (states, expected) in [
