@@ -67,6 +67,8 @@ pub struct RestoreTargetShape {
     pub cluster: String,
     /// One kind of data that it has. `None`: it is empty.
     pub data: Option<String>,
+    /// The most partitions that the cluster can reach. The shards of outboxes and actors depend on it.
+    pub max_partitions: u32,
     /// The restore that has not ended.
     pub open: Option<OpenRestoreShape>,
 }
@@ -161,6 +163,8 @@ pub struct ClusterCutShape {
     pub ends: BTreeMap<String, u64>,
     /// By the number of a log that a split has made: its entries begin after this index.
     pub forks: BTreeMap<String, u64>,
+    /// The most partitions that the cluster can reach. The shards of outboxes and actors depend on it.
+    pub max_partitions: u32,
     /// The highest revision or epoch that the node knows, or 0.
     pub highest: u64,
 }

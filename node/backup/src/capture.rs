@@ -73,6 +73,7 @@ impl BackupSource for ClusterSource {
                     highest: ends.values().map(|end| end.index).fold(highest, u64::max),
                     ends: ends.iter().map(|(log, end)| (log.0, end.index)).collect(),
                     forks: ends.iter().filter_map(|(log, end)| Some((log.0, end.forked_at?))).collect(),
+                    max_partitions: state.partition_map().most(),
                 });
             }
         }

@@ -34,6 +34,8 @@ pub struct BackupOrigin {
     pub is_continuous: bool,
     /// False: the source has left the secrets out.
     pub has_secrets: bool,
+    /// As in the [cut](crate::source::ClusterCut::max_partitions). `None`: an earlier build has made the backup.
+    pub max_partitions: Option<u32>,
 }
 
 /// A backup up to one of its cuts.

@@ -51,8 +51,9 @@ pub struct ClusterCut {
     /// By log: the index of its last entry in the cut.
     pub ends: BTreeMap<u32, u64>,
     /// By each log that a split has made: its entries begin after this index. The earlier ones are in a log with a lower number.
-    #[serde(default)]
     pub forks: BTreeMap<u32, u64>,
+    /// The most partitions that the cluster can reach. The shards of outboxes and actors depend on it.
+    pub max_partitions: u32,
     /// The highest revision or epoch that the source knows, or 0.
     pub highest: u64,
 }

@@ -19,7 +19,7 @@ fn key(letter: &str) -> Option<BackupKey> {
 
 fn origin(cluster: &str) -> BackupOrigin {
     let (cluster, cluster_name, version) = (cluster.to_owned(), "shop".to_owned(), "0".to_owned());
-    BackupOrigin { cluster, cluster_name, version, is_continuous: true, has_secrets: false }
+    BackupOrigin { cluster, cluster_name, version, is_continuous: true, has_secrets: false, max_partitions: Some(128) }
 }
 
 fn second(second: i64) -> Timestamp {

@@ -147,7 +147,14 @@ mod tests {
         assert!(printed(folder, true).await.is_err());
         let store = BackupStore::open(&BackupUrl::parse(folder.to_str().unwrap()).unwrap(), None).unwrap();
         let (cluster, cluster_name, version) = ("1".to_owned(), "shop".to_owned(), "0".to_owned());
-        let origin = BackupOrigin { cluster, cluster_name, version, is_continuous: false, has_secrets: false };
+        let origin = BackupOrigin {
+            cluster,
+            cluster_name,
+            version,
+            is_continuous: false,
+            has_secrets: false,
+            max_partitions: None,
+        };
         let mut writer = store.begin(origin, Timestamp(0)).unwrap();
         let row = BackupRecord::Registry { key: "k".into(), value: "v".into(), revision: 1 };
         writer.add_rows(&[row]).await.unwrap();

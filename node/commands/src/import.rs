@@ -187,8 +187,9 @@ async fn check_layout(context: &ClientContext<'_>, batch: ImportBatch) -> anyhow
     tokio::task::consume_budget().await;
     if let Some(ActorOp::Upsert { key, .. }) = batch.ops.first().filter(|_| batch.is_first)
         && let Some(layout) = SourceLayout::of_row(&batch.actor, key)
+        && !layout.fits(context).await?
     {
-        layout.check(context).await?;
+        return Err(layout.conflict());
     }
     Ok(())
 }

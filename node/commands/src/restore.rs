@@ -25,7 +25,7 @@ use callboard_registry_core::restore::{half_done, is_mark};
 use callboard_registry_core::restore_mark::{
     OpenRestore, RestoreMark, RestorePhase, RestorePlan, RestoreRequest, RestoreTarget,
 };
-use callboard_types::{Timestamp, is_of_actor_keys, is_of_topics, target_namespace};
+use callboard_types::{ShardKey, Timestamp, is_of_actor_keys, is_of_topics, target_namespace};
 use chrono::DateTime;
 use clap::Args;
 use parking_lot::Mutex;
@@ -41,6 +41,11 @@ use crate::table::printable;
 const SHOWN_EVERY: usize = 256;
 const INCOMPLETE: &str = "the restore is not complete. While `callboard status` names it, its data answers 503. Run \
                           the same command again, or `callboard restore --abandon`";
+/// The shard of such an event is `PartitionMap::shard_beside`, and events keep their order only within one shard.
+const ORDER_MAY_CHANGE: &str = "Warning: outboxes and actors may publish to other shards than in the backup, so their new events can \
+                                overtake their restored ones. To keep the order, let them publish nothing until `callboard topics` \
+                                shows no lag. If you back this cluster up before that, the same holds after a restore of that \
+                                backup. See `callboard help backup-restore`.";
 const NO_SUCH_ACTOR: &str = "the backup has no such actor at that moment; no actor was changed";
 
 #[derive(Debug, Args)]
@@ -89,13 +94,13 @@ struct UnseenNames {
     ids: BTreeSet<String>,
 }
 
-/// A backup that is read and checked.
-struct ReadBackup {
-    rows: FoldedRows,
-    /// That of the named actors, if any.
-    namespace: String,
-    /// Also those of rows that were deleted before the restored moment.
+/// What the names of the wanted rows show. Rows that were deleted before the restored moment count, too.
+#[derive(Default)]
+struct BackupContents {
+    /// Those of the actors that `--type` names.
+    namespaces: BTreeSet<String>,
     layouts: BTreeSet<SourceLayout>,
+    has_topics: bool,
 }
 
 pub async fn run(context: ClientContext<'_>, args: RestoreArgs, out: &mut impl Write) -> anyhow::Result<u8> {
@@ -119,12 +124,12 @@ pub async fn run(context: ClientContext<'_>, args: RestoreArgs, out: &mut impl W
     }
     describe(&point, at, &wanted, out)?;
 
-    let ReadBackup { mut rows, namespace, layouts } = read(&store, &point, &wanted).await?;
+    let (mut rows, contents) = read(&store, &point, &wanted).await?;
     if overwrite && target.open.is_none() {
-        check_layouts(&context, &store, &point, layouts).await?;
+        check_layouts(&context, &store, &point, &contents.layouts).await?;
     }
-    request.plan.namespace = namespace;
     if !wanted.is_whole() {
+        request.plan.namespace = contents.only_namespace()?;
         check_not_half_done(&mut rows, &request.plan)?;
     }
     let begun = client.send(BeginRestore {}, RawJson::of(&request)?).await;
@@ -132,6 +137,8 @@ pub async fn run(context: ClientContext<'_>, args: RestoreArgs, out: &mut impl W
     let open = open.context("the node's answer names no restore")?;
     if open.keeps_topics {
         writeln!(out, "The topics of the cluster stay as they are: no events and no cursors are restored.")?;
+    } else if contents.has_topics && point.summary.origin.max_partitions != Some(target.max_partitions) {
+        writeln!(out, "{ORDER_MAY_CHANGE}")?;
     }
     if target.open.is_some() {
         writeln!(out, "Continuing the restore that was interrupted.")?;
@@ -248,30 +255,24 @@ async fn choose(
 }
 
 /// Reads and checks the whole backup.
-async fn read(store: &BackupStore, point: &RestorePoint, wanted: &RestoredRows) -> anyhow::Result<ReadBackup> {
-    let namespaces = Arc::new(Mutex::new(BTreeSet::new()));
-    let layouts = Arc::new(Mutex::new(BTreeSet::new()));
-    let (found, shown, rows) = (namespaces.clone(), layouts.clone(), wanted.clone());
+async fn read(
+    store: &BackupStore,
+    point: &RestorePoint,
+    wanted: &RestoredRows,
+) -> anyhow::Result<(FoldedRows, BackupContents)> {
+    let contents = Arc::new(Mutex::new(BackupContents::default()));
+    let (seen, wanted) = (contents.clone(), wanted.clone());
     let keep = move |name: &RecordName| {
-        let is_kept = rows.has(name);
-        if let RecordName::State { actor, .. } | RecordName::Reminder { actor, .. } = name
-            && is_kept
-            && !rows.is_whole()
-        {
-            found.lock().insert(target_namespace(&actor.namespace).to_owned());
+        let is_kept = wanted.has(name);
+        if is_kept {
+            seen.lock().see(name, &wanted);
         }
-        shown.lock().extend(layout_of(name).filter(|_| is_kept));
         is_kept
     };
     let (mut line, all) = (ProgressLine::new(), point.summary.bytes);
     let progress = move |done: u64| line.show("Reading", done as f64 / all.max(1) as f64, &size(done));
     let rows = store.fold(point, &std::env::temp_dir(), keep, progress).await.context("nothing was changed")?;
-    let first = namespaces.lock().first().cloned().unwrap_or_default();
-    let namespaces: Vec<String> = namespaces.lock().iter().map(|name| printable(name)).collect();
-    ensure!(wanted.is_whole() || !namespaces.is_empty(), "{NO_SUCH_ACTOR}");
-    let names = namespaces.join(", ");
-    ensure!(namespaces.len() < 2, "the namespaces {names} have such actors; name one with --namespace");
-    Ok(ReadBackup { rows, namespace: first, layouts: std::mem::take(&mut layouts.lock()) })
+    Ok((rows, std::mem::take(&mut contents.lock())))
 }
 
 fn layout_of(name: &RecordName) -> Option<SourceLayout> {
@@ -284,7 +285,7 @@ async fn check_layouts(
     context: &ClientContext<'_>,
     store: &BackupStore,
     point: &RestorePoint,
-    layouts: BTreeSet<SourceLayout>,
+    layouts: &BTreeSet<SourceLayout>,
 ) -> anyhow::Result<()> {
     for layout in layouts {
         if layout.fits(context).await? {
@@ -293,7 +294,7 @@ async fn check_layouts(
         let unfit = Some(layout.clone());
         let mut rows = store.fold(point, &std::env::temp_dir(), move |name| layout_of(name) == unfit, drop).await?;
         if rows.next().transpose()?.is_some() {
-            layout.check(context).await?;
+            return Err(layout.conflict());
         }
     }
     Ok(())
@@ -331,6 +332,26 @@ fn belongs_to_topics(namespace: &str) -> bool {
 fn summary(totals: &LoadTotals) -> String {
     let reminders = totals.of_actors.reminders.written + totals.of_actors.reminders.same;
     format!("{totals}, {reminders} reminders and jobs, and {} rows of the registry", totals.registry)
+}
+
+impl BackupContents {
+    fn see(&mut self, name: &RecordName, wanted: &RestoredRows) {
+        let (RecordName::State { actor, .. } | RecordName::Reminder { actor, .. }) = name else { return };
+        if wanted.is_whole() {
+            self.layouts.extend(layout_of(name));
+            // The shard without a topic has only consumer groups.
+            self.has_topics = self.has_topics || ShardKey::at(actor).is_some_and(|shard| !shard.topic.name.is_empty());
+        } else {
+            self.namespaces.insert(target_namespace(&actor.namespace).to_owned());
+        }
+    }
+
+    /// Fails unless the named actors are in exactly one namespace.
+    fn only_namespace(&self) -> anyhow::Result<String> {
+        let names: Vec<String> = self.namespaces.iter().map(|name| printable(name)).collect();
+        ensure!(names.len() < 2, "the namespaces {} have such actors; name one with --namespace", names.join(", "));
+        self.namespaces.first().cloned().context(NO_SUCH_ACTOR)
+    }
 }
 
 impl UnseenNames {
@@ -413,6 +434,17 @@ mod tests {
         assert_eq!(kept(RestoredRows { without_topics: true, ..RestoredRows::default() }), [false, false, true]);
         let cats = RestoredRows { types: vec!["Cat".to_owned()], ..RestoredRows::default() };
         assert_eq!(kept(cats), [false, false, true]);
+    }
+
+    #[test]
+    fn consumer_groups_alone_are_no_topics() {
+        let shard = callboard_types::TopicKey::new("default", "pubsub", "orders").shard(0).place();
+        let (groups, cat) = (ShardKey::of_groups("default", "pubsub").place(), ActorKey::new("default", "Cat", "tom"));
+        let mut contents = BackupContents::default();
+        for (actor, has_topics) in [(cat.clone(), false), (groups, false), (shard, true), (cat, true)] {
+            contents.see(&RecordName::State { actor, key: String::new() }, &RestoredRows::default());
+            assert_eq!(contents.has_topics, has_topics);
+        }
     }
 
     #[test]

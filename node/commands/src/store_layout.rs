@@ -3,7 +3,7 @@
 //!
 //! The *common bucket* of a store, the one without a partition key, shows its layout: it has the values, or only a mark.
 
-use anyhow::ensure;
+use anyhow::anyhow;
 use callboard_admin::client::AdminClient;
 use callboard_admin::parameters::PageLimit;
 use callboard_admin::requests::ListStoreValues;
@@ -39,15 +39,13 @@ impl SourceLayout {
         Ok(first.is_none_or(|first| shown_by(&first.line.key) == self.partition_by))
     }
 
-    /// Fails unless the layout [fits](Self::fits).
-    pub async fn check(&self, context: &ClientContext<'_>) -> anyhow::Result<()> {
-        ensure!(
-            self.fits(context).await?,
+    /// The error for a layout that does not [fit](Self::fits).
+    pub fn conflict(&self) -> anyhow::Error {
+        anyhow!(
             "the store {} has another partitionBy in the cluster than in this data; nothing was changed. Empty that store \
              first, or use a new cluster. See `callboard help state-stores`",
             printable(&self.bucket.store)
-        );
-        Ok(())
+        )
     }
 }
 

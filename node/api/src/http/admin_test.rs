@@ -27,6 +27,7 @@ fn the_bodies_of_a_backup_have_their_described_shapes() {
     let history = || "c-0".to_owned();
     assert_shape::<ClusterCutShape>(ClusterCut {
         forks: [(1, 5)].into(),
+        max_partitions: 96,
         cluster: "c".into(),
         cluster_name: "shop".into(),
         history: history(),
@@ -67,7 +68,12 @@ fn the_bodies_of_a_restore_and_an_import_have_their_described_shapes() {
     let open = Some(OpenRestore { inherited: Some(Box::new(earlier.clone())), ..earlier });
     assert_shape::<RestoreRequestShape>(RestoreRequest { plan, ..RestoreRequest::default() });
     assert_shape::<RestoreMarkShape>(RestoreMark { run: 5, open: open.clone() });
-    assert_shape::<RestoreTargetShape>(RestoreTarget { cluster: "c".into(), data: Some("state".into()), open });
+    assert_shape::<RestoreTargetShape>(RestoreTarget {
+        cluster: "c".into(),
+        data: Some("state".into()),
+        max_partitions: 96,
+        open,
+    });
     assert_shape::<ImportedRowsShape>(ImportedRows::default());
     assert_shape::<BatchOutcomeShape>(BatchOutcome { left: vec![6], ..BatchOutcome::default() });
 }

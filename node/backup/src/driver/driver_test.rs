@@ -115,6 +115,7 @@ impl BackupSource for CountingCluster {
             at_micros,
             ends: (0..logs).zip(state.logs.iter().map(|log| log.len() as u64)).collect(),
             forks: state.forked_at.map(|index| (u32::from(LOGS), index)).into_iter().collect(),
+            max_partitions: 128,
             highest: 0,
         })
     }

@@ -194,5 +194,6 @@ fn origin(store: &BackupStore, cut: &ClusterCut) -> BackupOrigin {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         is_continuous: true,
         has_secrets: store.is_encrypted(),
+        max_partitions: Some(cut.max_partitions),
     }
 }

@@ -120,7 +120,7 @@ pub async fn run(
         args.skip_unreadable || !survey.has_mistakes(),
         "some rows cannot be read, so nothing is imported. Correct them, or give --skip-unreadable"
     );
-    let has_store = input.keys.layouts().iter().any(|(bucket, _)| bucket.store == store);
+    let has_store = input.keys.layouts().iter().any(|layout| layout.bucket.store == store);
     ensure!(
         has_store || !is_by_key,
         "--partition-by-key is for the store {store}, which the source lacks. Give --store"
@@ -132,8 +132,8 @@ pub async fn run(
     ensure!(!survey.is_empty(), "the source has nothing to import");
     // An import of a part does not stop an import of the rest.
     let [whole, mark] = ["", &filters].map(|filters| import_mark::key(&store, &format!("{}{filters}", input.name)));
-    for (bucket, partition_by) in input.keys.layouts() {
-        check_layout(context, SourceLayout { bucket, partition_by }).await?;
+    for layout in input.keys.layouts() {
+        check_layout(context, layout).await?;
     }
     let is_done = is_marked(context, &namespace, &whole).await? || is_marked(context, &namespace, &mark).await?;
     if is_done && !args.again && mode == LoadMode::Keep {
@@ -202,7 +202,8 @@ impl ImportInput {
         self.lines.rewind()?;
         let (mut lines, mut line) = (BufReader::new(&self.lines), Vec::new());
         let mut progress = ProgressLine::new();
-        for (bucket, _) in self.keys.layouts().into_iter().filter(|(_, layout)| *layout == PartitionBy::Key) {
+        let spread = self.keys.layouts().into_iter().filter(|layout| layout.partition_by == PartitionBy::Key);
+        for SourceLayout { bucket, .. } in spread {
             let value = StateValue { value: Bytes::from_static(BY_KEY_VALUE), expires_at: None, revision: 0 };
             loader.push(BackupRecord::State { actor: bucket.place(), key: BY_KEY_MARK.to_owned(), value }).await?;
         }

@@ -103,11 +103,14 @@ pub struct RestoreRequest {
 
 /// What a command must know about the cluster before it reads a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct RestoreTarget {
     /// The id of the cluster.
     pub cluster: String,
     /// One kind of data that the cluster has, in words for the user. `None`: it is empty.
     pub data: Option<String>,
+    /// The most partitions that the cluster can reach. The shards of outboxes and actors depend on it.
+    pub max_partitions: u32,
     /// The restore that has not ended.
     pub open: Option<OpenRestore>,
 }

@@ -59,6 +59,8 @@ async fn an_early_backup_restores() {
     let node = subscribed(Setup::new("shop").app(&app), "orders", json!({})).ready().await;
     let output = node.run_command(&["restore", &root().join(BACKUP).display().to_string()]);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let said = String::from_utf8_lossy(&output.stdout);
+    assert!(said.contains("new events can overtake their restored ones"), "{said}");
 
     assert_eq!(node.stored_state(CAT, "felix", "food").await, Some(json!("fish")));
     assert_eq!(node.get("/v1.0/state/statestore/k").send().await.expect(200).json(), 7);

@@ -117,6 +117,7 @@ async fn named_actors_become_as_they_were_and_the_others_are_not_disturbed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_continues_at_its_cursor_in_a_cluster_with_other_partitions() {
     const KEYS: usize = 8;
+    const OVERTAKE: &str = "new events can overtake their restored ones";
     async fn publish(node: &Node, name: &str) {
         let events: Vec<_> = (0..KEYS).map(|key| (format!("key-{key}"), json!({"key": key, "name": name}))).collect();
         keyed_bulk(node.http(), "orders", events).send().await.expect_empty();
@@ -139,7 +140,8 @@ async fn a_group_continues_at_its_cursor_in_a_cluster_with_other_partitions() {
     app.on("/orders", |_| async { Reply::ok() });
     let node = with_app(&app).arg("--partitions=3").ready().await;
     // The group of the new app is no data.
-    succeeded(&node.run_command(&["restore", &url]));
+    let text = succeeded(&node.run_command(&["restore", &url]));
+    assert!(text.contains(OVERTAKE), "{text}");
     publish(&node, "later").await;
     app.wait_for(2 * KEYS, "/orders", TIMEOUT).await;
     let got: Vec<Value> = app.calls_to("/orders").iter().map(|call| call.json()["data"].take()).collect();
@@ -154,7 +156,11 @@ async fn a_group_continues_at_its_cursor_in_a_cluster_with_other_partitions() {
     node.write_resource("audit.yaml", &document("Subscription", "audit", audit));
     app.wait_for(3 * KEYS, "/audit", TIMEOUT).await;
     let text = succeeded(&node.run_command(&["restore", &url, "--overwrite"]));
-    assert!(text.contains("The topics of the cluster stay as they are"), "{text}");
+    assert!(text.contains("The topics of the cluster stay as they are") && !text.contains(OVERTAKE), "{text}");
+    // A cluster that could have grown out of the old one has the same shards.
+    let doubled = Setup::default().arg("--partitions=8").start().await;
+    let text = succeeded(&doubled.run_command(&["restore", &url]));
+    assert!(!text.contains(OVERTAKE), "{text}");
 }
 
 /// Starts a turn of the actor that lasts until the gate opens. A restore of the actor waits for it.

@@ -25,10 +25,12 @@ use crate::context::NodeContext;
 use crate::filtered_scan::{before, behind_namespace};
 
 pub async fn target(node: &NodeContext, _: InspectRestoreTarget) -> Result<RawJson, ApiError> {
-    let cluster = node.cluster.joined.meta.state().cluster.map(|id| id.to_string()).unwrap_or_default();
+    let state = node.cluster.joined.meta.state();
+    let cluster = state.cluster.map(|id| id.to_string()).unwrap_or_default();
     let data = data_of(node).await?.map(str::to_owned);
     let open = restore::mark(&node.registry.rows()).open;
-    RawJson::of(&RestoreTarget { cluster, data, open }).map_err(unencodable)
+    RawJson::of(&RestoreTarget { cluster, data, max_partitions: state.partition_map().most(), open })
+        .map_err(unencodable)
 }
 
 pub async fn begin(node: &NodeContext, _: BeginRestore, body: RawJson) -> Result<RawJson, ApiError> {

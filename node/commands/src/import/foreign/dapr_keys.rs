@@ -33,6 +33,7 @@ use serde_json::Value;
 
 use super::line::{DaprRow, ImportLine};
 use super::reminders::{self, DaprProgress};
+use crate::store_layout::SourceLayout;
 
 const SEPARATOR: &str = "||";
 /// Dapr's workflows are actors of such types.
@@ -236,8 +237,9 @@ impl DaprKeys {
     }
 
     /// The stores and prefixes that [`DaprKeys::rows_of`] has met, each with its layout.
-    pub fn layouts(&self) -> Vec<(StateBucket, PartitionBy)> {
-        self.layouts.iter().filter_map(|(place, layout)| Some((StateBucket::at(place)?, *layout))).collect()
+    pub fn layouts(&self) -> Vec<SourceLayout> {
+        let layout = |(place, &partition_by)| Some(SourceLayout { bucket: StateBucket::at(place)?, partition_by });
+        self.layouts.iter().filter_map(layout).collect()
     }
 
     fn of_dapr(&mut self, row: &DaprRow) -> Vec<ImportRow> {
