@@ -54,7 +54,7 @@ impl SplitProgress {
         } else {
             ("begun", "solve the problems of that partition's nodes; if it moves, wait for the end of the move")
         };
-        let partition = map.next_to_split().partition;
+        let partition = map.next_to_split().partition.0;
         let what = format!(
             "the cluster stays at {count} of {target} partitions: the split of partition {partition} has not {overdue}"
         );
