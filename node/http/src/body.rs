@@ -236,13 +236,26 @@ impl Body {
             BodyKind::Full(_) => return Err(Error::TooLarge),
             BodyKind::Incoming { .. } | BodyKind::Channel(_) | BodyKind::Ending(..) | BodyKind::Stream(_) => {}
         }
-        let collected = if self.is_declared_too_large() || self.size_hint().lower() > limit {
-            Err(Error::TooLarge)
-        } else {
-            self.gather(limit).await
-        };
+        let collected = self.gather(limit).await;
         if matches!(collected, Err(Error::TooLarge | Error::NoMemory(_))) {
             self.discard().await;
+        }
+        collected
+    }
+
+    /// Like [`Body::collect`], for a request whose body may be wrapped in a [stream](Body::stream). `collect` drops a stream
+    /// that is too large at once, which is right only for an answer.
+    ///
+    /// # Errors
+    ///
+    /// As [`Body::collect`].
+    pub async fn collect_request(mut self, limit: u64) -> Result<Bytes, Error> {
+        if !matches!(self.kind, BodyKind::Stream(_)) {
+            return self.collect(limit).await;
+        }
+        let collected = self.gather(limit).await;
+        if matches!(collected, Err(Error::TooLarge | Error::NoMemory(_))) {
+            discard_rest(&mut self).await;
         }
         collected
     }
@@ -253,6 +266,9 @@ impl Body {
     }
 
     async fn gather(&mut self, limit: u64) -> Result<Bytes, Error> {
+        if self.is_declared_too_large() || self.size_hint().lower() > limit {
+            return Err(Error::TooLarge);
+        }
         let mut pace = CollectPace::default();
         let Some(first) = self.chunk_in_time(&mut pace).await? else { return Ok(Bytes::new()) };
         if first.len() as u64 > limit {
@@ -326,19 +342,24 @@ impl Body {
 
     /// Reads and drops the rest of the body, within limits, so that a client that is still sending can read the answer.
     pub async fn discard(&mut self) {
-        let BodyKind::Incoming { incoming, .. } = &mut self.kind else { return };
-        let mut left = DISCARD_BYTES;
-        let reading = async {
-            while let Some(Ok(frame)) = std::future::poll_fn(|cx| Pin::new(&mut *incoming).poll_frame(cx)).await {
-                left = left.saturating_sub(frame.data_ref().map_or(0, Bytes::len) as u64);
-                if left == 0 {
-                    return;
-                }
-            }
-        };
-        // Whether it was read to its end does not matter.
-        let _ = tokio::time::timeout(DISCARD_TIME, reading).await;
+        if let BodyKind::Incoming { incoming, .. } = &mut self.kind {
+            discard_rest(incoming).await;
+        }
     }
+}
+
+async fn discard_rest(body: &mut (impl HttpBody<Data = Bytes> + Unpin)) {
+    let mut left = DISCARD_BYTES;
+    let reading = async {
+        while let Some(Ok(frame)) = std::future::poll_fn(|cx| Pin::new(&mut *body).poll_frame(cx)).await {
+            left = left.saturating_sub(frame.data_ref().map_or(0, Bytes::len) as u64);
+            if left == 0 {
+                return;
+            }
+        }
+    };
+    // Whether it was read to its end does not matter.
+    let _ = tokio::time::timeout(DISCARD_TIME, reading).await;
 }
 
 /// Measures how fast a collected body arrives.

@@ -44,6 +44,18 @@ async fn collecting_joins_chunks_and_stops_at_the_limit() {
 }
 
 #[tokio::test]
+async fn the_client_of_a_wrapped_request_that_is_too_large_can_send_its_rest() {
+    let (sender, body) = Body::channel(1);
+    let sending = async move {
+        for _ in 0..10 {
+            sender.send(Ok(Bytes::from_static(b"ab"))).await.expect("the node still reads");
+        }
+    };
+    let (collected, ()) = tokio::join!(Body::stream(body).collect_request(3), sending);
+    assert!(matches!(collected, Err(Error::TooLarge)), "{collected:?}");
+}
+
+#[tokio::test]
 async fn a_sender_that_fails_is_an_error_and_not_the_end() {
     let (sender, body) = Body::channel(1);
     sender.send(Err(Error::Aborted("gone".into()))).await.unwrap();

@@ -160,7 +160,7 @@ impl LocalApp {
             return Ok(request);
         }
         let (head, body) = request.into_parts();
-        match body.collect(self.max_message).await {
+        match body.collect_request(self.max_message).await {
             Ok(whole) => Ok(Request::from_parts(head, Body::full(whole))),
             Err(BodyError::NoMemory(full)) => Err(LocalError::NoMemory(full)),
             Err(error) => Err(AppError::Invalid(error.to_string()).into()),
