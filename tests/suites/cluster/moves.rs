@@ -10,6 +10,7 @@ use callboard_tests::app::{Call, Reply};
 use callboard_tests::cluster::{Cluster, ids};
 use callboard_tests::http::request;
 use callboard_tests::wait::{TIMEOUT, busy, eventually};
+use callboard_types::{ActorKey, PartitionMap};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -265,10 +266,16 @@ async fn a_dead_host_does_not_affect_the_actors_of_other_hosts_in_a_handover() {
     assert!(cluster.overlaps(CAT).is_empty(), "{:#?}", cluster.overlaps(CAT));
 }
 
+/// The ids of the nodes are random, and decide which partitions each one owns. Every owner has some of these actors.
+fn one_per_partition(prefix: &str) -> Vec<String> {
+    let placed = |id: String| (PartitionMap::new(16).partition_of(&ActorKey::new("default", CAT, id.as_str())), id);
+    ids(prefix, 200).into_iter().map(placed).collect::<BTreeMap<_, _>>().into_values().collect()
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_turn_that_outlives_the_drain_time_of_a_moving_partition_is_run_again_by_the_next_owner() {
     let cluster = Cluster::of(3, &[CAT]).await;
-    let (long, short) = (ids("long", 12), ids("short", 12));
+    let (long, short) = (one_per_partition("long"), one_per_partition("short"));
     for at in 0..3 {
         cluster.app(at).on(&format!("/actors/{CAT}/long-"), move |call| async move {
             if call.method != "DELETE" {
@@ -288,7 +295,8 @@ async fn a_turn_that_outlives_the_drain_time_of_a_moving_partition_is_run_again_
         cluster.node(n % 3).post(&path).within(DRAINED).send().await.expect(200)
     }));
     let drained = async {
-        cluster.app(0).wait_for(1, &format!("/actors/{CAT}/"), TIMEOUT).await;
+        let all = long.len() + short.len();
+        eventually(TIMEOUT, "all turns have begun", async || (cluster.seen(CAT).len() >= all).then_some(())).await;
         cluster.node(0).post("/cluster/v1/drain").within(DRAINED).send().await.expect(200);
     };
     tokio::join!(calls, drained);
