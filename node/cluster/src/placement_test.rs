@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use callboard_config::Config;
 use callboard_engine::Instant;
 use callboard_engine::placement::NodeStanding;
 use callboard_machine::meta::{
@@ -16,7 +17,7 @@ use super::planner::remove_silent_nodes;
 use super::registry::next_registry_row;
 use super::rows::{members, observed};
 use super::splits::SplitProgress;
-use crate::meta_records::is_replaced;
+use crate::meta_records::{cluster_settings, is_replaced};
 
 const NODE: NodeId = NodeId(1);
 
@@ -77,18 +78,7 @@ fn splits_are_stalled_after_a_minute_without_progress() {
         (900, 4, 4, false, None),
     ];
     for (second, count, target_partitions, is_splitting, expected) in table {
-        let settings = ClusterSettings {
-            name: "test".into(),
-            partitions: 1,
-            replicas: 3,
-            target_partitions,
-            auto_split: true,
-            hash_version: 1,
-            ring_version: 1,
-            host_lease_ms: 600,
-            max_clock_offset_ms: 1_000,
-            ephemeral: false,
-        };
+        let settings = ClusterSettings { partitions: 1, target_partitions, ..cluster_settings(&Config::new("app")) };
         let row = |number| (PartitionId(number), PartitionRecord { is_splitting, ..PartitionRecord::default() });
         let state =
             MetaState { settings: Some(settings), partitions: (0..count).map(row).collect(), ..MetaState::default() };
