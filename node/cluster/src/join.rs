@@ -31,6 +31,7 @@ use crate::bootstrap::{BootstrapOutcome, ClusterBootstrap};
 use crate::founding;
 use crate::keyring::{self, KeySource};
 use crate::local_node::LocalNode;
+use crate::registration::wait_for_row;
 use crate::shared_folder::{SHARED_STORE, SharedStoreFolder};
 
 /// A node waits this long for an answer, then it asks the next one.
@@ -385,7 +386,7 @@ pub(crate) fn former_members(dir: &Path, cluster: &str) -> Vec<String> {
     names.chain(data_dir::shared_store_beside(dir).map(|_store| SHARED_STORE.to_owned())).collect()
 }
 
-/// Answers a node that asks to join.
+/// Answers a node that asks to join, with a copy of the meta state that has its row.
 pub(crate) async fn handle_join(meta: MetaClient, join: wire::Join) -> Result<wire::Joined, PeerFailure> {
     let refused = |text: String| PeerFailure::new(ErrorClass::Rejected, REFUSED, text);
     let state = meta.state();
@@ -424,6 +425,10 @@ pub(crate) async fn handle_join(meta: MetaClient, join: wire::Join) -> Result<wi
         Ok(MetaResponse::Done) => {}
         Ok(MetaResponse::Rejected(why)) => return Err(refused(why.to_string())),
         Err(error) => return Err(PeerFailure::busy(error)),
+    }
+    // The leader has applied the command, but the answer comes from the copy on this node.
+    if wait_for_row(&meta, node, join.incarnation).await.is_err() {
+        return Err(PeerFailure::busy("this node has not caught up with its cluster"));
     }
     let update = meta.update_for_peer(MetaAt::default(), Duration::ZERO).await;
     Ok(wire::Joined { update: update.encode() })

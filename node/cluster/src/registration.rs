@@ -8,12 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_machine::meta::{MetaCommand, MetaResponse, MetaState, NodeRecord};
-use callboard_network::meta::log_second_copy;
+use callboard_network::meta::{MetaClient, log_second_copy};
+use callboard_types::NodeId;
+use tokio::time::error::Elapsed;
 
 use crate::departure::NodeDeparture;
 use crate::joined_node::JoinedNode;
 
-/// A node sees its row within this time after it has registered, or registers again.
+/// A row arrives within this time after its commit, or its node registers again.
 const SEEN_WITHIN: Duration = Duration::from_secs(10);
 /// Between two attempts to register with the cluster.
 const REGISTER_AGAIN: Duration = Duration::from_secs(1);
@@ -21,12 +23,10 @@ const REGISTER_AGAIN: Duration = Duration::from_secs(1);
 /// Registers this start of the node, with its address. Registers again whenever the cluster has removed the node as lost.
 pub async fn register(joined: Arc<JoinedNode>, record: NodeRecord, departure: NodeDeparture) {
     let (meta, node) = (&joined.meta, joined.node());
-    let node_start = record.node_start;
     let mut started = match joined.local.config.role {
         Some(_) => MetaCommand::PutNode { node, record: record.clone() },
         None => MetaCommand::StartNode { node, record: record.clone() },
     };
-    let is_known = |state: &Arc<MetaState>| state.nodes.get(&node).is_some_and(|known| known.node_start >= node_start);
     let registered = async {
         loop {
             let answer = meta.propose(started.clone()).await;
@@ -35,9 +35,7 @@ pub async fn register(joined: Arc<JoinedNode>, record: NodeRecord, departure: No
                 tokio::time::sleep(REGISTER_AGAIN).await;
                 continue;
             }
-            // When this row has arrived here, all earlier commands have, too. The planner may have removed the row at once, if it
-            // had decided that before.
-            if tokio::time::timeout(SEEN_WITHIN, meta.watch().wait_for(is_known)).await.is_err() {
+            if wait_for_row(meta, node, record.node_start).await.is_err() {
                 continue;
             }
             joined.local.keyring.mark_in_touch();
@@ -63,4 +61,14 @@ pub async fn register(joined: Arc<JoinedNode>, record: NodeRecord, departure: No
         () = joined.tasks().stopping() => {}
         () = registered => {}
     }
+}
+
+/// Waits until this node's copy of the meta state has the row of this start of `node`. It then has all earlier commands, too.
+///
+/// # Errors
+///
+/// The copy is far behind, or the planner has removed the row at once, because it had decided that before.
+pub async fn wait_for_row(meta: &MetaClient, node: NodeId, node_start: u64) -> Result<(), Elapsed> {
+    let has_row = |state: &Arc<MetaState>| state.nodes.get(&node).is_some_and(|known| known.node_start >= node_start);
+    tokio::time::timeout(SEEN_WITHIN, meta.watch().wait_for(has_row)).await.map(drop)
 }

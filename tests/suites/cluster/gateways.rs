@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use callboard_tests::cluster::{Cluster, Told, Writers, acknowledged};
-use callboard_tests::node::Node;
+use callboard_tests::node::{Node, Setup};
 use callboard_tests::ports;
 use callboard_tests::wait::{TIMEOUT, busy, eventually};
 use serde_json::json;
@@ -41,6 +41,20 @@ async fn gateways_call_each_other_without_their_storage_node_and_find_it_at_anot
     cluster.node_mut(0).restart_ready().await;
     call(cluster.node(2), CAT).await;
     assert_eq!(at_rest(cluster.node(2), 1, 0).await["nodes"]["up"], 3);
+}
+
+/// The gateway learns of a join later than the leader. Each round is one try of that race.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_joins_through_a_gateway_lists_itself_from_its_first_answer() {
+    let cluster = Cluster::each_as(&[(STORAGE, json!({})), (GATEWAY, json!({}))]).await;
+    let join = format!("--join={}", cluster.node(1).peer());
+    for round in 0..4 {
+        let node = Setup::new(&format!("late-{round}")).args(GATEWAY).arg(&join).spawn();
+        let ask = async || node.get("/cluster/v1/nodes").try_send().await.ok().filter(|answer| answer.status == 200);
+        let answer = eventually(TIMEOUT, "the node answers", ask).await.json();
+        let nodes = answer["nodes"].as_array().expect("nodes");
+        assert!(nodes.iter().any(|line| line["this"] == true), "round {round}: {answer}");
+    }
 }
 
 /// The cat stays active only while no stall of the machine outlasts a lease.
