@@ -65,6 +65,31 @@ async fn wildcards_routing_keys_sessions_and_queues_work_as_with_their_brokers()
 }
 
 #[tokio::test]
+async fn a_change_of_events_refuses_a_wildcard_and_a_seek_takes_it() {
+    let app = subscribing(json!([entry("kept", "orders.*", "/in/orders")])).await;
+    let kept = component("kept", "pubsub.callboard", &[("retention", "1h")]);
+    let node = Setup::new("shop").resource("kept.yaml", &kept).app(&app).ready().await;
+    publish(&node, "kept", "orders.new", json!(1)).await;
+    let ask = async |method: &str, path: &str, query: &str| {
+        node.request(method, &format!("/cluster/v1/topics/{path}?pubsub=kept&{query}")).send().await
+    };
+    assert_eq!(data_at(&app, "/in/orders", 1).await, [1]);
+
+    for (method, path, group) in [
+        ("POST", "redeliver", "&group=shop"),
+        ("POST", "send-back", ""),
+        ("DELETE", "parked", "&group=shop"),
+        ("DELETE", "events", ""),
+    ] {
+        let refusal = ask(method, path, &format!("topic=orders.*{group}")).await.expect(409);
+        assert!(refusal.text().contains("such as orders.new"), "{}", refusal.text());
+    }
+    assert_eq!(ask("POST", "redeliver", "topic=orders.new&group=shop").await.expect(200).json()["done"], 0);
+    ask("POST", "seek", "topic=orders.*&group=shop&to=oldest").await.expect(200);
+    assert_eq!(data_at(&app, "/in/orders", 2).await, [1, 1]);
+}
+
+#[tokio::test]
 async fn a_publish_a_bulk_entry_and_an_outbox_refuse_a_time_that_cannot_be_read() {
     let outbox = [("outboxPublishPubsub", "pubsub"), ("outboxPublishTopic", "t")];
     let node = Setup::default().resource("s.yaml", &component("s", "state.callboard", &outbox)).ready().await;

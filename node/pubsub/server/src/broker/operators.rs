@@ -197,14 +197,30 @@ pub(super) async fn change(context: &BrokerContext, topic: &TopicKey, edit: Topi
     if let TopicEdit::RemoveGroup { group } = &edit {
         unregister(context, topic, group).await?;
     }
-    let done: Vec<u64> = ask_all(context, &OwnerQuestion::Change { topic: names_of(topic), edit }).await?;
-    Ok(TopicChange { done: done.into_iter().sum() })
+    let is_of_events = !matches!(edit, TopicEdit::RemoveGroup { .. });
+    let counts: Vec<u64> = ask_all(context, &OwnerQuestion::Change { topic: names_of(topic), edit }).await?;
+    let done = counts.into_iter().sum();
+    // This comes last, because an app may also publish to a name that looks like a wildcard.
+    if is_of_events && done == 0 {
+        refuse_wildcard(context, topic).await?;
+    }
+    Ok(TopicChange { done })
+}
+
+/// Events lie in the topics that a wildcard covers. An operator would read a count of 0 as "there are none".
+async fn refuse_wildcard(context: &BrokerContext, topic: &TopicKey) -> Result<(), Error> {
+    match covered_topics(context, topic).await?.first() {
+        Some([_, _, name]) => {
+            Err(Error::Invalid(format!("{} is a wildcard: name one of its topics, such as {name}", topic.name)))
+        }
+        None => Ok(()),
+    }
 }
 
 /// If `topic` is a pattern, the group moves in each topic that it covers.
 pub(super) async fn seek(context: &BrokerContext, topic: &TopicKey, seek: GroupSeek) -> Result<SeekCounts, Error> {
     let mut counts: Vec<Vec<SeekCounts>> = Vec::new();
-    for topic in covered_topics(context, topic).await? {
+    for topic in covered_topics(context, topic).await?.into_iter().chain([names_of(topic)]) {
         let question = OwnerQuestion::Seek { topic, seek: seek.clone() };
         counts.extend(ask_all::<Vec<SeekCounts>>(context, &question).await?);
     }
@@ -217,17 +233,16 @@ pub(super) async fn seek(context: &BrokerContext, topic: &TopicKey, seek: GroupS
     Ok(sum)
 }
 
-/// The names of `pattern` itself, and of all other topics that it covers.
+/// The names of the other topics that `pattern` covers.
 async fn covered_topics(context: &BrokerContext, pattern: &TopicKey) -> Result<Vec<[String; 3]>, Error> {
     let [namespace, pubsub, name] = names_of(pattern);
     let filter = TopicFilter { namespace: Some(namespace), pubsub: Some(pubsub), topic: None, pattern: Some(name) };
     let list = topics(context, filter).await?;
     let others = list.topics.into_iter().filter(|line| *line.topic != *pattern.name);
-    let mut covered: Vec<[String; 3]> = others.map(|line| [line.namespace, line.pubsub, line.topic]).collect();
+    let covered: Vec<[String; 3]> = others.map(|line| [line.namespace, line.pubsub, line.topic]).collect();
     if list.is_partial && !covered.is_empty() {
         return Err(Error::Invalid("the wildcard covers too many topics: name each topic".to_owned()));
     }
-    covered.push(names_of(pattern));
     Ok(covered)
 }
 
