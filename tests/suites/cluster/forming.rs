@@ -207,7 +207,10 @@ async fn two_of_five_nodes_recover_the_cluster_together() {
     }
     // There are ten ways to place three copies on five nodes; in one of them these two nodes have no copy.
     assert!(kept > actors.len() / 2, "{kept} of {} are there", actors.len());
-    assert_eq!(registered(&cluster, 0).await.len(), 2);
+    eventually(TIMEOUT, "the lost nodes are removed", async || {
+        (registered(&cluster, 0).await.len() == 2).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -336,6 +336,8 @@ async fn a_node_that_leaves_stops_and_is_removed_and_its_data_is_kept() {
     assert!(failed.is_empty(), "{failed:#?}");
 
     for at in [1, 2] {
+        let is_removed = async || named(cluster.node(at), "app-0").await.is_none().then_some(());
+        eventually(TIMEOUT, "the node learns of the removal", is_removed).await;
         let answer = asked(cluster.node(at), "/cluster/v1/nodes").await;
         assert_eq!(texts(&rows(&answer, "nodes"), "name"), ["app-1", "app-2"], "as node {at} has it");
         let listed = texts(&paged(cluster.node(at), "/cluster/v1/actors", "actors").await, "id");
