@@ -31,7 +31,7 @@ use crate::bootstrap::{BootstrapOutcome, ClusterBootstrap};
 use crate::founding;
 use crate::keyring::{self, KeySource};
 use crate::local_node::LocalNode;
-use crate::registration::wait_for_row;
+use crate::meta_records::wait_for_row;
 use crate::shared_folder::{SHARED_STORE, SharedStoreFolder};
 
 /// A node waits this long for an answer, then it asks the next one.

@@ -1,19 +1,26 @@
 //! What this node writes into the meta group: its own row, and the settings of a cluster that it makes.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use anyhow::Context;
 use callboard_base::clock;
 use callboard_config::{Config, DataDir, NodeRole};
 use callboard_engine::placement::ring::RING_VERSION;
 use callboard_machine::meta::{ClusterSettings, MetaState, NodeRecord, OperatorSecret, StoredRole};
+use callboard_network::meta::MetaClient;
 use callboard_network::mtls::token;
 use callboard_network::protocol::latest_protocol;
 use callboard_raft::Groups;
 use callboard_types::{HASH_VERSION, NodeId};
+use tokio::time::error::Elapsed;
 
 /// An owner's lease at a host ends when the host has had no answer from the owner for this long (milliseconds).
 pub const HOST_LEASE_MS: u64 = 600;
 /// How far a node's wall clock may be from the others' (milliseconds).
 pub const MAX_CLOCK_OFFSET_MS: u64 = 1_000;
+/// A row arrives within this time after its commit, or its node registers again.
+const SEEN_WITHIN: Duration = Duration::from_secs(10);
 
 /// This node's row. Its `node_start` rises at every start, even if the wall clock was set back. A role that the cluster has
 /// given to the node stays.
@@ -40,6 +47,16 @@ pub fn node_record(config: &Config, groups: &Groups, node: NodeId, address: Stri
         operator_secret: (config.wants_operator_token() || state.keys.is_some())
             .then(|| state.operator_secret.unwrap_or_else(|| OperatorSecret { version: 0, secret: token::generate() })),
     }
+}
+
+/// Waits until this node's copy of the meta state has the row of this start of `node`. It then has all earlier commands, too.
+///
+/// # Errors
+///
+/// The copy is far behind, or the planner has removed the row at once, because it had decided that before.
+pub async fn wait_for_row(meta: &MetaClient, node: NodeId, node_start: u64) -> Result<(), Elapsed> {
+    let has_row = |state: &Arc<MetaState>| state.nodes.get(&node).is_some_and(|known| known.node_start >= node_start);
+    tokio::time::timeout(SEEN_WITHIN, meta.watch().wait_for(has_row)).await.map(drop)
 }
 
 /// A new secret for the tokens of operators. It replaces the one of this version.

@@ -8,15 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_machine::meta::{MetaCommand, MetaResponse, MetaState, NodeRecord};
-use callboard_network::meta::{MetaClient, log_second_copy};
-use callboard_types::NodeId;
-use tokio::time::error::Elapsed;
+use callboard_network::meta::log_second_copy;
 
 use crate::departure::NodeDeparture;
 use crate::joined_node::JoinedNode;
+use crate::meta_records::wait_for_row;
 
-/// A row arrives within this time after its commit, or its node registers again.
-const SEEN_WITHIN: Duration = Duration::from_secs(10);
 /// Between two attempts to register with the cluster.
 const REGISTER_AGAIN: Duration = Duration::from_secs(1);
 
@@ -61,14 +58,4 @@ pub async fn register(joined: Arc<JoinedNode>, record: NodeRecord, departure: No
         () = joined.tasks().stopping() => {}
         () = registered => {}
     }
-}
-
-/// Waits until this node's copy of the meta state has the row of this start of `node`. It then has all earlier commands, too.
-///
-/// # Errors
-///
-/// The copy is far behind, or the planner has removed the row at once, because it had decided that before.
-pub async fn wait_for_row(meta: &MetaClient, node: NodeId, node_start: u64) -> Result<(), Elapsed> {
-    let has_row = |state: &Arc<MetaState>| state.nodes.get(&node).is_some_and(|known| known.node_start >= node_start);
-    tokio::time::timeout(SEEN_WITHIN, meta.watch().wait_for(has_row)).await.map(drop)
 }
