@@ -15,15 +15,21 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use prost::Message;
 
+use crate::host::sessions::PING_EVERY;
 use crate::owner::{HandoverNotice, StoreHandover};
 use crate::protocol::convert;
 use crate::runtime::Actors;
 
 /// The file in which the last holder has described the partitions that it has quiesced.
 const HANDED: &str = "handed";
+/// How late the ping of a host may arrive. Calls wait meanwhile, so this is short.
+const PING_DELAY: Duration = Duration::from_millis(100);
 
 /// Quiesces and retires all owners within `limit`, and writes their state into the data directory `dir`. Turns that run
 /// after `by` are cut off.
+///
+/// Then it waits for the next ping of the hosts, whose answer tells them of the hand-over. A host that misses this answer
+/// ends its actors when its lease ends.
 pub async fn hand_over(actors: &Actors, dir: &Path, by: Instant, limit: Duration) {
     let handed = Mutex::new(BTreeMap::new());
     let owners = actors.owners().all();
@@ -38,6 +44,7 @@ pub async fn hand_over(actors: &Actors, dir: &Path, by: Instant, limit: Duration
     if let Err(error) = write_handover(dir, &handover) {
         tracing::warn!(%error, "the state of the partitions cannot be written down: active actors end");
     }
+    tokio::time::sleep(PING_EVERY + PING_DELAY).await;
 }
 
 /// Reads and removes what the last holder has written down: it is valid for the next epoch only.

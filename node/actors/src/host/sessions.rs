@@ -31,7 +31,7 @@ use tokio::sync::{Notify, watch};
 use super::actor_host::ActorHost;
 
 /// The pause between two pings of one owner. Three pings in a row may get lost before the lease expires.
-const PING_EVERY: Duration = Duration::from_millis(200);
+pub(crate) const PING_EVERY: Duration = Duration::from_millis(200);
 /// A session rests after between one and two times this without a request, unless the app has actors of it.
 const REST_AFTER: Duration = Duration::from_secs(10);
 /// How often to check an owner that gossip no longer lists but that still confirms partitions.

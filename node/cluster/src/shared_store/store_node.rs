@@ -25,8 +25,8 @@ use crate::transport::SameProcess;
 const PORT: &str = "port";
 /// All partitions are handed over within this time. Their turns have ended before that, or are cut off.
 const QUIESCES_WITHIN: Duration = Duration::from_secs(5);
-/// All hosts ping their owners within this time, and so learn that the partitions are handed over.
-const HEARD_WITHIN: Duration = Duration::from_millis(200);
+/// The links send their last answers within this time.
+const LINKS_CLOSE_WITHIN: Duration = Duration::from_millis(200);
 /// The tasks of the node end within this time.
 const ENDS_WITHIN: Duration = Duration::from_secs(5);
 const LOOK_AGAIN: Duration = Duration::from_millis(5);
@@ -53,7 +53,7 @@ pub trait StoreParts: Send + Sync {
     async fn at_rest(&self, turns_by: Instant) -> bool;
 
     /// Quiesces all partitions within `limit`, and writes their state into `dir` for the next holder. Turns that run after
-    /// `turns_by` are cut off.
+    /// `turns_by` are cut off. Then it gives the hosts time to learn of the hand-over.
     async fn hand_over(&self, dir: &Path, turns_by: Instant, limit: Duration);
 }
 
@@ -145,10 +145,9 @@ impl StoreNode {
         // caller would not call again after a broken link.
         let by = turns_by.min(clock::monotonic().saturating_add(QUIESCES_WITHIN / 2));
         parts.hand_over(taken.path(), by, QUIESCES_WITHIN).await;
-        tokio::time::sleep(HEARD_WITHIN).await;
         drop(shown);
         nodes.remove(member.joined.node());
-        member.joined.local.peers.close(HEARD_WITHIN).await;
+        member.joined.local.peers.close(LINKS_CLOSE_WITHIN).await;
         if tokio::time::timeout(ENDS_WITHIN, tasks.join()).await.is_err() {
             tracing::warn!("some tasks of the shared store did not end in time");
         }
