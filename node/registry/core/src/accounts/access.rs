@@ -13,7 +13,6 @@ use crate::caller::{CallerAccess, CallerAccount, ServiceGrant, ServiceLabels};
 use crate::draft::Draft;
 use crate::error::{ErrorCode, RegistryError};
 use crate::keys::RegistryTable;
-use crate::model::MicroService;
 use crate::request::RegistryRequest;
 use crate::settings::AccountSettings;
 
@@ -55,6 +54,10 @@ pub fn authorize(call: &Call<'_>, draft: &Draft<'_>) -> Result<CallerAccess, Fai
     needed_domain(call).map_or(Ok(()), |domain| access.check_domain(domain))?;
     match (&access.grant, reach) {
         (ServiceGrant::Nothing, _) => return Err(refusal(resource, verb, "")),
+        (_, ScopeReach::Registration(find)) => {
+            check(verb, &access.grant, find(call, draft)?)?;
+            check("update", &grant_of(&permissions, resource, &["update"]), find(call, draft)?)?;
+        }
         (ServiceGrant::Everything, _) | (ServiceGrant::Matching(_), ScopeReach::Listed) => {}
         (ServiceGrant::Matching(_), ScopeReach::Whole) => return Err(refusal(resource, verb, " for all services")),
         (ServiceGrant::Matching(_), ScopeReach::Services(find)) => check(verb, &access.grant, find(call, draft)?)?,
@@ -66,18 +69,11 @@ pub fn authorize(call: &Call<'_>, draft: &Draft<'_>) -> Result<CallerAccess, Fai
     Ok(access)
 }
 
-/// For a handler that creates or replaces: the caller needs `update`, too. `service`: `None` for the whole resource.
-pub fn check_update(
-    call: &Call<'_>,
-    resource: &str,
-    service: Option<&MicroService>,
-    draft: &Draft<'_>,
-) -> Result<(), Failure> {
+/// For a handler that creates or replaces: the caller needs `update` for the whole resource, too.
+pub fn check_update(call: &Call<'_>, resource: &str, draft: &Draft<'_>) -> Result<(), Failure> {
     let Some(caller) = &call.access.caller else { return Ok(()) };
     let grant = grant_of(&permissions(&caller.roles, draft)?, resource, &["update"]);
-    let is_allowed =
-        service.map_or(grant == ServiceGrant::Everything, |service| grant.covers(&ServiceLabels::of(service)));
-    if is_allowed { Ok(()) } else { Err(refusal(resource, "update", "")) }
+    if grant == ServiceGrant::Everything { Ok(()) } else { Err(refusal(resource, "update", "")) }
 }
 
 /// Whether the row is in one of the [`ACCESS_TABLES`].

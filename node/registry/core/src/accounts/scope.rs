@@ -45,6 +45,8 @@ pub enum ScopeReach {
     /// The handler leaves out the services that the caller does not see.
     Listed,
     Services(FindServices),
+    /// The caller needs `update`, too: the request replaces instances, and stands for their heartbeats.
+    Registration(FindServices),
     /// The caller needs the verb for the consumers, and `get` for the providers.
     Dependencies {
         consumers: FindServices,
@@ -74,6 +76,9 @@ impl AccessScope {
             ["version" | "health"] | ["v1", "health"] | ["v1", "syncer", "health"] => AccessScope::Open,
             ["v3", "auth", "tokens"] | ["nacos", ..] => AccessScope::Open,
             [NACOS_CALL, "services", _] => service(verb, ScopeReach::Listed),
+            [NACOS_CALL, "services", ..] if verb == Verb::Post => {
+                service(verb, ScopeReach::Registration(named_by_nacos))
+            }
             [NACOS_CALL, "services", ..] => service(verb, ScopeReach::Services(named_by_nacos)),
             ["v1", _, "gov", ..] => whole("governance", verb),
             ["v1", _, "kie", ..] | [NACOS_CALL, "configs", ..] => whole("config", verb),

@@ -68,7 +68,7 @@ impl RefusedValue {
 pub fn import(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let rule = DuplicateRule::of(call.request.query("override"))?;
     if rule == DuplicateRule::Replace {
-        check_update(call, "config", None, draft)?;
+        check_update(call, "config", draft)?;
     }
     let labels = labels_of(call.request)?;
     let ImportedFile { data } = imported_file(call)?;

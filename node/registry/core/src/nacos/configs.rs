@@ -92,7 +92,7 @@ pub(super) fn publish(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     new.labels = labels_of(call.parameter(1));
     let stored = draft.get(&call.tenant.key_value(&id_in_path(call)))?;
     if stored.is_some() {
-        check_update(call, "config", None, draft)?;
+        check_update(call, "config", draft)?;
     }
     if !body.cas_md5.is_empty()
         && contents(stored.clone(), &call.tenant, draft)?.iter().any(|value| md5_of(value) != body.cas_md5)

@@ -10,7 +10,6 @@ use serde_json::json;
 
 use super::instance::NacosInstance;
 use super::name::{group_of, tenant_in};
-use crate::accounts::access::check_update;
 use crate::answer::{Failure, Handled, RegistryAnswer};
 use crate::call::Call;
 use crate::draft::{Draft, encode, read};
@@ -50,8 +49,6 @@ pub fn register(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
     let rows = body.instance.into_iter().chain(body.instances).map(|instance| instance.into_row(call.parameter(3)));
     let rows = rows.collect::<Result<Vec<_>, _>>()?;
     let mut service = new_service(call)?;
-    // A registration replaces instances, and stands for their heartbeats.
-    check_update(call, "service", Some(&service), draft)?;
     service.service_id = services::put_new(call, service.clone(), draft)?;
     let ids = BTreeSet::from_iter(instances::put_all(call, &service, rows, |_, _| true, draft)?);
     remove_others(call, &service.service_id, &ids, draft)?;
