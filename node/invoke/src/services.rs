@@ -55,9 +55,9 @@ impl CalledInstance {
         self.0.outlier.is_ejected(clock::monotonic)
     }
 
-    /// Opens a connection if there is none. Sends no request. `until`: see [`InstanceWait`].
+    /// Opens a connection if there is none. Sends no request. `until`: see [`ServiceInstanceWait`].
     pub async fn reach(&self, client: &ExternalClient, until: Option<Instant>) -> Result<(), external::Error> {
-        let _wait = InstanceWait { instance: self, until };
+        let _wait = ServiceInstanceWait { instance: self, until };
         client.reach_instance(self.url()).await.inspect_err(|_| self.eject())
     }
 
@@ -68,7 +68,7 @@ impl CalledInstance {
         request: Request<Body>,
         until: Option<Instant>,
     ) -> Result<Response<Body>, external::Error> {
-        let wait = InstanceWait { instance: self, until };
+        let wait = ServiceInstanceWait { instance: self, until };
         let answered = client.call_instance(self.url(), request).await;
         drop(wait);
         match &answered {
@@ -100,12 +100,12 @@ impl CalledInstance {
 
 /// A call waits for an instance. If this is dropped after the time limit of the call, the instance has failed. If it is
 /// dropped earlier, the instance has answered, or the caller has left.
-struct InstanceWait<'a> {
+struct ServiceInstanceWait<'a> {
     instance: &'a CalledInstance,
     until: Option<Instant>,
 }
 
-impl Drop for InstanceWait<'_> {
+impl Drop for ServiceInstanceWait<'_> {
     fn drop(&mut self) {
         if self.until.is_some_and(|until| until <= clock::runtime()) {
             self.instance.failed();
@@ -304,7 +304,7 @@ mod tests {
     async fn a_call_that_its_time_limit_ends_is_a_failure_of_the_instance_and_one_without_a_caller_is_not() {
         let instance = CalledInstance::new(&instance("a", &[]));
         let limit = Duration::from_secs(1);
-        let begin = || InstanceWait { instance: &instance, until: Some(clock::runtime() + limit) };
+        let begin = || ServiceInstanceWait { instance: &instance, until: Some(clock::runtime() + limit) };
         for _ in 0..CALLEE_EJECTION.max_failures {
             assert!(!instance.is_ejected());
             drop(begin());

@@ -33,13 +33,13 @@ struct ServiceItem {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct InstanceItem {
-    instance: Option<InstanceKey>,
+    instance: Option<AskedInstanceKey>,
     rev: String,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct InstanceKey {
+struct AskedInstanceKey {
     service_id: String,
     instance_id: String,
 }

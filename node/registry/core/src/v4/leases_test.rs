@@ -120,7 +120,7 @@ fn one_call_returns_no_more_than_one_transaction_removes() {
 }
 
 #[derive(Debug, Clone)]
-enum Step {
+enum LeaseStep {
     Begin(usize, u64),
     Renew(usize),
     End(usize),
@@ -128,13 +128,13 @@ enum Step {
     Wait(u64),
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = LeaseStep> {
     prop_oneof![
-        2 => (0..12_usize, 20..700_u64).prop_map(|(number, lifetime)| Step::Begin(number, lifetime)),
-        4 => (0..12_usize).prop_map(Step::Renew),
-        1 => (0..12_usize).prop_map(Step::End),
-        1 => Just(Step::Restart),
-        6 => (1..60_u64).prop_map(Step::Wait),
+        2 => (0..12_usize, 20..700_u64).prop_map(|(number, lifetime)| LeaseStep::Begin(number, lifetime)),
+        4 => (0..12_usize).prop_map(LeaseStep::Renew),
+        1 => (0..12_usize).prop_map(LeaseStep::End),
+        1 => Just(LeaseStep::Restart),
+        6 => (1..60_u64).prop_map(LeaseStep::Wait),
     ]
 }
 
@@ -147,23 +147,23 @@ proptest! {
         let mut alive: BTreeMap<Bytes, (u64, u64)> = BTreeMap::new();
         for step in steps {
             match step {
-                Step::Begin(number, lifetime) => {
+                LeaseStep::Begin(number, lifetime) => {
                     table.begin(&key(number), seconds(lifetime), seconds(now));
                     alive.insert(key(number), (lifetime, now));
                 }
-                Step::Renew(number) => {
+                LeaseStep::Renew(number) => {
                     table.renew(&key(number), seconds(now));
                     alive.entry(key(number)).and_modify(|(_, since)| *since = now);
                 }
-                Step::End(number) => {
+                LeaseStep::End(number) => {
                     table.end(&key(number));
                     alive.remove(&key(number));
                 }
-                Step::Restart => {
+                LeaseStep::Restart => {
                     table.restart(seconds(now));
                     alive.values_mut().for_each(|(_, since)| *since = now);
                 }
-                Step::Wait(time) => {
+                LeaseStep::Wait(time) => {
                     for _ in 0..time {
                         now += 1;
                         for key in table.expired(seconds(now)) {
