@@ -11,6 +11,7 @@ mod ids;
 mod partition;
 mod policy;
 mod registry_quotas;
+mod reserved;
 mod time;
 mod topic;
 mod wildcards;
@@ -22,6 +23,7 @@ pub use ids::{ActorKey, ClusterId, GroupId, NodeId, PartitionId, ReplicaId};
 pub use partition::{HASH_VERSION, HashRange, MAX_PARTITIONS, PartitionMap, key_hash};
 pub use policy::FailurePolicy;
 pub use registry_quotas::RegistryQuotas;
+pub use reserved::{COMPANIONS_NAMESPACE, JOB_TYPES, RESERVED_TYPES, companion_place};
 pub use time::Timestamp;
 pub use topic::{
     SHARDS_NAMESPACE, ShardKey, TopicKey, covers, is_of_topics, marked_namespace, marks_place, shard_number,

@@ -39,13 +39,14 @@ pub fn key_hash(namespace: &str, actor_type: &str, actor_id: &str) -> u64 {
     hasher.digest()
 }
 
-/// The hash that chooses the partition. A shard has its number as its hash. Marks and idempotency keys have the hash of
-/// their actor or shard, so no split separates them.
+/// The hash that chooses the partition. A shard has its number as its hash. Marks, idempotency keys and companions have
+/// the hash of their actor or shard, so no split separates them.
 fn placement_hash(key: &ActorKey) -> u64 {
-    let namespace = target_namespace(&key.namespace);
-    match shard_number(namespace, &key.actor_id) {
+    let [namespace, actor_type, actor_id] = key.primary();
+    let namespace = target_namespace(namespace);
+    match shard_number(namespace, actor_id) {
         Some(number) => u64::from(number),
-        None => key_hash(marked_namespace(namespace).unwrap_or(namespace), &key.actor_type, &key.actor_id),
+        None => key_hash(marked_namespace(namespace).unwrap_or(namespace), actor_type, actor_id),
     }
 }
 
@@ -175,7 +176,7 @@ impl PartitionMap {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{TopicKey, keys_place, marks_place};
+    use crate::{TopicKey, companion_place, keys_place, marks_place};
 
     fn partition_of(namespace: &str, actor_type: &str, actor_id: &str, partitions: u32) -> PartitionId {
         PartitionMap::new(partitions).partition_of(&ActorKey::new(namespace, actor_type, actor_id))
@@ -273,12 +274,14 @@ mod tests {
     }
 
     #[test]
-    fn no_split_separates_an_actor_from_its_marks_its_keys_and_its_shard() {
+    fn no_split_separates_an_actor_from_its_marks_its_keys_its_companions_and_its_shard() {
         let topic = TopicKey::new("default", "p", "t");
         for map in all_maps() {
             let cat = ActorKey::new("default", "Cat", format!("cat-{}", map.count()));
             let shard = topic.shard(map.with_count(0).shard_beside(&cat)).place();
-            for beside in [marks_place(&cat), keys_place(&cat), keys_place(&shard), shard] {
+            for beside in
+                [marks_place(&cat), keys_place(&cat), companion_place(&cat, "g", "1"), keys_place(&shard), shard]
+            {
                 assert!(map.range_of(&cat).contains(&beside), "{map:?}, {beside:?}");
             }
         }

@@ -107,7 +107,8 @@ pub fn marked_namespace(namespace: &str) -> Option<&str> {
     namespace.strip_suffix(MARKS_SUFFIX)
 }
 
-/// Whether the namespace is that of shards or of marks. Idempotency keys are hidden in the same way, and count, too.
+/// Whether the namespace is that of shards or of marks. Idempotency keys and companions are hidden in the same way, and
+/// count, too.
 pub fn is_of_topics(namespace: &str) -> bool {
     namespace.ends_with("\0\0")
 }

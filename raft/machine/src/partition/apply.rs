@@ -93,8 +93,15 @@ fn apply_batch<T: PartitionRows>(tables: &mut T, index: u64, batch: &BatchComman
     }
     raise_revisions(tables, index, batch.revision_floor)?;
     let mut all = ApplyOutcome::quiet(PartitionResponse::Done);
+    let mut rejected = Vec::new();
     for command in &batch.commands {
+        if command.actor.is_companion() && rejected.contains(&command.actor.primary()) {
+            continue;
+        }
         let ApplyOutcome { response, effects } = apply_actor(tables, index, command)?;
+        if response != PartitionResponse::Done && !command.actor.is_companion() {
+            rejected.push(command.actor.primary());
+        }
         all.effects.extend(effects);
         if all.response == PartitionResponse::Done {
             all.response = response;

@@ -1,6 +1,6 @@
 //! A batch does what its commands do, and its floor raises all later revisions.
 
-use callboard_types::{ActorKey, Epoch, Timestamp};
+use callboard_types::{ActorKey, Epoch, Timestamp, companion_place};
 use proptest::prelude::*;
 
 use super::samples::{SamplePartition, cat, owners, upsert};
@@ -34,6 +34,22 @@ fn each_command_of_a_batch_takes_effect_or_is_rejected_by_itself() {
     assert_eq!(partition.apply(&batch(1, 0, actors)).response, PartitionResponse::Rejected(rejection));
     let written: Vec<_> = partition.tables.state_rows().map(|(actor, ..)| &*actor.actor_id).collect();
     assert_eq!(written, ["a", "c"]);
+}
+
+#[test]
+fn a_companion_is_written_only_if_its_primary_is_not_rejected() {
+    let mut partition = SamplePartition::claimed(1);
+    let unmet = ActorOp::Expect { key: "k".into(), revision: Some(9) };
+    let PartitionCommand::Batch(mut batch) = batch(1, 0, vec![("a", vec![unmet]), ("b", vec![])]) else {
+        unreachable!()
+    };
+    for primary in batch.commands.clone() {
+        let actor = companion_place(&primary.actor, "group", "");
+        batch.commands.push(ActorCommand { actor, ops: vec![upsert("k", "v")], ..primary });
+    }
+    partition.apply(&PartitionCommand::Batch(batch));
+    let written: Vec<_> = partition.tables.state_rows().map(|(actor, ..)| actor.primary()).collect();
+    assert_eq!(written, [["default", "cat", "b"]]);
 }
 
 #[test]

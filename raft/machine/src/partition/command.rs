@@ -24,7 +24,7 @@ pub enum PartitionCommand {
         /// Any other epoch than the current one gets the answer `Fenced`.
         epoch: Epoch,
     },
-    /// Changes of many actors, from a restore or an import.
+    /// Changes of many actors, from a restore or an import; or of one actor and its companions.
     Batch(BatchCommand),
     /// Halves the partition. The answer is `Done`, also for a repeat.
     Split(SplitCommand),
@@ -32,6 +32,8 @@ pub enum PartitionCommand {
 
 /// Many [`ActorCommand`]s in one entry. Each takes effect or is rejected by itself. The answer is `Done` if all have
 /// taken effect, else that of the first one that has not.
+///
+/// The command of a [companion](callboard_types::companion_place) is skipped after that of its primary was rejected.
 #[derive(Debug, Clone, PartialEq)]
 pub struct BatchCommand {
     /// Any other epoch than the current one gets the answer `Fenced`.
@@ -40,7 +42,7 @@ pub struct BatchCommand {
     pub revision_floor: u64,
     /// Replaces the partition's hold. The batch is rejected if that one is of a later run.
     pub hold: Option<RestoreHold>,
-    /// The run of the restore whose rows these are. `None`: they are imported.
+    /// The run of the restore whose rows these are. `None`: they are of no restore.
     pub run: Option<u64>,
     /// Applied in this order.
     pub commands: Vec<ActorCommand>,

@@ -40,15 +40,16 @@ pub enum HoldScope {
 }
 
 impl RestoreHold {
-    /// Whether clients may neither read nor call this actor or bucket. The idempotency keys of an actor belong to it.
+    /// Whether clients may neither read nor call this actor or bucket. Idempotency keys and companions belong to their actor.
     pub fn covers(&self, actor: &ActorKey) -> bool {
         match &self.scope {
             HoldScope::Released => false,
             HoldScope::Whole => true,
             HoldScope::Actors { namespace, types, ids } => {
-                namespace.as_str() == target_namespace(&actor.namespace)
-                    && types.contains(&*actor.actor_type)
-                    && (ids.is_empty() || ids.contains(&*actor.actor_id))
+                let [of_actor, actor_type, actor_id] = actor.primary();
+                namespace.as_str() == target_namespace(of_actor)
+                    && types.contains(actor_type)
+                    && (ids.is_empty() || ids.contains(actor_id))
             }
         }
     }
@@ -79,18 +80,19 @@ impl RestoreHold {
 
 #[cfg(test)]
 mod tests {
-    use callboard_types::keys_place;
+    use callboard_types::{companion_place, keys_place};
 
     use super::super::idempotency::{IdempotencyKey, KeyOp};
     use super::super::samples::cat;
     use super::*;
 
     #[test]
-    fn only_the_undo_of_an_actor_writes_its_idempotency_keys() {
+    fn only_the_undo_of_an_actor_writes_its_idempotency_keys_and_companions() {
         let types = BTreeSet::from(["cat".to_owned()]);
         let scope = HoldScope::Actors { namespace: "default".to_owned(), types, ids: BTreeSet::new() };
         let hold = RestoreHold { run: 5, scope };
         assert_eq!([Some(5), None].map(|run| hold.admits(run, &keys_place(&cat()))), [true, false]);
+        assert_eq!([Some(5), None].map(|run| hold.admits(run, &companion_place(&cat(), "g", ""))), [true, false]);
         let key = Box::new(IdempotencyKey { id: "a".to_owned(), fingerprint: String::new(), window_micros: 1 });
         assert!(hold.refuses(&cat(), &[ActorOp::Key(KeyOp::Use { key, answer: None, max_keys: 1 })]));
     }
