@@ -10,9 +10,10 @@ use prost_types::FileDescriptorSet;
 
 /// Our own definitions, relative to `wire/`.
 const OWN: &[&str] = &["disk.proto", "calls.proto", "peer.proto", "raft.proto"];
-/// Definitions of other projects that we are compatible with, Dapr's API first.
+/// Definitions of other projects that we are compatible with, the two services of Dapr's API first.
 const OTHERS: &[&str] = &[
     "dapr/proto/runtime/v1/dapr.proto",
+    "taskhub/service.proto",
     "dapr/proto/runtime/v1/appcallback.proto",
     "google/rpc/status.proto",
     "google/rpc/error_details.proto",
@@ -26,7 +27,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let out = PathBuf::from(env::var("OUT_DIR")?);
     fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
     // By reflection, clients see only the Dapr API.
-    fs::write(out.join("dapr.bin"), protox::compile(&OTHERS[..1], ["wire"])?.encode_to_vec())?;
+    fs::write(out.join("dapr.bin"), protox::compile(&OTHERS[..2], ["wire"])?.encode_to_vec())?;
     fs::write(out.join("nesting.rs"), nesting(&descriptors))?;
     let mut config = prost_build::Config::new();
     config.bytes(["."]);
@@ -34,6 +35,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     // Few turns bring an event or a key, and it would make every forwarded request larger in memory.
     config.boxed(".callboard.calls.v1.Turn.event");
     config.boxed(".callboard.calls.v1.Turn.key");
+    // Tags are stored, and the same tags must give the same bytes.
+    config.btree_map(["tags"]);
     tonic_prost_build::configure().compile_fds_with_config(descriptors, config)?;
     Ok(())
 }
@@ -45,7 +48,7 @@ fn nesting(descriptors: &FileDescriptorSet) -> String {
         descriptors.file.iter().map(|file| (file.package().to_owned(), &file.message_type)).collect();
     while let Some((scope, declared)) = scopes.pop() {
         for message in declared {
-            let name = format!("{scope}.{}", message.name());
+            let name = format!("{scope}.{}", message.name()).trim_start_matches('.').to_owned();
             scopes.push((name.clone(), &message.nested_type));
             messages.insert(name, &message.field);
         }

@@ -43,6 +43,7 @@ mod tests {
     use super::*;
     use crate::dapr::common::StateItem;
     use crate::dapr::runtime::SaveStateRequest;
+    use crate::taskhub::{WorkflowAction, WorkflowResponse};
 
     #[test]
     fn fields_are_counted_in_nested_messages_and_not_in_bytes() {
@@ -53,5 +54,12 @@ mod tests {
         let metadata = [("a".to_owned(), "b".to_owned())].into();
         let item = StateItem { value: wide.into(), metadata, ..StateItem::default() };
         assert_eq!(count_fields(&SaveStateRequest::full_name(), &saving(vec![item; 2]), 1_000), 10);
+    }
+
+    #[test]
+    fn fields_are_counted_in_messages_without_a_package() {
+        let actions = vec![WorkflowAction { id: 1, ..WorkflowAction::default() }; 3];
+        let encoded = WorkflowResponse { actions, ..WorkflowResponse::default() }.encode_to_vec();
+        assert_eq!(count_fields(&WorkflowResponse::full_name(), &encoded, 1_000), 6);
     }
 }

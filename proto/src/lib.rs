@@ -67,6 +67,12 @@ pub mod dapr {
     pub use proto::runtime::v1 as runtime;
 }
 
+/// The service of workflow clients and workers, and the events of a history. Dapr defines these messages, too.
+#[allow(clippy::doc_markdown, clippy::large_enum_variant, clippy::enum_variant_names)]
+pub mod taskhub {
+    include!(concat!(env!("OUT_DIR"), "/_.rs"));
+}
+
 /// Details of a gRPC status.
 pub mod rpc {
     include!(concat!(env!("OUT_DIR"), "/google.rpc.rs"));
@@ -80,7 +86,7 @@ pub mod otlp {
 mod fields;
 
 pub use fields::count_fields;
-pub use prost_types::{Any, Duration, ListValue, Struct, Value, value};
+pub use prost_types::{Any, Duration, ListValue, Struct, Timestamp, Value, value};
 
 #[cfg(test)]
 mod contracts_test;

@@ -187,6 +187,9 @@ impl ActorRouter {
     where
         R: TryFrom<ActorResponse, Error = OwnerError>,
     {
+        if actor.is_of_service() && !matches!(request, ActorRequest::Service(_) | ActorRequest::Import { .. }) {
+            return Err(Error::Invalid(format!("the actor type {:?} is reserved for workflows", actor.actor_type)));
+        }
         if has_foreign_shard(actor, &request, self.partitions.map()) {
             return Err(Error::Invalid("a write names a shard of another partition".to_owned()));
         }

@@ -247,6 +247,28 @@ impl Actors {
         self.inner.router.across_ranges(is_wanted, |range| self.ask_service(request(range))).await
     }
 
+    /// Sends a request to the service at the owner of `key`, also if its partition splits meanwhile.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Owner`] with the error of the service, or if no owner with that service answers in time.
+    pub async fn ask_service_at(
+        &self,
+        key: &ActorKey,
+        service: &'static str,
+        body: Bytes,
+        is_idempotent: bool,
+    ) -> Result<Bytes, Error> {
+        loop {
+            let range = self.partitions().map().range_of(key);
+            let request = ServiceRequest { service: service.into(), range, body: body.clone(), is_idempotent };
+            match self.ask_service(request).await {
+                Err(Error::Owner(OwnerError::NotServing(_))) if self.partitions().has_split(range) => {}
+                answer => return answer,
+            }
+        }
+    }
+
     async fn ask_service(&self, request: ServiceRequest) -> Result<Bytes, Error> {
         let about = self.key(Arc::from(&*request.service), request.range.partition.0.to_string().into());
         // Boxed, because the compiler cannot handle a future that is nested so deeply.

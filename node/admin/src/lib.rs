@@ -37,6 +37,7 @@ mod routes;
 pub mod stats;
 pub mod topics;
 pub mod upgrade;
+pub mod workflows;
 
 pub use routes::{
     AdminRequest, AdminRight, AdminRoute, AdminRules, BASE_PATH, EncodedRequest, EncodedResponse, MAX_BODY,

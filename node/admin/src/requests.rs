@@ -16,6 +16,10 @@ macro_rules! requests {
     )*};
 }
 
+mod workflows;
+
+pub use workflows::*;
+
 requests! {
     /// Reads a summary of the cluster, with its problems.
     pub struct GetStatus {}

@@ -8,7 +8,9 @@ use serde_json::Value;
 
 use crate::body::{Binary, BodyFormat, InvalidBody, Json, JsonLike, JsonOr202, NoBody, Utf8Text};
 use crate::parameters::{self, InvalidParameter, placeholder};
-use crate::{apps::*, calls::*, cluster::*, data::*, requests::*, restore::*, stats::*, topics::*, upgrade::*};
+use crate::{
+    apps::*, calls::*, cluster::*, data::*, requests::*, restore::*, stats::*, topics::*, upgrade::*, workflows::*,
+};
 
 /// All paths begin with this.
 pub const BASE_PATH: &str = "/cluster/v1/";
@@ -132,6 +134,19 @@ routes! {
         DiscardParked: DELETE "topics/parked", Change, NoBody => Json<TopicChange>, refuses_empty = true;
         PurgeTopic: DELETE "topics/events", Change, NoBody => Json<TopicChange>, refuses_empty = true;
         RemoveConsumerGroup: DELETE "topics/group", Change, NoBody => NoBody, refuses_empty = true;
+    }
+    "workflows" {
+        ListWorkflows: GET "workflows", Read, NoBody => Json<WorkflowPage>, held_by_restore = true;
+        RunWorkflow: POST "workflows", Change, Utf8Text => Json<WorkflowAddress>, refuses_empty = true;
+        PurgeWorkflows: DELETE "workflows", Change, NoBody => Json<PurgedWorkflows>,
+            refuses_empty = true, held_by_restore = true;
+        GetWorkflow: GET "workflow", Read, NoBody => Json<WorkflowDetails>;
+        PurgeWorkflow: DELETE "workflow", Change, NoBody => NoBody, refuses_empty = true;
+        RaiseWorkflowEvent: POST "workflow/raise", Change, Utf8Text => NoBody, refuses_empty = true;
+        SuspendWorkflow: POST "workflow/suspend", Change, Utf8Text => NoBody, refuses_empty = true;
+        ResumeWorkflow: POST "workflow/resume", Change, Utf8Text => NoBody, refuses_empty = true;
+        TerminateWorkflow: POST "workflow/terminate", Change, Utf8Text => NoBody, refuses_empty = true;
+        RerunWorkflow: POST "workflow/rerun", Change, Utf8Text => Json<WorkflowAddress>, refuses_empty = true;
     }
     "configuration" {
         ListSettingStores: GET "configuration/stores", Read, NoBody => Json<SettingStores>;

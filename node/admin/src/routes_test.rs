@@ -30,6 +30,8 @@ fn a_refusal_names_the_parameter() {
         (read::<DrainNode>("node").err(), "node is empty"),
         (read::<DeleteReminders>("type=Cat&id=").err(), "id is empty"),
         (read::<DiscardParked>("pubsub=p&topic=t&group=g&event=").err(), "event is empty"),
+        (read::<PurgeWorkflows>("app=shop&before=").err(), "before is empty"),
+        (read::<PurgeWorkflows>("status=FAILED").err(), "missing field `app`"),
         (read::<DrainNode>("wait=3601").err(), "wait: expected a number from 0 to 3600"),
         (read::<ListActors>("limit=0").err(), "limit: expected a number from 1 to 1000"),
         (read::<GetActor>("type=Cat&id=").err(), "missing field `id`"),

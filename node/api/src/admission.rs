@@ -1,9 +1,9 @@
 //! Admission of requests, the same for HTTP and gRPC: whether the API is offered, the limit of requests in progress,
 //! the tokens, and the log of API calls.
 //!
-//! There are two limits: one for calls into apps, one for all other requests. While an app handles a call, it makes
-//! requests of its own (state, reminders, timers). With a single limit, many calls could use it up, and the requests
-//! that they need would be refused.
+//! Requests that wait for others have limits of their own. While an app handles a call, it makes requests of its own
+//! (state, reminders, timers). With a single limit, many calls could use it up, and the requests that they need would
+//! be refused. Likewise, the start of a workflow waits for the answer of a worker.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,6 +37,10 @@ pub struct RequestAdmission {
     others: Arc<OpenCounter>,
     /// Requests to the registry may wait for minutes until a configuration value changes.
     registry: Arc<OpenCounter>,
+    workflows: Arc<OpenCounter>,
+    workflow_workers: Arc<OpenCounter>,
+    /// These may last for days, so a node that stops does not wait for them.
+    workflow_waits: Arc<OpenCounter>,
     pub(crate) resources: Arc<LiveResources>,
 }
 
@@ -47,8 +51,8 @@ impl RequestAdmission {
         resources: Arc<LiveResources>,
         of_operators: watch::Receiver<Option<OperatorSecret>>,
     ) -> Self {
-        let [calls, others, registry] = [(); 3].map(|()| OpenCounter::new(config.limits.requests));
-        let counted = [calls.clone(), others.clone(), registry.clone()];
+        let counted = [(); 6].map(|()| OpenCounter::new(config.limits.requests));
+        let [calls, others, registry, workflows, workflow_workers, workflow_waits] = counted.clone();
         metrics.compute(move || {
             let count = counted.iter().map(|counter| counter.count()).sum::<usize>() as f64;
             vec![computed(GAUGE, "callboard_http_requests_in_flight", "Requests of the API in progress.", count)]
@@ -56,7 +60,18 @@ impl RequestAdmission {
         let (tokens, logs_calls) =
             (AcceptedTokens { of_app: config.api_token.clone(), of_operators }, config.api_logging);
         let metrics = Arc::new(ApiMetrics::register(&config.metrics, metrics));
-        Self { tokens, logs_calls, metrics, calls, others, registry, resources }
+        Self {
+            tokens,
+            logs_calls,
+            metrics,
+            calls,
+            others,
+            registry,
+            workflows,
+            workflow_workers,
+            workflow_waits,
+            resources,
+        }
     }
 
     /// Whether the configuration allows this part of the API over `protocol`.
@@ -101,6 +116,9 @@ impl RequestAdmission {
             | Label::Admin
             | Label::Refused => &self.others,
             Label::Registry => &self.registry,
+            Label::Workflows => &self.workflows,
+            Label::WorkflowWorker => &self.workflow_workers,
+            Label::WorkflowWait => &self.workflow_waits,
         }
     }
 
@@ -109,9 +127,10 @@ impl RequestAdmission {
         self.metrics.served()
     }
 
-    /// Requests in progress.
+    /// Requests in progress, without those that wait for a workflow.
     pub fn in_progress(&self) -> usize {
-        self.calls.count() + self.others.count() + self.registry.count()
+        let counters = [&self.calls, &self.others, &self.registry, &self.workflows, &self.workflow_workers];
+        counters.iter().map(|counter| counter.count()).sum()
     }
 
     /// The entry for the log of API calls. `None`: the call is not logged. `method` gets whether paths are hidden.
@@ -141,6 +160,7 @@ fn group(label: Label) -> Option<EndpointGroup> {
         Label::Jobs => ("jobs", "v1alpha1"),
         Label::Bindings => ("bindings", "v1"),
         Label::Publish => ("publish", "v1"),
+        Label::Workflows | Label::WorkflowWait | Label::WorkflowWorker => ("workflows", "v1"),
         Label::Metadata => ("metadata", "v1"),
         Label::Shutdown => ("shutdown", "v1"),
         Label::Health | Label::Admin | Label::Registry | Label::Refused => return None,
@@ -175,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn calls_into_apps_do_not_use_up_the_limit_for_other_requests() {
+    fn calls_into_apps_and_workflows_do_not_use_up_the_limit_for_other_requests() {
         let mut config = Config::new("own");
         config.limits.requests = 1;
         let admission = RequestAdmission::new(
@@ -186,6 +206,9 @@ mod tests {
         );
         let call = admission.admit(Label::ActorMethod);
         assert!(call.is_some() && admission.admit(Label::Invoke).is_none());
+        let held = [Label::WorkflowWait, Label::Workflows, Label::WorkflowWorker].map(|label| admission.admit(label));
+        assert!(held.iter().all(Option::is_some) && admission.admit(Label::WorkflowWait).is_none());
+        assert_eq!(admission.in_progress(), 3);
         assert!(admission.admit(Label::ActorState).is_some());
     }
 }

@@ -18,6 +18,7 @@ use callboard_pubsub_server::broker::Broker;
 use callboard_pubsub_server::subscriber::Subscriber;
 use callboard_registry_server::ServiceRegistry;
 use callboard_resources::LiveResources;
+use callboard_workflow_server::Workflows;
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
@@ -25,6 +26,7 @@ use super::logins::LoginTickets;
 use super::subscriptions::ConfigurationSubscriptions;
 use crate::metrics::components::ComponentCalls;
 use crate::metrics::publishes::PublishCounts;
+use crate::metrics::workflows::WorkflowOperationCounts;
 use crate::store_layouts::StoreLayouts;
 
 /// The building blocks that run on every node, also on that of the shared store.
@@ -37,6 +39,8 @@ pub struct BuildingBlocks {
     pub broker: Broker,
     /// The subscriptions of the node's app to topics.
     pub subscriber: Subscriber,
+    /// The instances of workflows, and the workers at this node.
+    pub workflows: Workflows,
     /// This node's part of the service registry.
     pub registry: Arc<ServiceRegistry>,
     /// `None`: the node has no `--backup-to`.
@@ -56,6 +60,8 @@ pub struct NodeContext {
     pub broker: Broker,
     /// The subscriptions of the node's app to topics.
     pub subscriber: Subscriber,
+    /// The instances of workflows, and the workers at this node.
+    pub workflows: Workflows,
     /// This node's part of the service registry.
     pub registry: Arc<ServiceRegistry>,
     /// `None`: the node has no `--backup-to`.
@@ -84,6 +90,8 @@ pub struct NodeContext {
     pub(crate) components: ComponentCalls,
     /// Counts the publishes, for Dapr's metrics.
     pub(crate) publishes: PublishCounts,
+    /// Counts the operations on workflows, for Dapr's metrics.
+    pub(crate) workflow_operations: WorkflowOperationCounts,
     /// The links that log in to the console.
     pub(crate) login_tickets: LoginTickets,
     /// The output bindings. Set when the servers start.
@@ -102,16 +110,18 @@ impl NodeContext {
         resources: Arc<LiveResources>,
         ports: BoundPorts,
     ) -> Self {
-        let BuildingBlocks { app, actors, broker, subscriber, registry, backup, backup_source } = blocks;
+        let BuildingBlocks { app, actors, broker, subscriber, workflows, registry, backup, backup_source } = blocks;
         let config = cluster.joined.local.config.clone();
         let components = ComponentCalls::new(&config.metrics, &config.namespace);
         let publishes = PublishCounts::new(&config.metrics, &config.namespace);
+        let workflow_operations = WorkflowOperationCounts::new(&config.metrics, &config.namespace);
         Self {
             config,
             app,
             actors,
             broker,
             subscriber,
+            workflows,
             registry,
             backup,
             backup_source,
@@ -126,6 +136,7 @@ impl NodeContext {
             store_layouts: StoreLayouts::default(),
             components,
             publishes,
+            workflow_operations,
             login_tickets: LoginTickets::default(),
             bindings: OnceLock::new(),
             ingress: OnceLock::new(),

@@ -12,7 +12,7 @@ use callboard_actors::GatheredRows;
 use callboard_actors::owner::reads::ScanPosition;
 use callboard_actors::protocol::scan::ListedRow;
 use callboard_engine::placement::bucket::{self, StateBucket};
-use callboard_types::{ActorKey, is_of_topics};
+use callboard_types::{ActorKey, COMPANIONS_NAMESPACE, is_of_topics};
 
 /// What a filter decides about a row.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,6 +29,11 @@ pub trait RowFilter {
     /// No row up to this position matches. `None` if no row at all can match.
     fn start(&self) -> Option<ScanPosition>;
     fn judge(&self, actor: &ActorKey, key: &str) -> FilterVerdict;
+
+    /// Whether the rows of workflows can match.
+    fn shows_workflows(&self) -> bool {
+        false
+    }
 }
 
 /// The limits of one answer.
@@ -79,7 +84,10 @@ where
             if at <= after {
                 continue;
             }
-            let verdict = filter.judge(&at.0, &at.1);
+            let mut verdict = filter.judge(&at.0, &at.1);
+            if verdict == FilterVerdict::Wanted && at.0.is_of_service() && !filter.shows_workflows() {
+                verdict = FilterVerdict::Jump(behind_type(&at.0));
+            }
             after = at;
             match verdict {
                 FilterVerdict::Wanted => {
@@ -127,6 +135,35 @@ impl<J: Fn(&str, &ActorKey, &str) -> FilterVerdict> RowFilter for NamespaceRows<
             FilterVerdict::Beyond if self.only.is_none() => FilterVerdict::Jump(behind_namespace(namespace)),
             verdict @ (FilterVerdict::Wanted | FilterVerdict::Jump(_) | FilterVerdict::Beyond) => verdict,
         }
+    }
+}
+
+/// The rows of an export: those of a filter, with workflow instances and their companions.
+pub struct ExportedRows<F, W> {
+    pub filter: F,
+    /// Whether the export has the instance of this key or companion. `None`: it has no workflows.
+    pub has_instance: Option<W>,
+}
+
+impl<F: RowFilter, W: Fn(&ActorKey) -> bool> RowFilter for ExportedRows<F, W> {
+    fn start(&self) -> Option<ScanPosition> {
+        self.filter.start()
+    }
+
+    fn judge(&self, actor: &ActorKey, key: &str) -> FilterVerdict {
+        let verdict = self.filter.judge(actor, key);
+        let Some(has_instance) = &self.has_instance else { return verdict };
+        if actor.is_companion() || (actor.is_instance() && verdict == FilterVerdict::Wanted) {
+            if has_instance(actor) { FilterVerdict::Wanted } else { FilterVerdict::Jump(behind_id(actor)) }
+        } else if verdict == FilterVerdict::Beyond {
+            FilterVerdict::Jump(before(COMPANIONS_NAMESPACE, "", ""))
+        } else {
+            verdict
+        }
+    }
+
+    fn shows_workflows(&self) -> bool {
+        self.has_instance.is_some()
     }
 }
 

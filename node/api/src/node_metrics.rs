@@ -34,6 +34,8 @@ pub fn register(metrics: &Metrics, node: &Arc<NodeContext>) {
     node.app().stats().register(metrics);
     node.components.register(metrics);
     node.publishes.register(metrics);
+    node.workflow_operations.register(metrics);
+    node.workflows.register_metrics(metrics);
     node.subscriber.counts().register(metrics);
     let node = node.clone();
     metrics.compute(move || {
@@ -53,9 +55,9 @@ pub fn register(metrics: &Metrics, node: &Arc<NodeContext>) {
 fn store_and_actors(node: &NodeContext) -> Vec<MetricFamily> {
     let store = node.shared.as_ref().and_then(SharedStore::node);
     let store_blocks = node.store_blocks.borrow().upgrade();
-    let (member, owners, broker) = match store.as_ref().zip(store_blocks.as_ref()) {
-        Some((store, blocks)) => (&store.member, blocks.actors.owners(), &blocks.broker),
-        None => (&node.cluster, node.actors.owners(), &node.broker),
+    let (member, owners, broker, workflows) = match store.as_ref().zip(store_blocks.as_ref()) {
+        Some((store, blocks)) => (&store.member, blocks.actors.owners(), &blocks.broker, &blocks.workflows),
+        None => (&node.cluster, node.actors.owners(), &node.broker, &node.workflows),
     };
     let groups = member.joined.groups();
     let log = groups.writer_stats();
@@ -65,6 +67,7 @@ fn store_and_actors(node: &NodeContext) -> Vec<MetricFamily> {
         ("callboard_log_entries_total", "Entries in the log's commits.", log.entries),
         ("callboard_log_bytes_total", "Bytes in the log's commits.", log.bytes),
         ("callboard_log_sync_microseconds_total", "Time that the log's commits took.", log.sync_micros),
+        ("callboard_workflow_commits_total", "Steps of workflows that this node has committed.", workflows.commits()),
     ];
     let all = owners.all();
     let sum = |count: fn(MailboxCounts) -> usize| {

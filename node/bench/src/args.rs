@@ -12,8 +12,8 @@ use crate::scenario::Scenario;
 const MORE: &str = "\
 Without arguments, `callboard bench` prints a table of the main jobs of a node, like `callboard bench table`.
 `callboard bench registry` measures the service registry, `callboard bench ingress` the HTTP ingress,
-`callboard bench pubsub` publishes and deliveries, and `callboard bench scaling` clusters on a slow network.
-These five have flags of their own.
+`callboard bench pubsub` publishes and deliveries, `callboard bench workflow` workflows, and
+`callboard bench scaling` clusters on a slow network. These six have flags of their own.
 
 The closed loop sends each request after the response to the last one, and shows throughput. The open
 loop sends requests at a fixed rate, and shows latency, counted from the time the request was due.

@@ -5,8 +5,9 @@
 //! warm-up and new connections. Scenarios run in the order of the command line.
 //!
 //! [`main`] chooses what is measured: the jobs of a node beside a plain proxy (`table`), the Dapr API (`dapr_api`),
-//! the service registry (`registry`), the HTTP ingress (`ingress`), pub/sub (`pubsub`), or clusters on a slow network
-//! (`scaling`, with [`relay`]). Each of them gets its nodes from `place`, and stops them through `measurement`.
+//! the service registry (`registry`), the HTTP ingress (`ingress`), pub/sub (`pubsub`), workflows (`workflow`), or
+//! clusters on a slow network (`scaling`, with [`relay`]). Each of them gets its nodes from `place`, and stops them
+//! through `measurement`.
 
 // The node reads clocks and starts tasks through its own modules. This program does not need that.
 #![allow(clippy::disallowed_methods)]
@@ -41,6 +42,8 @@ mod stats;
 mod table;
 mod usage;
 mod wire;
+mod workflow;
+mod workflow_worker;
 
 pub use app::ACTOR_TYPE;
 pub use program::main;

@@ -379,7 +379,12 @@ async fn healthy(address: SocketAddr) -> bool {
     http::ask(address, &request).await.is_ok_and(|(status, _)| (200..300).contains(&status))
 }
 
-fn resolve(address: &str) -> anyhow::Result<SocketAddr> {
+/// The address that a URL of a flag names.
+///
+/// # Errors
+///
+/// It is no such URL, or its host is unknown.
+pub fn resolve(address: &str) -> anyhow::Result<SocketAddr> {
     let authority = api_authority(address)?;
     let found = authority.to_socket_addrs().with_context(|| format!("{address}: unknown host"))?.next();
     found.with_context(|| format!("{address}: unknown host"))

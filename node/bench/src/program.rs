@@ -8,7 +8,7 @@ use callboard_os::supervisor;
 use clap::Parser;
 
 use crate::args::BenchArgs;
-use crate::{app, dapr_api, ingress, plain_proxy, pubsub, registry, scaling, table};
+use crate::{app, dapr_api, ingress, plain_proxy, pubsub, registry, scaling, table, workflow};
 
 /// Runs what the command line asks for, and returns the exit code of the process.
 pub fn main() -> ExitCode {
@@ -24,6 +24,7 @@ pub fn main() -> ExitCode {
         Some(scaling::SUBCOMMAND) => scaling::run(&scaling::ScalingBenchArgs::parse_from(words), &env),
         Some(registry::SUBCOMMAND) => registry::run(&registry::RegistryBenchArgs::parse_from(words), &env),
         Some(pubsub::SUBCOMMAND) => pubsub::run(&pubsub::PubsubBenchArgs::parse_from(words), &env),
+        Some(workflow::SUBCOMMAND) => workflow::run(&workflow::WorkflowBenchArgs::parse_from(words), &env),
         Some(ingress::SUBCOMMAND) => ingress::run(&ingress::IngressBenchArgs::parse_from(words), &env),
         Some(_) | None if table::is_meant(argv.get(1..).unwrap_or_default()) => {
             table::run(&table::TableBenchArgs::parse(), &env)

@@ -215,6 +215,7 @@ pub fn announcement(config: &Config, cluster: ClusterId, role: ViewRole, peer: &
         peer: vec![peer.into()],
         app,
         missed_firings: config.missed_firings.as_str().into(),
+        app_id: config.app_id.as_str().into(),
         ..gossip::NodeAnnouncement::default()
     }
 }

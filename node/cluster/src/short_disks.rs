@@ -241,6 +241,8 @@ mod tests {
                 has_problems: false,
                 missed_firings: "".into(),
                 subscriptions: 0,
+                app_id: "".into(),
+                workers: 0,
             })
         };
         let status = GroupStatus {

@@ -16,9 +16,13 @@ use http::StatusCode;
 use serde_json::{Value, json};
 
 use crate::context::{ClientContext, NodeSelector, OutputForm, ReportArgs};
+use crate::loader::is_workflow_type;
 use crate::operator_client::OperatorClient;
 use crate::paging::{RowRange, pages};
 use crate::table;
+
+const NO_SNAPSHOT: &str = "Warning: this export has workflows, and it is no snapshot. An instance that takes a step during it may be \
+                           damaged or stand still after an import. `callboard backup` copies running workflows safely.";
 
 #[derive(Debug, Args)]
 pub struct ActorsArgs {
@@ -58,7 +62,7 @@ pub struct RemindersArgs {
 pub struct StateExportArgs {
     /// For example 'shop||cart||'; without it everything
     prefix: Option<String>,
-    /// Only values, and no reminders and jobs
+    /// Only values, and no reminders, jobs and workflows
     #[arg(long)]
     without_reminders: bool,
     /// Only this namespace; without it all
@@ -239,6 +243,7 @@ pub async fn state_export(
         ..Default::default()
     };
     let mut printed = 0;
+    let mut warning = Some(NO_SNAPSHOT);
     while let Some(limit) = args.range.next_limit(printed) {
         let lines =
             state_lines(&client, GetState { limit, ..request.clone() }).await.map_err(|error| match printed {
@@ -248,6 +253,9 @@ pub async fn state_export(
         let mut page = PageProgress::default();
         page.take(&lines.0, out)?;
         printed += page.rows;
+        if let Some(warning) = warning.take_if(|_| page.has_workflows) {
+            writeln!(io::stderr(), "{warning}")?;
+        }
         request.after = page.next(limit.0, request.after.as_deref());
         if request.after.is_none() {
             break;
@@ -271,6 +279,8 @@ pub struct PageProgress {
     rows: usize,
     /// Rows of the page that were not written.
     left_out: usize,
+    /// Ended instances count, too: one may have ended between two pages.
+    has_workflows: bool,
     /// The cursor of the last line.
     cursor: Option<String>,
     /// The node ended the page before it was full, and sent the cursor for the next one.
@@ -292,6 +302,7 @@ impl PageProgress {
             let tail: ListingTail = serde_json::from_slice(line).context("a line of the export is not a row")?;
             self.more = tail.key.is_none() && tail.more;
             self.cursor = tail.cursor;
+            self.has_workflows |= tail.actor_type.as_deref().is_some_and(is_workflow_type);
             // The marks of imports are about this cluster, and are no data of an app.
             if tail.store.as_deref() == Some(import_mark::STORE) {
                 self.left_out += 1;
@@ -315,6 +326,8 @@ impl PageProgress {
 pub struct ListingTail {
     pub key: Option<String>,
     store: Option<String>,
+    #[serde(rename = "type")]
+    actor_type: Option<String>,
     pub cursor: Option<String>,
     #[serde(default)]
     pub more: bool,

@@ -15,7 +15,7 @@ use crate::operate::NodeOperation;
 use crate::services::RegistryListArgs;
 use crate::{
     backup, backups, calls, cluster, console, growth, import, invoke, local, names, operate, proxies, publish, recover,
-    restore, schedules, services, settings, token, top, topics, upgrade,
+    restore, schedules, services, settings, token, top, topics, upgrade, workflows,
 };
 
 /// A command that talks to a running node, or reads the list of this machine's nodes.
@@ -50,6 +50,9 @@ pub enum ClientCommand {
     Jobs(Box<schedules::JobsCommand>),
     /// List topics, with the lag of their groups; look at events, deliver them again, or delete them
     Topics(Box<topics::TopicsCommand>),
+    /// Search workflows, and see what one waits for; start, change or delete them
+    #[command(aliases = ["workflow", "wf"])]
+    Workflows(Box<workflows::WorkflowsCommand>),
     /// List which apps own actor types, consumer groups and services; share, move or free them
     Names(Box<names::NamesCommand>),
     /// Read and change the items of configuration stores
@@ -159,6 +162,7 @@ impl ClientCommand {
             Self::Reminders(args) => schedules::reminders(context, *args, out).await,
             Self::Jobs(args) => schedules::jobs(context, *args, out).await,
             Self::Topics(args) => topics::run(context, *args, out).await,
+            Self::Workflows(command) => workflows::run(context, *command, out).await,
             Self::Names(command) => names::run(context, *command, out).await,
             Self::Config(command) => settings::run(context, *command, out).await,
             Self::Services(args) => services::services(context, args, out).await,

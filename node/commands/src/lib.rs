@@ -42,5 +42,6 @@ mod token;
 mod top;
 mod topics;
 mod upgrade;
+mod workflows;
 
 pub use command::ClientCommand;

@@ -116,6 +116,8 @@ impl RowLoader {
                 self.begin_actor(actor).await?;
                 &*actor.namespace == SHARDS_NAMESPACE && key.as_str() == HEAD_KEY
             }
+            // An export has them far behind the rows of their instance.
+            BackupRecord::Reminder { actor, .. } if actor.is_instance() => true,
             BackupRecord::Reminder { actor, .. } => self.begin_actor(actor).await.map(|()| true)?,
         };
         if comes_last { self.hold(&record).context("write a temporary file") } else { self.stage(record).await }
@@ -157,7 +159,8 @@ impl RowLoader {
             return Ok(());
         }
         self.totals.actors += 1;
-        if self.mode == LoadMode::Replace {
+        // In an import, too, a workflow instance is replaced or kept as a whole.
+        if self.mode == LoadMode::Replace || actor.is_instance() {
             if !self.is_done() {
                 self.add(actor, ActorOp::DeleteActor).await?;
             }
@@ -242,4 +245,9 @@ impl RowLoader {
         }
         Ok(())
     }
+}
+
+/// Whether the actors of this type are workflow instances.
+pub fn is_workflow_type(actor_type: &str) -> bool {
+    ActorKey::new("", actor_type, "").is_instance()
 }

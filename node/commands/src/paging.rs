@@ -2,7 +2,7 @@
 
 use callboard_admin::client::AdminClient;
 use callboard_admin::parameters::PageLimit;
-use callboard_admin::{AdminRequest, calls, cluster, data, requests};
+use callboard_admin::{AdminRequest, calls, cluster, data, requests, workflows};
 use clap::Args;
 
 use crate::context::ClientContext;
@@ -60,6 +60,7 @@ macro_rules! paged {
 
 // Request => the field of its answer that has the rows: their type.
 paged! {
+    GetWorkflow => events: workflows::WorkflowEventLine;
     ListActivations => actors: calls::ActiveActor;
     ListActors => actors: data::StoredActorLine;
     ListInstances => instances: cluster::ServiceInstanceRow;
@@ -70,6 +71,7 @@ paged! {
     ListSchemas => schemas: cluster::ServiceSchemaRow;
     ListServices => services: cluster::RegisteredService;
     ListSettings => items: data::SettingLine;
+    ListWorkflows => instances: workflows::WorkflowLine;
 }
 
 /// The rows of several pages.

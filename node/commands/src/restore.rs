@@ -25,14 +25,14 @@ use callboard_registry_core::restore::{half_done, is_mark};
 use callboard_registry_core::restore_mark::{
     OpenRestore, RestoreMark, RestorePhase, RestorePlan, RestoreRequest, RestoreTarget,
 };
-use callboard_types::{ShardKey, Timestamp, is_of_actor_keys, is_of_topics, target_namespace};
+use callboard_types::{COMPANIONS_NAMESPACE, ShardKey, Timestamp, is_of_actor_keys, is_of_topics, target_namespace};
 use chrono::DateTime;
 use clap::Args;
 use parking_lot::Mutex;
 
 use crate::backups::BackupPlaceArgs;
 use crate::context::{ClientContext, NodeSelector};
-use crate::loader::{ImportClient, LoadTotals, RowLoader, parsed};
+use crate::loader::{ImportClient, LoadTotals, RowLoader, is_workflow_type, parsed};
 use crate::progress_line::ProgressLine;
 use crate::store_layout::SourceLayout;
 use crate::table::printable;
@@ -46,6 +46,8 @@ const ORDER_MAY_CHANGE: &str = "Warning: outboxes and actors may publish to othe
                                 overtake their restored ones. To keep the order, let them publish nothing until `callboard topics` \
                                 shows no lag. If you back this cluster up before that, the same holds after a restore of that \
                                 backup. See `callboard help backup-restore`.";
+const CHILDREN_STAY: &str = "Warning: a child workflow is restored only if --type and --id cover it, too. If another child has \
+                             ended since the backup, its parent waits for ever. `callboard workflows show` names such a child.";
 const NO_SUCH_ACTOR: &str = "the backup has no such actor at that moment; no actor was changed";
 
 #[derive(Debug, Args)]
@@ -218,6 +220,9 @@ fn describe(
     if at.is_some_and(|at| at > point.time) {
         writeln!(out, "The backup ends before the moment of --at.")?;
     }
+    if wanted.types.iter().any(|actor_type| is_workflow_type(actor_type)) {
+        writeln!(out, "{CHILDREN_STAY}")?;
+    }
     if wanted.is_whole() && !point.summary.origin.has_secrets {
         writeln!(out, "It was made without a key, so it has no secrets. See `callboard help backup-restore`.")?;
     }
@@ -324,9 +329,9 @@ async fn load(
     loader.finish_showing(|fraction| line.show("Restoring reminders and the registry", fraction, "")).await
 }
 
-/// Whether a restore without topics leaves these rows out. The idempotency keys of actors are restored.
-fn belongs_to_topics(namespace: &str) -> bool {
-    is_of_topics(target_namespace(namespace))
+/// Whether a restore without topics leaves these rows out. The idempotency keys and companions of actors are restored.
+pub(crate) fn belongs_to_topics(namespace: &str) -> bool {
+    namespace != COMPANIONS_NAMESPACE && is_of_topics(target_namespace(namespace))
 }
 
 fn summary(totals: &LoadTotals) -> String {
@@ -341,7 +346,7 @@ impl BackupContents {
             self.layouts.extend(layout_of(name));
             // The shard without a topic has only consumer groups.
             self.has_topics = self.has_topics || ShardKey::at(actor).is_some_and(|shard| !shard.topic.name.is_empty());
-        } else {
+        } else if !actor.is_companion() {
             self.namespaces.insert(target_namespace(&actor.namespace).to_owned());
         }
     }
@@ -402,11 +407,12 @@ impl RestoredRows {
             RecordName::ActorType { .. } => self.is_whole(),
             RecordName::Registry { key } => self.is_whole() || is_mark(key),
             RecordName::State { actor, .. } | RecordName::Reminder { actor, .. } => {
-                let namespace = target_namespace(&actor.namespace);
+                let [namespace, actor_type, actor_id] = actor.primary();
+                let namespace = target_namespace(namespace);
                 let is_named = !bucket::is_of_buckets(namespace)
                     && self.namespace.as_deref().is_none_or(|only| only == namespace)
-                    && self.types.iter().any(|one| one.as_str() == &*actor.actor_type)
-                    && (self.ids.is_empty() || self.ids.iter().any(|one| one.as_str() == &*actor.actor_id));
+                    && self.types.iter().any(|one| one.as_str() == actor_type)
+                    && (self.ids.is_empty() || self.ids.iter().any(|one| one.as_str() == actor_id));
                 self.is_whole() || is_named
             }
         }
@@ -434,6 +440,19 @@ mod tests {
         assert_eq!(kept(RestoredRows { without_topics: true, ..RestoredRows::default() }), [false, false, true]);
         let cats = RestoredRows { types: vec!["Cat".to_owned()], ..RestoredRows::default() };
         assert_eq!(kept(cats), [false, false, true]);
+    }
+
+    #[test]
+    fn a_companion_is_restored_with_its_primary() {
+        let actor = callboard_types::companion_place(&ActorKey::new("default", "Cat", "tom"), "group", "");
+        let name = RecordName::State { actor, key: String::new() };
+        assert!(RestoredRows { without_topics: true, ..RestoredRows::default() }.has(&name));
+        let only = |id: &str| RestoredRows {
+            types: vec!["Cat".to_owned()],
+            ids: vec![id.to_owned()],
+            ..RestoredRows::default()
+        };
+        assert_eq!(["tom", "felix"].map(|id| only(id).has(&name)), [true, false]);
     }
 
     #[test]

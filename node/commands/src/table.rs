@@ -11,7 +11,12 @@ const MAX_CELL: usize = 60;
 
 /// Prints `rows` under `titles`, each column as wide as its widest cell.
 pub fn print(out: &mut impl Write, titles: &[&str], rows: &[Vec<String>]) -> io::Result<()> {
-    let rows: Vec<Vec<String>> = rows.iter().map(|row| row.iter().map(|cell| fit(cell)).collect()).collect();
+    print_within(out, titles, rows, MAX_CELL)
+}
+
+/// As [`print()`], with another length of the longest cell.
+pub fn print_within(out: &mut impl Write, titles: &[&str], rows: &[Vec<String>], max_cell: usize) -> io::Result<()> {
+    let rows: Vec<Vec<String>> = rows.iter().map(|row| row.iter().map(|cell| fit(cell, max_cell)).collect()).collect();
     let width = |column: usize| {
         let cells = rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count());
         cells.chain(titles.get(column).map(|title| title.chars().count())).max().unwrap_or(0)
@@ -66,8 +71,8 @@ const fn is_bidi_control(c: char) -> bool {
     matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-fn fit(cell: &str) -> String {
-    human::shortened(&printable(cell), MAX_CELL)
+fn fit(cell: &str, max_cell: usize) -> String {
+    human::shortened(&printable(cell), max_cell)
 }
 
 #[cfg(test)]
@@ -89,8 +94,8 @@ mod tests {
 
     #[test]
     fn control_characters_are_not_printed() {
-        assert_eq!(fit("a\x1b[2J"), "a [2J");
-        assert_eq!(fit("a\u{202e}b\u{2066}ü"), "a b ü");
-        assert_eq!(fit(&"y".repeat(100)).chars().count(), MAX_CELL + 1);
+        assert_eq!(fit("a\x1b[2J", MAX_CELL), "a [2J");
+        assert_eq!(fit("a\u{202e}b\u{2066}ü", MAX_CELL), "a b ü");
+        assert_eq!(fit(&"y".repeat(100), MAX_CELL).chars().count(), MAX_CELL + 1);
     }
 }

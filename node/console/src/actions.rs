@@ -10,20 +10,22 @@ use callboard_admin::data::{MethodAnswer, ScheduleChanges};
 use callboard_admin::parameters::{InvalidParameter, from_fields};
 use callboard_admin::requests::{
     CallActor, DeleteActor, DeleteActorValue, DeleteKieValue, DeleteReminders, DeleteSetting, DiscardParked, DrainNode,
-    FireReminders, ListSettingStores, PurgeTopic, RedeliverParked, RemoveConsumerGroup, SendBackLetters, SetActorValue,
-    SetKieValue, SetSetting, TraceProxy,
+    FireReminders, ListSettingStores, PurgeTopic, PurgeWorkflow, PurgeWorkflows, RaiseWorkflowEvent, RedeliverParked,
+    RemoveConsumerGroup, RerunWorkflow, ResumeWorkflow, SendBackLetters, SetActorValue, SetKieValue, SetSetting,
+    SuspendWorkflow, TerminateWorkflow, TraceProxy,
 };
 use callboard_admin::topics::TopicChange;
+use callboard_admin::workflows::PurgedWorkflows;
 use callboard_engine::human;
 use http::StatusCode;
 
 use crate::forms::{ConsoleAction, FormValues};
-use crate::pages::{self, proxies};
+use crate::pages::{self, proxies, workflows};
 use crate::view::{ConsolePage, Markup, Tone, code, inline, markup, notice, plain};
 use crate::visit::{ApiResult, PageVisit};
 use crate::words;
 
-/// One action on all reminders of a type handles at most this many pages.
+/// One action on many reminders or workflows handles at most this many pages.
 const MAX_PAGES: usize = 200;
 /// How many failures an action lists.
 const FAILURES_SHOWN: usize = 5;
@@ -85,11 +87,11 @@ async fn perform(visit: &PageVisit, action: &str, mut form: FormValues) -> ApiRe
         CallActor::NAME => actor_answer(&visit.send(request::<CallActor>(form)?, body.into()).await?),
         FireReminders::NAME => {
             let first: FireReminders = request(form)?;
-            change_schedules(visit, "Fired", move |after| FireReminders { after, ..first.clone() }).await?
+            change_all(visit, "Fired", move |after| FireReminders { after, ..first.clone() }).await?
         }
         DeleteReminders::NAME => {
             let first: DeleteReminders = request(form)?;
-            change_schedules(visit, "Deleted", move |after| DeleteReminders { after, ..first.clone() }).await?
+            change_all(visit, "Deleted", move |after| DeleteReminders { after, ..first.clone() }).await?
         }
         RedeliverParked::NAME => {
             events("Events that are queued for delivery", visit.ask(request::<RedeliverParked>(form)?).await?)
@@ -99,6 +101,16 @@ async fn perform(visit: &PageVisit, action: &str, mut form: FormValues) -> ApiRe
         }
         DiscardParked::NAME => events("Deleted events", visit.ask(request::<DiscardParked>(form)?).await?),
         PurgeTopic::NAME => events("Deleted events", visit.ask(request::<PurgeTopic>(form)?).await?),
+        RaiseWorkflowEvent::NAME => confirmed::<RaiseWorkflowEvent>(visit, form, body, "The event is raised.").await?,
+        SuspendWorkflow::NAME => confirmed::<SuspendWorkflow>(visit, form, body, "It is suspended.").await?,
+        ResumeWorkflow::NAME => confirmed::<ResumeWorkflow>(visit, form, body, "It is resumed.").await?,
+        TerminateWorkflow::NAME => confirmed::<TerminateWorkflow>(visit, form, body, "It is terminated.").await?,
+        PurgeWorkflow::NAME => confirmed::<PurgeWorkflow>(visit, form, (), "The instance is deleted.").await?,
+        RerunWorkflow::NAME => rerun(visit, request(form)?, body).await?,
+        PurgeWorkflows::NAME => {
+            let first: PurgeWorkflows = request(form)?;
+            change_all(visit, "Purged", move |after| PurgeWorkflows { after, ..first.clone() }).await?
+        }
         TraceProxy::NAME => {
             let trace = visit.ask(request::<TraceProxy>(form)?).await?;
             ActionOutcome { is_ok: true, body: proxies::trace(&trace) }
@@ -133,6 +145,12 @@ async fn set_item(visit: &PageVisit, item: SetSetting, value: String) -> ApiResu
     Ok(ActionOutcome { is_ok: true, body: notice(tone, "The item is saved.", warning.map(plain).unwrap_or_default()) })
 }
 
+async fn rerun(visit: &PageVisit, request: RerunWorkflow, input: String) -> ApiResult<ActionOutcome> {
+    let namespace = request.namespace.clone().unwrap_or_default();
+    let started = visit.send(request, input).await?;
+    Ok(ActionOutcome::done("It runs again.", workflows::instance_link(&namespace, &started.app, &started.id)))
+}
+
 fn actor_answer(answer: &MethodAnswer) -> ActionOutcome {
     let took = human::millis(answer.duration_ms);
     let body = match answer.body.as_str() {
@@ -147,8 +165,27 @@ fn events(what: &str, change: TopicChange) -> ActionOutcome {
     ActionOutcome::done(&format!("{what}: {}.", human::count(change.done)), Markup::default())
 }
 
+/// What an action has done with one page.
+struct ChangedPage {
+    done: u64,
+    failed: Vec<String>,
+    next: Option<String>,
+}
+
+impl From<ScheduleChanges> for ChangedPage {
+    fn from(page: ScheduleChanges) -> Self {
+        Self { done: page.done, failed: page.failed, next: page.next }
+    }
+}
+
+impl From<PurgedWorkflows> for ChangedPage {
+    fn from(page: PurgedWorkflows) -> Self {
+        Self { done: page.purged.len() as u64, failed: page.failed, next: page.next }
+    }
+}
+
 /// `page_after` makes the request for the page behind a cursor.
-async fn change_schedules<R: ConsoleAction<Body = (), Response = ScheduleChanges>>(
+async fn change_all<R: ConsoleAction<Body = (), Response: Into<ChangedPage>>>(
     visit: &PageVisit,
     verb: &str,
     page_after: impl Fn(Option<String>) -> R,
@@ -158,7 +195,7 @@ async fn change_schedules<R: ConsoleAction<Body = (), Response = ScheduleChanges
     let mut failures = Vec::new();
     let mut next = None;
     for _ in 0..MAX_PAGES {
-        let page = visit.ask(page_after(next)).await?;
+        let page: ChangedPage = visit.ask(page_after(next)).await?.into();
         done += page.done;
         failed += page.failed.len();
         failures.extend(page.failed);
@@ -169,8 +206,7 @@ async fn change_schedules<R: ConsoleAction<Body = (), Response = ScheduleChanges
         }
     }
     let title = format!("{verb}: {}.", human::count(done));
-    let rest =
-        if next.is_some() { "There are more. The command \"callboard reminders\" handles all of them." } else { "" };
+    let rest = if next.is_some() { "There are more. The command line handles all of them." } else { "" };
     let details = failures.iter().map(|why| inline("item", why)).collect::<Markup>().note(rest);
     Ok(match failed {
         0 => ActionOutcome::done(&title, details),

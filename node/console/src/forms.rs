@@ -63,6 +63,13 @@ actions! {
     DiscardParked: "discard-parked";
     PurgeTopic: "purge-topic";
     RemoveConsumerGroup: "remove-group";
+    RaiseWorkflowEvent: "raise-event";
+    SuspendWorkflow: "suspend";
+    ResumeWorkflow: "resume";
+    TerminateWorkflow: "terminate";
+    RerunWorkflow: "rerun", optional "step" "newId";
+    PurgeWorkflow: "purge-workflow";
+    PurgeWorkflows: "purge-workflows";
     SetSetting: "set-item", optional "namespace" "store";
     DeleteSetting: "delete-item";
     SetKieValue: "set-kie", optional "domain" "project" "labels";

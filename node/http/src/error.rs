@@ -24,7 +24,9 @@ use super::grpc::detail::ErrorDetail;
 pub const SOON: Duration = Duration::from_secs(1);
 
 /// Parts of codes, and the category of the codes that have them. The first one counts.
-const CATEGORIES: [(&str, &str); 12] = [
+const CATEGORIES: [(&str, &str); 14] = [
+    ("WORKFLOW", "workflow"),
+    ("INSTANCE_ID", "workflow"),
     ("BINDING", "binding"),
     ("PUB", "pubsub"),
     ("TOPIC", "pubsub"),
@@ -155,6 +157,22 @@ codes! {
     JobDelete = "DAPR_SCHEDULER_DELETE_JOB", INTERNAL_SERVER_ERROR, Internal;
     InvokeOutputBinding = "ERR_INVOKE_OUTPUT_BINDING", INTERNAL_SERVER_ERROR, Internal;
     PermissionDenied = "ERR_PERMISSION_DENIED", FORBIDDEN, PermissionDenied;
+    StartWorkflow = "ERR_START_WORKFLOW", INTERNAL_SERVER_ERROR, Internal;
+    GetWorkflow = "ERR_GET_WORKFLOW", INTERNAL_SERVER_ERROR, Internal;
+    RaiseEventWorkflow = "ERR_RAISE_EVENT_WORKFLOW", INTERNAL_SERVER_ERROR, Internal;
+    PauseWorkflow = "ERR_PAUSE_WORKFLOW", INTERNAL_SERVER_ERROR, Internal;
+    ResumeWorkflow = "ERR_RESUME_WORKFLOW", INTERNAL_SERVER_ERROR, Internal;
+    TerminateWorkflow = "ERR_TERMINATE_WORKFLOW", INTERNAL_SERVER_ERROR, Internal;
+    PurgeWorkflow = "ERR_PURGE_WORKFLOW", INTERNAL_SERVER_ERROR, Internal;
+    WorkflowNameMissing = "ERR_WORKFLOW_NAME_MISSING", BAD_REQUEST, InvalidArgument;
+    WorkflowEventNameMissing = "ERR_WORKFLOW_EVENT_NAME_MISSING", BAD_REQUEST, InvalidArgument;
+    WorkflowAppIdInvalid = "ERR_WORKFLOW_APP_ID_INVALID", BAD_REQUEST, InvalidArgument;
+    InstanceIdMissing = "ERR_INSTANCE_ID_PROVIDED_MISSING", BAD_REQUEST, InvalidArgument;
+    InstanceIdInvalid = "ERR_INSTANCE_ID_INVALID", BAD_REQUEST, InvalidArgument;
+    InstanceIdTooLong = "ERR_INSTANCE_ID_TOO_LONG", BAD_REQUEST, InvalidArgument;
+    InstanceIdNotFound = "ERR_INSTANCE_ID_NOT_FOUND", NOT_FOUND, NotFound;
+    /// Not in Dapr: the call of a workflow SDK is refused. Its gRPC status says why.
+    WorkflowRefused = "ERR_WORKFLOW_REFUSED", CONFLICT, FailedPrecondition;
     /// Not in Dapr: the request's body stopped arriving or arrived too slowly. Nothing happened.
     RequestTimeout = "ERR_REQUEST_TIMEOUT", REQUEST_TIMEOUT, DeadlineExceeded;
     /// Not in Dapr: a limit of this node is reached. Nothing happened.

@@ -312,7 +312,7 @@ async fn only_message(mut body: Body, limit: u64) -> Result<Bytes, GrpcStatus> {
     loop {
         let length = read.first_chunk::<HEAD>().map(|[_compressed, length @ ..]| u32::from_be_bytes(*length));
         if let Some(length) = length.map(u64::from).filter(|length| *length > limit) {
-            return Err(frame::Error::TooLarge { length, limit }.into());
+            return Err(frame::Error::TooLarge { length, limit, beginning: Vec::new() }.into());
         }
         let whole = length.map(|length| HEAD + length as usize);
         if whole.is_some_and(|whole| read.len() > whole) {

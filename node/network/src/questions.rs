@@ -98,6 +98,16 @@ impl NodeQuestions {
         self.send::<Q::Answer>(node, encode(question)).await.1
     }
 
+    /// The running nodes that may belong to an app: those that say so, and registered ones that gossip has not shown yet.
+    pub fn nodes_of(&self, namespace: &str, app_id: &str) -> BTreeSet<NodeId> {
+        let view = self.view.borrow().clone();
+        let state = self.meta.state();
+        let running = view.nodes().filter(|report| report.presence != NodePresence::Down);
+        let known = running.filter(|report| *report.namespace == *namespace && *report.app_id == *app_id);
+        let unknown = state.nodes.keys().copied().filter(|node| view.node(*node).is_none() && !self.is_unheard(*node));
+        known.map(|report| report.node).chain(unknown).collect()
+    }
+
     /// The node as users know it: a shared store that has answered belongs to the node in whose process it is.
     pub fn process_of(&self, node: NodeId) -> NodeId {
         self.holders.lock().get(&node).copied().unwrap_or(node)

@@ -31,8 +31,8 @@ const GROUPS: [(&str, &[&str]); 18] = [
     ("workflows", &["v1", "v1alpha1", "v1beta1"]),
 ];
 
-/// Both versions of these groups can do the same, so a rule for one counts for the other.
-const SAME_IN_BOTH_VERSIONS: [&str; 3] = ["configuration", "jobs", "publish"];
+/// All versions of these groups can do the same, so a rule for one counts for the others.
+const SAME_IN_ALL_VERSIONS: [&str; 4] = ["configuration", "jobs", "publish", "workflows"];
 
 /// `spec.api` of a Configuration. The default offers everything.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
@@ -85,7 +85,7 @@ impl ApiRule {
     }
 
     fn is_of(&self, group: EndpointGroup) -> bool {
-        let is_same = SAME_IN_BOTH_VERSIONS.contains(&group.name) && self.names_a_group();
+        let is_same = SAME_IN_ALL_VERSIONS.contains(&group.name) && self.names_a_group();
         self.name.eq_ignore_ascii_case(group.name) && (is_same || self.has_version(group.version))
     }
 

@@ -3,8 +3,8 @@
 //! If several files have the same key, the last one replaces the others completely.
 //!
 //! If the rules for callers, for the API or for secrets cannot be read, everything that they guard is denied. A file
-//! cannot be used at all if its pipelines or its denied components cannot be read, or if a rule is outside its part.
-//! Any other part that cannot be read is ignored.
+//! cannot be used at all if its pipelines, its denied components or its settings of workflows cannot be read, or if a
+//! rule is outside its part. Any other part that cannot be read is ignored.
 //!
 //! Source: Dapr's reference page "Configuration spec".
 
@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 
 use callboard_config::metrics::MetricsSpec;
 use callboard_engine::policy::access::{AccessList, AccessSpec, DEFAULT_TRUST_DOMAIN};
+use callboard_engine::policy::workflow::WorkflowSettings;
 use callboard_telemetry::traces::spec::TracingSpec;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -20,13 +21,16 @@ use serde_yaml_ng::Value;
 use super::api::ApiRules;
 use super::document::ResourceDocument;
 use super::error::IgnoreReason;
-use super::misspelling::lost_rule;
+use super::misspelling::{lost_rule, lost_workflow_setting, mentions};
 use super::secrets::SecretRules;
 use super::startup_config::{is_enabled, trust_domain_of};
 use super::telemetry_parts::{LoggingSpec, TelemetryParts};
+use super::workflow::settings::WorkflowSpec;
 
 /// The feature that reads resources again when their files change.
 const HOT_RELOAD: &str = "HotReload";
+/// A feature that users rely on for safety, and that the node does not have.
+const HISTORY_SIGNING: &str = "WorkflowHistorySigning";
 
 /// All files of `--config` together.
 #[derive(Debug, PartialEq)]
@@ -45,6 +49,8 @@ pub struct Configuration {
     pub secrets: SecretRules,
     /// The settings for logs, traces and metrics.
     pub telemetry: TelemetryParts,
+    /// The limits and the retention of workflows.
+    pub workflow: WorkflowSettings,
     pub(super) api_pipeline: PipelineSpec,
     pub(super) app_pipeline: PipelineSpec,
     /// `spec.components.deny`: types, each with or without `/` and a version.
@@ -64,6 +70,7 @@ impl Default for Configuration {
             api: None,
             secrets: SecretRules::default(),
             telemetry: TelemetryParts::default(),
+            workflow: WorkflowSettings::default(),
             api_pipeline: PipelineSpec::default(),
             app_pipeline: PipelineSpec::default(),
             denied_components: Vec::new(),
@@ -91,6 +98,8 @@ struct ConfigurationSpec {
     components: Option<Value>,
     #[serde(default)]
     mtls: Option<Value>,
+    #[serde(default)]
+    workflow: Option<Value>,
     #[serde(flatten)]
     other: BTreeMap<String, Value>,
 }
@@ -129,7 +138,7 @@ impl Configuration {
 
     /// Adds a document. Returns the parts of it that have no effect.
     pub(super) fn take(&mut self, document: ResourceDocument) -> Result<Vec<IgnoreReason>, String> {
-        if let Some(why) = lost_rule(&document.whole) {
+        if let Some(why) = lost_rule(&document.whole).or_else(|| lost_workflow_setting(&document.whole)) {
             return Err(why);
         }
         let spec: ConfigurationSpec = document.spec()?;
@@ -142,6 +151,13 @@ impl Configuration {
         if let Some(given) = spec.components {
             let given: DeniedComponents = typed(given).map_err(|why| format!("spec.components: {why}"))?;
             self.denied_components = given.deny.unwrap_or_default();
+        }
+        if let Some(given) = spec.workflow {
+            let settings = typed(given).and_then(WorkflowSpec::settings);
+            self.workflow = settings.map_err(|why| format!("spec.workflow: {why}"))?;
+        }
+        if spec.features.as_ref().is_some_and(wants_signing) {
+            return Err(format!("spec.features: {HISTORY_SIGNING} is not supported"));
         }
         self.wants_mtls = spec.mtls.as_ref().map_or(self.wants_mtls, is_enabled);
         let mut found: Vec<_> = spec.other.iter().flat_map(|(key, value)| ignored(key, value)).collect();
@@ -172,6 +188,12 @@ impl Configuration {
         }
         Ok(found)
     }
+}
+
+/// Whether `spec.features` switches the signing on, also if the list has a mistake.
+fn wants_signing(features: &Value) -> bool {
+    let mut features = features.as_sequence().into_iter().flatten();
+    features.any(|feature| mentions(feature, HISTORY_SIGNING) && is_enabled(feature))
 }
 
 fn typed<T: DeserializeOwned>(given: Value) -> Result<T, String> {

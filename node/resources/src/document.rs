@@ -36,8 +36,11 @@ pub(crate) struct ResourceDocument {
     pub whole: serde_yaml_ng::Value,
 }
 
+/// The kind of the resource that guards the workflows of an app.
+pub(crate) const WORKFLOW_POLICY: &str = "WorkflowAccessPolicy";
+
 /// The kinds of resources that the node knows. It accepts any capital letters in them.
-const KINDS: [&str; 5] = ["Component", "Configuration", "HTTPEndpoint", "Resiliency", "Subscription"];
+const KINDS: [&str; 6] = ["Component", "Configuration", "HTTPEndpoint", "Resiliency", "Subscription", WORKFLOW_POLICY];
 
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -278,7 +281,7 @@ impl ResourceDocument {
         if document.metadata.name.is_empty() {
             return Err(format!("a {} without metadata.name", document.kind));
         }
-        if ["Component", "HTTPEndpoint", "Subscription"].contains(&document.kind.as_str())
+        if ["Component", "HTTPEndpoint", "Subscription", WORKFLOW_POLICY].contains(&document.kind.as_str())
             && let Some(why) = misspelling::lost_limit(&document.whole)
         {
             return Err(format!("{} {:?}: {why}", document.kind, document.metadata.name));

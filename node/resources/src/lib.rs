@@ -16,6 +16,7 @@
 //!   secrets          secret stores: local ones, that of Kubernetes, and stand-ins
 //!   kubernetes_api   reads objects with the rights of the pod
 //!   configuration    features, access control, the parts of the API
+//!   workflow         limits and retention of workflows, and WorkflowAccessPolicy
 //!   telemetry_parts  logs, traces and metrics
 //!   startup_config   the settings that the node needs before it reads the resources
 //!   unused           what operators see of ignored resources
@@ -35,7 +36,8 @@
 //!
 //! A resource is skipped if its scopes name only other apps, or if its namespace is not the node's. It is an error if
 //! two resources that are used have the same kind and name, or if a folder or a whole Configuration file cannot be
-//! read. A broken document or file in a resource folder is reported and skipped, as in Dapr.
+//! read. A broken document or file in a resource folder is reported and skipped, as in Dapr, unless it is a
+//! WorkflowAccessPolicy.
 //!
 //! Sources: Dapr's reference pages "Component spec", "Resiliency spec", "HTTPEndpoint spec" and "Configuration spec".
 
@@ -62,6 +64,7 @@ mod store;
 mod telemetry_parts;
 mod unquoted;
 mod unused;
+mod workflow;
 
 pub use binding::{
     BINDING_TYPES, BindingComponent, BindingTarget, CronBinding, FolderBinding, HttpBinding, SmtpBinding,
@@ -79,3 +82,4 @@ pub use secrets::lookup::{SecretLookupError, SecretTexts};
 pub use startup_config::{TracingSpecError, has_access_list, metrics, tracing, trust_domain, wants_mtls};
 pub use store::{StateComponent, StateOutbox};
 pub use unused::UnusedResource;
+pub use workflow::access::WorkflowAccessList;

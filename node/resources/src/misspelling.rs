@@ -26,6 +26,17 @@ const RULE_FIELDS: [&str; 13] = [
     "deny",
 ];
 
+/// The fields of `spec.workflow`.
+const WORKFLOW_FIELDS: [&str; 7] = [
+    "maxConcurrentWorkflowInvocations",
+    "maxConcurrentActivityInvocations",
+    "globalMaxConcurrentWorkflowInvocations",
+    "globalMaxConcurrentActivityInvocations",
+    "workflowConcurrencyLimits",
+    "activityConcurrencyLimits",
+    "stateRetentionPolicy",
+];
+
 /// Fields that limit a Component or an HTTPEndpoint, each with its parent. `None`: it may have any parent.
 const LIMITS: [(&str, Option<&str>); 4] =
     [("scopes", Some("")), ("clientTLS", Some("spec")), ("rootCA", Some("clientTLS")), ("namespace", None)];
@@ -43,7 +54,10 @@ pub fn resembles(given: &str, name: &str) -> bool {
 /// Whether a text, which may not be valid YAML, has a word of a Configuration's rules.
 pub fn may_have_rules(text: &str) -> bool {
     let is_rule = |word: &str| {
-        RULE_FIELDS.iter().chain(&["secrets", "mtls"]).any(|field| field.eq_ignore_ascii_case(word))
+        RULE_FIELDS
+            .iter()
+            .chain(&["secrets", "mtls", "workflow", "callers", "WorkflowHistorySigning"])
+            .any(|field| field.eq_ignore_ascii_case(word))
             || resembles(word, "accessControl")
     };
     text.split(|letter: char| !letter.is_ascii_alphanumeric()).any(is_rule)
@@ -78,6 +92,15 @@ pub(super) fn lost_rule(document: &Value) -> Option<String> {
         "spec" => fields(value).filter(|(part, _)| !RULE_PARTS.contains(part)).find_map(|(part, of)| lost(part, of)),
         "metadata" => fields(value).find_map(|(field, of)| lost(field, of)),
         _ => lost(name, value),
+    })
+}
+
+/// The first setting of workflows that a Configuration has outside `spec.workflow`.
+pub(super) fn lost_workflow_setting(document: &Value) -> Option<String> {
+    find_below("", document, &|_, name| {
+        let is_setting = WORKFLOW_FIELDS.iter().any(|field| resembles(name, field));
+        let is_lost = is_setting && document["spec"]["workflow"].get(name).is_none();
+        is_lost.then(|| format!("{name} has no effect in its place: put it below spec.workflow"))
     })
 }
 

@@ -39,13 +39,13 @@ pub fn wants_mtls(configurations: &[PathBuf], env: EnvVars) -> Result<bool, Erro
     Ok(last.as_ref().is_some_and(is_enabled))
 }
 
-/// Whether `spec.mtls` says yes, in any spelling.
-pub(super) fn is_enabled(mtls: &Value) -> bool {
+/// Whether `spec.mtls` or a feature says yes, in any spelling.
+pub(super) fn is_enabled(part: &Value) -> bool {
     let is_yes = |value: &Value| {
         value.as_bool() == Some(true) || value.as_u64() == Some(1) || value.as_str().is_some_and(document::is_truthy)
     };
-    let mut fields = mtls.as_mapping().into_iter().flatten();
-    is_yes(mtls) || fields.any(|(name, value)| resembles(name.as_str().unwrap_or(""), "enabled") && is_yes(value))
+    let mut fields = part.as_mapping().into_iter().flatten();
+    is_yes(part) || fields.any(|(name, value)| resembles(name.as_str().unwrap_or(""), "enabled") && is_yes(value))
 }
 
 /// `spec.accessControl.trustDomain`: the trust domain in the app's certificate.

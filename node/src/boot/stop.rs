@@ -3,7 +3,7 @@
 //! An app may save state when it is told to end, so the node answers the app until the app has ended:
 //!
 //! 1. the node tells the other nodes that it drains, and hands over what it owns;
-//! 2. events at work, running turns and invocations end, and active actors get their `DELETE`;
+//! 2. events at work, activities, running turns and invocations end, and active actors get their `DELETE`;
 //! 3. the node tells the app to end, if it has started the app, and waits for its end in any case;
 //! 4. the node closes its servers, brings the last writes into the backup, and closes its links to other nodes.
 //!
@@ -150,6 +150,7 @@ pub async fn drain(node: &NodeContext, servers: &RunningServers, child: Option<S
         flush_backup(node, LAST_BACKUP.min(grace / 5)),
         // Before the actors end, because the handler of an event may call them.
         node.subscriber.finish(turns_by.saturating_since(clock::monotonic())),
+        node.workflows.workers().drain(turns_by.saturating_since(clock::monotonic())),
     );
     // If turns have taken nearly all of the time, actors still get their `DELETE`.
     let deadline = grace_ends.max(clock::monotonic().saturating_add(LAST_STEPS));
@@ -171,6 +172,7 @@ pub async fn drain(node: &NodeContext, servers: &RunningServers, child: Option<S
     }
     let at_least = |left: Duration| left.max(LAST_STEPS);
     node.subscriptions.close();
+    node.workflows.workers().close();
     for server in &servers.servers {
         in_order &= server.close(at_least(left())).await == 0;
     }

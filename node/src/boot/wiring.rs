@@ -34,6 +34,9 @@ use callboard_pubsub_server::broker::Broker;
 use callboard_pubsub_server::subscriber::Subscriber;
 use callboard_pubsub_server::subscriber_sync::{self, PublishedOffers};
 use callboard_registry_server::{ServiceRegistry, restore_watch};
+use callboard_workflow_core::keys::WorkflowApp;
+use callboard_workflow_server::workers::Workers;
+use callboard_workflow_server::{InstanceTelemetry, access};
 
 /// A node that serves the other nodes, until its tasks are stopped.
 pub struct WiredNode {
@@ -80,6 +83,8 @@ fn start_parts(
     let started_subscriber = Arc::new(OnceLock::new());
     let offers = PublishedOffers::new(Vec::new());
     let alias_cache = Arc::new(AliasCache::default());
+    let workers = Workers::new(parts::workers_context(&joined));
+    let telemetry = InstanceTelemetry::new(WorkflowApp::new(&*config.namespace, &*config.app_id), &config.metrics);
 
     // 2. The requests and questions that they answer.
     let handlers = counts.handlers();
@@ -87,6 +92,7 @@ fn start_parts(
     let handlers = registry.answer_peers(handlers);
     let handlers = capture::serve(handlers, joined.groups());
     let handlers = broker.answer_peers(handlers);
+    let handlers = workers.answer_peers(handlers);
     let answers = subscriber_sync::answer(QuestionHandlers::default(), &offers);
     let answers = alias_cache.answer(answers, config.namespace.clone());
     let answers = configuration_stores::answer(answers, resources.clone(), config.namespace.clone());
@@ -94,6 +100,8 @@ fn start_parts(
     let answers = app_inventory::answer(answers, config.clone(), resources.clone(), started_subscriber.clone());
     let answers = statistics::answer(answers, app.stats());
     let answers = actors.answer_live_calls(answers);
+    let answers = telemetry.answer(workers.answer_questions(answers));
+    let answers = access::answer(answers, config.clone(), resources.clone());
 
     // 3. The node accepts links, and gossips. From here on, other nodes rely on it.
     let member = starting.serve(handlers, answers)?;
@@ -102,8 +110,9 @@ fn start_parts(
     let aliases =
         AliasResolver::start(config, resources.clone(), broker.clone(), member.questions.clone(), alias_cache, tasks);
     let subscriber = Subscriber::start(config, app.clone(), actors.clone(), resources.clone(), aliases, tasks);
+    let workflows = parts::start_workflows(&member, actors.clone(), workers, telemetry);
     let backup_source = parts::backup_source(&member);
-    let blocks = BuildingBlocks { app, actors, broker, subscriber, registry, backup, backup_source };
+    let blocks = BuildingBlocks { app, actors, broker, subscriber, workflows, registry, backup, backup_source };
     started_subscriber.get_or_init(|| blocks.subscriber.clone());
     parts::subscriber_sync(&member, &blocks, offers).start(tasks);
     start_block_tasks(&member, &blocks)?;

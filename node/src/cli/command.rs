@@ -26,8 +26,7 @@ const MAX_UNKNOWN: usize = 32;
 const DAPRD: &str = "daprd";
 
 /// Commands of Dapr's program that have no counterpart, and why.
-const ABSENT: [(&str, &str); 3] = [
-    ("workflow", "Callboard has no workflows"),
+const ABSENT: [(&str, &str); 2] = [
     (
         "components",
         "Callboard does not run the control plane of Kubernetes; GET /v1.0/metadata lists the components of a node",

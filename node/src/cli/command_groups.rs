@@ -6,7 +6,7 @@ use clap::Command;
 pub const GROUPS: &[(&str, &[&str])] = &[
     ("Run and call apps", &["run", "list", "logs", "stop", "invoke", "publish"]),
     ("Watch the cluster", &["console", "status", "top", "calls", "nodes", "partitions"]),
-    ("Data of apps", &["actors", "state", "reminders", "jobs", "topics", "config"]),
+    ("Data of apps", &["actors", "state", "reminders", "jobs", "topics", "workflows", "config"]),
     ("Service registry and ingress", &["services", "instances", "schemas", "proxies"]),
     ("Change the cluster", &["drain", "leave", "remove", "replicas", "upgrade", "recover"]),
     ("Back up and restore", &["backup", "backups", "restore", "import"]),

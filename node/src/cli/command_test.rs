@@ -45,7 +45,7 @@ fn switches_work_as_in_go() {
 
 #[test]
 fn unsupported_commands_of_dapr_are_refused_with_a_reason() {
-    for (line, why) in [("dapr components", "control plane"), ("callboard workflow", "no workflows")] {
+    for (line, why) in [("dapr components", "control plane"), ("callboard configurations", "control plane")] {
         let program = if line.starts_with("dapr") { ProgramName::Dapr } else { ProgramName::Callboard };
         let Err(ParseStop::Mistakes(mistakes)) = parse(&argv(line), program) else { panic!("{line} is accepted") };
         assert!(mistakes.to_string().contains(why), "{mistakes}");

@@ -1,7 +1,7 @@
 //! `callboard help TOPIC`: the reference, compiled into the binary.
 //!
 //! The pages are in `deploy/docs`, where they can also be read on the web. So they are Markdown, which `markdown`
-//! renders. `callboard help COMMAND` is answered by clap, so no topic may have the name of a command.
+//! renders. `callboard help COMMAND` is answered by clap, unless a topic has that name.
 
 use std::ffi::OsStr;
 use std::fmt::Write;
@@ -42,6 +42,7 @@ const TOPICS: &[Topic] = topics! {
     "moving": "Bring data from Dapr's Redis, PostgreSQL and scheduler, and take it out again",
     "state-stores": "Values of your app, transactions, encryption",
     "pubsub": "Publish events, subscribe to topics, and send events to actors",
+    "workflows": "Functions that survive crashes, and how to see what they wait for",
     "brokers": "What the settings of Kafka, RabbitMQ and other brokers do here",
     "bindings": "Ticks of a schedule for your app, and calls of web servers, mail and files",
     "registry": "Services that find each other by name, with ServiceComb's API",
@@ -68,15 +69,15 @@ pub fn list() -> String {
     list
 }
 
-/// The Markdown for `help WORD`. `None` if the word is a command or a flag, for which clap answers.
+/// The Markdown for `help WORD`. `None` if the word is a flag, or a command without a topic, for which clap answers.
 pub fn answer(word: &OsStr, grammar: &Command) -> Option<Result<&'static str, UsageErrors>> {
     let word = word.to_str().filter(|word| !word.starts_with('-') && *word != "help")?;
     let commands: Vec<_> =
         grammar.get_subcommands().filter(|command| !command.is_hide_set()).map(Command::get_name).collect();
-    if commands.contains(&word) {
+    let found = TOPICS.iter().find(|topic| topic.name == word);
+    if found.is_none() && commands.contains(&word) {
         return None;
     }
-    let found = TOPICS.iter().find(|topic| topic.name == word);
     Some(found.map(|topic| topic.text).ok_or_else(|| {
         let topics: Vec<_> = TOPICS.iter().map(|topic| topic.name).collect();
         let mut mistakes = UsageErrors::default();
@@ -98,10 +99,10 @@ mod tests {
     }
 
     #[test]
-    fn no_topic_has_the_name_of_a_command() {
+    fn a_topic_with_the_name_of_a_command_says_where_its_flags_are() {
         let grammar = command::grammar(ProgramName::Callboard);
-        for topic in TOPICS {
-            assert!(grammar.find_subcommand(topic.name).is_none(), "{} is a command", topic.name);
+        for Topic { name, text, .. } in TOPICS.iter().filter(|topic| grammar.find_subcommand(topic.name).is_some()) {
+            assert!(text.contains(&format!("`callboard {name} --help`")), "{name} is a command");
         }
     }
 

@@ -41,7 +41,7 @@ pub fn add(launch: &mut NodeLaunch, env: &ProcessEnv, program: ProgramName) {
     if config.resources.is_empty() && folder.is_dir() {
         let only_this = Config { resources: vec![folder], ..config.clone() };
         let source = boot::source(&only_this);
-        if source.may_encrypt_default_store() {
+        if source.may_encrypt_default_store() || source.may_guard_workflows() {
             launch.unnamed.extend(only_this.resources.iter().cloned());
             config.resources = only_this.resources;
             return;

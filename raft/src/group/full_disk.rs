@@ -85,7 +85,9 @@ fn adds(payload: &EntryPayload) -> bool {
         LogProposal::Meta(_) => false,
         LogProposal::Partition(command) => match &**command {
             PartitionCommand::Actor(command) => command.ops.iter().any(|op| op.added_bytes() > 0),
-            PartitionCommand::Batch(batch) => !batch.commands.is_empty(),
+            PartitionCommand::Batch(batch) => {
+                batch.commands.iter().flat_map(|command| &command.ops).any(|op| op.added_bytes() > 0)
+            }
             PartitionCommand::Claim(_) | PartitionCommand::Noop { .. } | PartitionCommand::Split(_) => false,
         },
         // A deletion may also write a small row.

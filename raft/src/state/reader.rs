@@ -306,14 +306,19 @@ impl PartitionReader {
     ///
     /// The store cannot be read, a row is damaged, or the index names a reminder that is not there.
     pub fn scan_due(&self, after: Option<&DueCursor>, limit: usize) -> Result<Vec<DueReminder>, Error> {
-        self.read_due(after, limit, |cursor, reminder| DueReminder {
-            cursor,
-            reminder_version: reminder.reminder_version,
-            occurrence: reminder.occurrence,
-        })
+        self.read_due(
+            after,
+            limit,
+            |_| true,
+            |cursor, reminder| DueReminder {
+                cursor,
+                reminder_version: reminder.reminder_version,
+                occurrence: reminder.occurrence,
+            },
+        )
     }
 
-    /// The same reminders for a list: with their actors and names, and without their data.
+    /// The same reminders for a list: with their actors and names, and without their data. Those of services are left out.
     ///
     /// # Errors
     ///
@@ -323,7 +328,8 @@ impl PartitionReader {
         after: Option<&DueCursor>,
         limit: usize,
     ) -> Result<Vec<(ActorKey, String, StoredReminder)>, Error> {
-        self.read_due(after, limit, |cursor, mut reminder| {
+        let is_listed = |key: &[u8]| !keyspace::parse_due(key).is_ok_and(|(_, _, actor, _)| actor.is_of_service());
+        self.read_due(after, limit, is_listed, |cursor, mut reminder| {
             reminder.spec.data = None;
             (cursor.actor, cursor.name, reminder)
         })
@@ -334,6 +340,7 @@ impl PartitionReader {
         &self,
         after: Option<&DueCursor>,
         limit: usize,
+        is_wanted: impl Fn(&[u8]) -> bool,
         keep: impl Fn(DueCursor, StoredReminder) -> R,
     ) -> Result<Vec<R>, Error> {
         let row_prefix = self.state.row_prefix();
@@ -341,9 +348,14 @@ impl PartitionReader {
         let view = self.view()?;
         let after = after.map(|cursor| keyspace::due(row_prefix, cursor.due, &cursor.actor, &cursor.name));
         let range = from(keyspace::due_all(row_prefix), after);
-        let keys = view.scan(StateTable::Reminder, range, limit.min(MAX_SCAN))?;
+        let mut keys = Vec::new();
+        view.visit(StateTable::Reminder, range, &mut |key, _| {
+            keys.extend(is_wanted(key).then(|| Bytes::copy_from_slice(key)));
+            keys.len() < limit.min(MAX_SCAN)
+        })?;
         keys.iter()
-            .map(|(key, _)| {
+            .take(limit)
+            .map(|key| {
                 let (_, due, actor, name) = keyspace::parse_due(key)?;
                 let row = view.get(StateTable::Reminder, &keyspace::reminder(row_prefix, &actor, &name))?;
                 let row =
@@ -379,7 +391,7 @@ impl PartitionReader {
         Ok(intents)
     }
 
-    /// Actors that have visible state or reminders, in key order.
+    /// Actors that have visible state or reminders, in key order. Those of services are left out.
     ///
     /// # Errors
     ///

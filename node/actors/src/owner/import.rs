@@ -20,6 +20,7 @@ use callboard_raft::PartitionReader;
 use callboard_types::{ActorKey, Timestamp, keys_place};
 
 use super::reads::OwnerReads;
+use super::services::EpochServices;
 use super::turn::TurnRunner;
 use super::writes::OwnerWrites;
 use crate::protocol::load::{BatchOutcome, LoadedActor, PartitionLoad};
@@ -35,7 +36,7 @@ const TRIES: usize = 5;
 struct ImportPlan {
     imported: ImportedRows,
     ops: Vec<ActorOp>,
-    /// How many reminders the import adds to those that the actor has.
+    /// How many reminders the import adds to those that the actor has. A service has limits of its own.
     more_reminders: usize,
 }
 
@@ -44,6 +45,7 @@ pub(super) struct OwnerImport<'a> {
     pub reads: &'a OwnerReads,
     pub writes: &'a Arc<OwnerWrites>,
     pub turns: &'a TurnRunner,
+    pub services: &'a EpochServices,
     /// How many reminders an actor may have.
     pub max_reminders: usize,
 }
@@ -74,6 +76,7 @@ impl OwnerImport<'_> {
             let commit = async move { writes.commit_batch(load, Vec::new()).await };
             let written =
                 if needs_turn { self.turns.exclusive_as(kind, actor, begins_by, commit).await } else { commit.await };
+            self.services.imported(actor);
             match written {
                 Ok(()) => return Ok(plan.imported),
                 Err(Error::Rejected(CommandRejection::Unexpected { .. } | CommandRejection::ReminderExists { .. }))
@@ -124,8 +127,11 @@ impl OwnerImport<'_> {
         if writes.is_empty() && load.revision_floor == 0 && load.hold.is_none() {
             return Ok(outcome);
         }
+        let written: Vec<_> = writes.iter().map(|one| one.actor.clone()).collect();
         let planned = PartitionLoad { actors: writes, hold: load.hold.clone(), ..*load };
-        match self.writes.commit_batch(planned, turns).await {
+        let committed = self.writes.commit_batch(planned, turns).await;
+        written.iter().for_each(|actor| self.services.imported(actor));
+        match committed {
             // A row has changed since the comparison.
             Err(Error::Rejected(why)) if why != CommandRejection::Restoring => {
                 Ok(BatchOutcome::leaving(load.actors.len()))
@@ -145,9 +151,11 @@ impl OwnerImport<'_> {
     }
 }
 
-/// SDKs keep the state of an active actor in memory, but not its reminders. State buckets have no turns.
+/// SDKs keep the state of an active actor in memory, but not its reminders. State buckets and services have no turns.
 fn needs_turn(actor: &ActorKey, ops: &[ActorOp]) -> bool {
-    !bucket::is_of_buckets(&actor.namespace) && !ops.iter().all(|op| matches!(op, ActorOp::PutReminder { .. }))
+    !bucket::is_of_buckets(&actor.namespace)
+        && !actor.is_of_service()
+        && !ops.iter().all(|op| matches!(op, ActorOp::PutReminder { .. }))
 }
 
 fn replaces_actor(ops: &[ActorOp]) -> bool {
@@ -183,6 +191,16 @@ fn compare(
 ) -> Result<ImportPlan, callboard_storage::Error> {
     let mut plan = ImportPlan::default();
     let replaces = replaces_actor(&ops);
+    // The rows of a workflow instance fit only each other, so an import keeps all of them or none.
+    if replaces && !overwrite && actor.is_of_service() && !reader.scan_state(Some(actor), None, 1, now)?.is_empty() {
+        let compared =
+            compare(reader, actor, ops.into_iter().skip_while(|op| *op == ActorOp::DeleteActor).collect(), false, now)?;
+        plan.imported = compared.imported;
+        for counts in [&mut plan.imported.state, &mut plan.imported.reminders] {
+            counts.kept += std::mem::take(&mut counts.written);
+        }
+        return Ok(plan);
+    }
     if replaces {
         plan.ops.push(ActorOp::DeleteActor);
         // A stored answer must not report an effect that the restore takes back.
@@ -210,7 +228,7 @@ fn compare(
                 let there = reader.reminder(actor, name)?.filter(|_| !replaces);
                 let is_same = there.as_ref().map(|there| there.spec == *spec && there.due == *due);
                 if plan.imported.reminders.count(is_same, overwrite) {
-                    plan.more_reminders += usize::from(there.is_none());
+                    plan.more_reminders += usize::from(there.is_none() && !actor.is_of_service());
                     let (name, spec, due) = (name.clone(), spec.clone(), *due);
                     plan.ops.push(ActorOp::PutReminder { name, spec, due, overwrite });
                 }

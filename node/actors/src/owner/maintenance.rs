@@ -115,9 +115,7 @@ impl OwnerMaintenance {
 
     fn inspect_table(&self) -> MaintenancePass {
         let (now, wall) = clock::both();
-        // Without any host, due occurrences stay in the log.
-        let hosts_any = self.catalog.any();
-        let fires = hosts_any && self.lease.check().is_ok() && self.clock.tells_due(now, wall);
+        let fires = self.lease.check().is_ok() && self.clock.tells_due(now, wall);
         let mut table = self.scheduler.table();
         let fires = fires && !table.closing;
         let idle = table.mailboxes.expire_permitted(now, BATCH, |actor_type| self.deactivations.try_permit(actor_type));

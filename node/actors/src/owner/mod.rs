@@ -84,7 +84,7 @@ pub use context::OwnerContext;
 pub use drain::RunningJob;
 pub use partition_owner::PartitionOwner;
 pub use reminder_shares::ReminderShares;
-pub use services::{EpochService, OwnedEpoch, OwnerService, OwnerServices};
+pub use services::{EpochService, FiringOutcome, OwnedEpoch, OwnerService, OwnerServices, ServiceFiring};
 pub use state::OwnerState;
 pub use turn_commits::is_success;
 

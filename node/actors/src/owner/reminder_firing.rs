@@ -7,7 +7,8 @@
 //!
 //! A reminder may choose to leave out missed firings. One step then covers several firings, and one commit ends them.
 //!
-//! An app's jobs are reminders, too. They have no turn: any instance of the app runs them.
+//! An app's jobs are reminders, too. They have no turn: any instance of the app runs them. The reminders of workflows go
+//! to their service.
 //!
 //! The callback is "Invoke reminder" in Dapr's "Actors API reference".
 
@@ -37,6 +38,7 @@ use super::context::OwnerContext;
 use super::drain::{OwnerDrain, RunningJob};
 use super::intents::reminders_dropped;
 use super::scheduler::TurnScheduler;
+use super::services::{EpochServices, FiringOutcome, ServiceFiring};
 use super::turn::TurnRunner;
 use super::writes::{OwnerWrites, StateWrite};
 use crate::protocol::ActorTurn;
@@ -81,6 +83,7 @@ pub(super) struct ReminderRunner {
     pub turns: Arc<TurnRunner>,
     pub writes: Arc<OwnerWrites>,
     pub drain: Arc<OwnerDrain>,
+    pub services: Arc<EpochServices>,
     /// Has the node's permits for reminder turns.
     pub context: OwnerContext,
 }
@@ -88,31 +91,18 @@ pub(super) struct ReminderRunner {
 impl ReminderRunner {
     /// Tries once to fire the occurrence. Afterwards the log has its outcome, or the due table has it again.
     pub async fn fire(self: Arc<Self>, firing: ReminderFiring) {
+        if firing.id.actor.is_of_service() {
+            return self.fire_at_service(&firing).await;
+        }
+        if !self.context.hosts.catalog().any() {
+            return self.park(&firing);
+        }
         // Take the permit before the turn. A firing that held the actor's turn while it waits for a permit could wait
         // for another firing that waits for that turn.
         let share = self.context.reminder_shares.of(&firing.id.actor.actor_type);
         let common = &self.context.reminder_turns;
         let Some(permit) = share.permit(common, &firing.id.actor.actor_type).await else { return };
-        let hold = self.partition.hold();
-        if hold.covers(&firing.id.actor) {
-            if hold.scope == HoldScope::Whole {
-                // The permit makes the other firings wait, so that they do not slow the restore down.
-                tokio::time::sleep(AGAIN_AFTER).await;
-            }
-            return self.again(&firing);
-        }
-        let reminder = match self.partition.reader().reminder(&firing.id.actor, &firing.id.name) {
-            Ok(Some(reminder))
-                if reminder.reminder_version == firing.reminder_version && reminder.occurrence == firing.occurrence =>
-            {
-                reminder
-            }
-            Ok(_replaced_or_gone) => return self.resolved(&firing),
-            Err(error) => {
-                tracing::error!(actor = %firing.id.actor, %error, "cannot read a due reminder; trying again");
-                return self.again(&firing);
-            }
-        };
+        let Some(reminder) = self.row_of(&firing).await else { return };
         let step = self.step_of(&firing, &reminder);
         if !step.is_delivered {
             let why = format!("missed firings: {}. The choice for them is `none`", step.missed);
@@ -122,14 +112,7 @@ impl ReminderRunner {
             FiringResult::Answered => self.conclude(&firing, &reminder, step, None).await,
             FiringResult::Again => self.again(&firing),
             FiringResult::Unwanted => self.resolved(&firing),
-            FiringResult::NoHost => {
-                let parked = self.scheduler.table().due.park(&firing);
-                if parked {
-                    self.scheduler.maintenance_wake.notify_one();
-                } else {
-                    self.again(&firing);
-                }
-            }
+            FiringResult::NoHost => self.park(&firing),
             FiringResult::Failed(why) => self.failed(&firing, &reminder, step, why).await,
             FiringResult::Permanent(why) => {
                 tracing::warn!(
@@ -139,6 +122,55 @@ impl ReminderRunner {
                 self.conclude(&firing, &reminder, step, Some(why)).await;
             }
         }
+    }
+
+    async fn fire_at_service(&self, firing: &ReminderFiring) {
+        if self.row_of(firing).await.is_none() {
+            return;
+        }
+        match self.services.fire(&ServiceFiring { actor: firing.id.actor.clone(), due: firing.due }).await {
+            FiringOutcome::Done if self.row_of(firing).await.is_some() => {
+                let ReminderFiring { reminder_version, occurrence, .. } = *firing;
+                let name = firing.id.name.to_string();
+                self.commit(
+                    firing,
+                    ActorOp::ReminderFired { name, reminder_version, occurrence, next: None, skipped: 0 },
+                )
+                .await;
+            }
+            FiringOutcome::Done => {}
+            FiringOutcome::Held if self.scheduler.table().due.hold(firing) => {
+                self.scheduler.maintenance_wake.notify_one()
+            }
+            FiringOutcome::Held | FiringOutcome::Again => self.again(firing),
+            FiringOutcome::NoHost => self.park(firing),
+        }
+    }
+
+    /// The stored reminder, if it may fire. Otherwise the due table has got the firing back.
+    async fn row_of(&self, firing: &ReminderFiring) -> Option<StoredReminder> {
+        let hold = self.partition.hold();
+        if hold.covers(&firing.id.actor) {
+            if hold.scope == HoldScope::Whole {
+                // The permit makes the other firings wait, so that they do not slow the restore down.
+                tokio::time::sleep(AGAIN_AFTER).await;
+            }
+            self.again(firing);
+            return None;
+        }
+        match self.partition.reader().reminder(&firing.id.actor, &firing.id.name) {
+            Ok(Some(reminder))
+                if reminder.reminder_version == firing.reminder_version && reminder.occurrence == firing.occurrence =>
+            {
+                return Some(reminder);
+            }
+            Ok(_replaced_or_gone) => self.resolved(firing),
+            Err(error) => {
+                tracing::error!(actor = %firing.id.actor, %error, "cannot read a due reminder; trying again");
+                self.again(firing);
+            }
+        }
+        None
     }
 
     /// Which firing of the schedule this try is for. Each try decides again, because more firings may be due by then.
@@ -278,8 +310,7 @@ impl ReminderRunner {
         answer.map_err(job_error)
     }
 
-    /// Commits the outcome of the occurrence. `dropped` says why it was dropped, if it was. Returns when the log has
-    /// the outcome, or when the epoch is over; the next owner then fires the occurrence again.
+    /// Commits the outcome of the occurrence. `dropped` says why it was dropped, if it was.
     async fn conclude(&self, firing: &ReminderFiring, row: &StoredReminder, step: FiringStep, dropped: Option<String>) {
         let next = schedule_of(&firing.id.actor, row).and_then(|schedule| schedule.next(step.due, step.number));
         let skipped = step.number.saturating_sub(firing.occurrence);
@@ -293,6 +324,11 @@ impl ReminderRunner {
             None => ActorOp::ReminderFired { name, reminder_version, occurrence, next, skipped },
             Some(reason) => ActorOp::ReminderDropped { name, reminder_version, occurrence, next, skipped, reason },
         };
+        self.commit(firing, op).await;
+    }
+
+    /// Returns when the log has the outcome, or when the epoch is over; the next owner then fires the occurrence again.
+    async fn commit(&self, firing: &ReminderFiring, op: ActorOp) {
         loop {
             let write = StateWrite { author: None, ops: vec![op.clone()], now: clock::wall() };
             match self.writes.commit(&firing.id.actor, write).await {
@@ -313,6 +349,15 @@ impl ReminderRunner {
     fn resolved(&self, firing: &ReminderFiring) {
         self.scheduler.table().due.resolved(firing);
         self.scheduler.maintenance_wake.notify_one();
+    }
+
+    fn park(&self, firing: &ReminderFiring) {
+        let parked = self.scheduler.table().due.park(firing);
+        if parked {
+            self.scheduler.maintenance_wake.notify_one();
+        } else {
+            self.again(firing);
+        }
     }
 
     fn again(&self, firing: &ReminderFiring) {

@@ -28,7 +28,7 @@ fn stored(stage: &Stage) -> Option<StoredReminder> {
 }
 
 /// A stage where the cat felix has a reminder that is due now and then every hour.
-async fn with_reminder() -> (Stage, StoredReminder) {
+pub(super) async fn with_reminder() -> (Stage, StoredReminder) {
     let stage = Stage::open().await;
     let spec = ReminderSpec {
         data: None,
@@ -50,7 +50,10 @@ fn take_firing(stage: &Stage, reminder: &StoredReminder) -> ReminderFiring {
 }
 
 fn take_named(stage: &Stage, name: &str, reminder: &StoredReminder) -> ReminderFiring {
-    let id = ReminderId { actor: cat("felix"), name: name.into() };
+    take_of(stage, ReminderId { actor: cat("felix"), name: name.into() }, reminder)
+}
+
+pub(super) fn take_of(stage: &Stage, id: ReminderId, reminder: &StoredReminder) -> ReminderFiring {
     let key = DueKey { due: reminder.due, id };
     let mut table = stage.owner.scheduler.table();
     // The owner may have begun a scan of the index when its epoch began.

@@ -144,7 +144,13 @@ impl OwnerRequests {
     }
 
     pub(super) fn import(&self) -> OwnerImport<'_> {
-        OwnerImport { reads: &self.reads, writes: &self.writes, turns: &self.turns, max_reminders: self.max_reminders }
+        OwnerImport {
+            reads: &self.reads,
+            writes: &self.writes,
+            turns: &self.turns,
+            services: &self.services,
+            max_reminders: self.max_reminders,
+        }
     }
 
     async fn commit_ops(&self, actor: &ActorKey, write: StateWrite) -> Result<ActorResponse, Error> {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_base::clock::{self, OwnClock};
-use callboard_machine::partition::{ActorOp, HoldScope, PartitionEffect};
+use callboard_machine::partition::{ActorOp, CommandRejection, HoldScope, PartitionEffect};
 use callboard_raft::{OwnerLease, PartitionReader};
 use callboard_types::{ActorKey, Epoch, HashRange, PartitionId, Timestamp};
 use futures_util::future::BoxFuture;
@@ -48,6 +48,38 @@ pub trait EpochService: Send + Sync {
     /// Answers a [`ServiceRequest`]. The future is dropped if the caller leaves. After [`Error::NotServing`] the router
     /// tries again, so that error must mean that nothing has happened.
     fn answer(self: Arc<Self>, body: Bytes) -> BoxFuture<'static, Result<Bytes, Error>>;
+
+    /// Handles a due reminder of a [key of a service](ActorKey::is_of_service). `None`: it is not of this service. Such
+    /// a reminder fires once, takes no permit, and is never given up.
+    fn fire(self: Arc<Self>, _firing: &ServiceFiring) -> Option<BoxFuture<'static, FiringOutcome>> {
+        None
+    }
+
+    /// A restore or an import may have written the rows of this key, so a copy in memory is out of date. It must not wait.
+    fn imported(&self, _actor: &ActorKey) {}
+}
+
+/// A due reminder of a service.
+#[derive(Debug, Clone)]
+pub struct ServiceFiring {
+    /// The key that has the reminder.
+    pub actor: ActorKey,
+    /// It is not later than the owner's clock.
+    pub due: Timestamp,
+}
+
+/// What a service has done with a [`ServiceFiring`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FiringOutcome {
+    /// The reminder ends. That takes a commit, unless the service has deleted or replaced it.
+    Done,
+    /// The service has the work in memory. The reminder stays due, so the next owner fires it at once. This owner may
+    /// fire it again, and does so after [`OwnedEpoch::refire`].
+    Held,
+    /// No reminder of this type can be handled until [`OwnedEpoch::refire`]. They take no memory meanwhile.
+    NoHost,
+    /// It fires again after a short pause.
+    Again,
 }
 
 /// What a service may do as the owner of a partition. Clones share it. Reads and commits fail after the epoch.
@@ -118,8 +150,50 @@ impl OwnedEpoch {
     ///
     /// [`Error::Unknown`] if the command may be in the log. After any other error, nothing was written.
     pub async fn commit(&self, key: ActorKey, ops: Vec<ActorOp>) -> Result<(), Error> {
+        self.commit_with(key, ops, Vec::new()).await
+    }
+
+    /// As [`Self::commit`]. The same entry changes [companions](callboard_types::companion_place) of `key`, unless `ops`
+    /// are rejected. The operations of the companions must have no conditions.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::commit`].
+    pub async fn commit_with(
+        &self,
+        key: ActorKey,
+        ops: Vec<ActorOp>,
+        companions: Vec<(ActorKey, ActorOp)>,
+    ) -> Result<(), Error> {
         self.writes.check_copies(&ops)?;
-        self.writes.propose(key, StateWrite { author: None, ops, now: clock::wall() }).await
+        self.writes.propose_with(key, StateWrite { author: None, ops, now: clock::wall() }, companions).await
+    }
+
+    /// Call it before a commit that takes new work from an app.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::DiskFull`] if writes of state are refused, because a disk is nearly full.
+    pub fn check_room(&self) -> Result<(), Error> {
+        self.writes.check_room()
+    }
+
+    /// Call it before a read of rows that belong together.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Rejected`] if a restore holds the key, which may have only a part of its rows.
+    pub fn check_not_held(&self, key: &ActorKey) -> Result<(), Error> {
+        if self.writes.hold().covers(key) { Err(CommandRejection::Restoring.into()) } else { Ok(()) }
+    }
+
+    /// Ends [`FiringOutcome::Held`] for all reminders, and [`FiringOutcome::NoHost`] for the actor types that `has_host`
+    /// accepts. Call it after each change of its answers. `has_host` runs under the lock of the owner's table.
+    ///
+    /// It takes a scan of the due reminders, and no commit. After a long scan, the next one waits.
+    pub fn refire(&self, has_host: impl Fn(&str) -> bool) {
+        self.scheduler.table().due.refire(|_, actor_type| has_host(actor_type));
+        self.scheduler.maintenance_wake.notify_one();
     }
 
     /// Begins work that a planned move and a stop wait for: first up to 20 s while turns go on, and then as they do for
@@ -203,6 +277,21 @@ impl EpochServices {
     pub fn applied(&self, effects: &[PartitionEffect]) {
         for (_, service) in self.begun.read().iter() {
             service.applied(effects);
+        }
+    }
+
+    pub fn imported(&self, actor: &ActorKey) {
+        if actor.is_instance() {
+            self.begun.read().iter().for_each(|(_, service)| service.imported(actor));
+        }
+    }
+
+    pub async fn fire(&self, firing: &ServiceFiring) -> FiringOutcome {
+        let taken = self.begun.read().iter().find_map(|(_, service)| service.clone().fire(firing));
+        match taken {
+            Some(outcome) => outcome.await,
+            // The node may still start.
+            None => FiringOutcome::Again,
         }
     }
 

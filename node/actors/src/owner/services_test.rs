@@ -6,19 +6,24 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use callboard_base::clock;
 use callboard_engine::actor::drain::DrainCause;
-use callboard_machine::partition::PartitionEffect;
-use callboard_types::{HashRange, PartitionId};
+use callboard_engine::reminder::due::ReminderId;
+use callboard_machine::partition::{ActorOp, PartitionEffect};
+use callboard_types::{ActorKey, HashRange, PartitionId, companion_place};
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
+use super::reminder_firing_test::{take_of, with_reminder};
 use super::stage_test::{Stage, TIMEOUT, answered, cat, upsert};
-use super::{DrainOutcome, EpochService, Error, OwnedEpoch, OwnerService, OwnerServices};
-use crate::protocol::{ActorRequest, ServiceRequest};
+use super::{DrainOutcome, EpochService, Error, FiringOutcome, OwnedEpoch, OwnerService, OwnerServices, ServiceFiring};
+use crate::protocol::{ActorRequest, LoadTerms, ServiceRequest};
 
 /// Gives each epoch to the test, counts effects, and answers a request with its body.
 struct MirrorService {
     epochs: mpsc::UnboundedSender<OwnedEpoch>,
     effects: AtomicUsize,
+    outcome: Mutex<FiringOutcome>,
+    imported: Mutex<Vec<ActorKey>>,
 }
 
 impl OwnerService for MirrorService {
@@ -37,6 +42,14 @@ impl EpochService for MirrorService {
         self.effects.fetch_add(effects.len(), Ordering::Relaxed);
     }
 
+    fn fire(self: Arc<Self>, _: &ServiceFiring) -> Option<BoxFuture<'static, FiringOutcome>> {
+        Some(Box::pin(std::future::ready(*self.outcome.lock())))
+    }
+
+    fn imported(&self, actor: &ActorKey) {
+        self.imported.lock().push(actor.clone());
+    }
+
     fn answer(self: Arc<Self>, body: Bytes) -> BoxFuture<'static, Result<Bytes, Error>> {
         Box::pin(async move { Ok(body) })
     }
@@ -52,7 +65,12 @@ async fn ask(stage: &Stage) -> Result<Bytes, Error> {
 /// Adds the service while the epoch runs.
 async fn added(stage: &Stage) -> (Arc<MirrorService>, OwnedEpoch) {
     let (epochs, mut begun) = mpsc::unbounded_channel();
-    let service = Arc::new(MirrorService { epochs, effects: AtomicUsize::new(0) });
+    let service = Arc::new(MirrorService {
+        epochs,
+        effects: AtomicUsize::new(0),
+        outcome: Mutex::new(FiringOutcome::Again),
+        imported: Mutex::default(),
+    });
     let services = OwnerServices::default();
     let adding = async {
         let weak = Arc::<MirrorService>::downgrade(&service);
@@ -121,5 +139,46 @@ async fn turns_go_on_while_a_move_waits_for_the_work_of_a_service() {
     drop(quiesced);
     assert!(epoch.begin_work().is_ok(), "the move was given up");
     drop((work, epoch));
+    stage.end().await;
+}
+
+fn instance() -> ActorKey {
+    ActorKey::new("default", "dapr.internal.default.shop.workflow", "7")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_reminder_of_a_service_stays_until_it_is_done() {
+    let (stage, nap) = with_reminder().await;
+    let (service, epoch) = added(&stage).await;
+    let id = ReminderId { actor: companion_place(&instance(), "wake", ""), name: "work".into() };
+    let put = ActorOp::PutReminder { name: "work".to_owned(), spec: nap.spec, due: nap.due, overwrite: true };
+    answered(epoch.commit_with(instance(), Vec::new(), vec![(id.actor.clone(), put)])).await.expect("a commit");
+    assert_eq!(epoch.reader().list_due(None, 9).expect("a list").len(), 1, "operators see only that of the cat");
+    let stored = || epoch.reader().reminder(&id.actor, &id.name).expect("a read");
+    for outcome in [FiringOutcome::Held, FiringOutcome::NoHost, FiringOutcome::Again, FiringOutcome::Done] {
+        *service.outcome.lock() = outcome;
+        answered(stage.fire(take_of(&stage, id.clone(), &stored().expect("it stays")))).await;
+        assert_eq!(stage.owner.scheduler.table().due.pending(), usize::from(outcome == FiringOutcome::Again));
+        epoch.refire(|_| true);
+    }
+    assert_eq!(stored(), None);
+    drop(epoch);
+    stage.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_import_keeps_or_replaces_all_rows_of_an_instance_and_tells_the_service() {
+    let stage = Stage::open().await;
+    let (service, epoch) = added(&stage).await;
+    for (key, overwrite, stored, told) in [("a", false, "a", 1), ("b", false, "a", 1), ("c", true, "c", 2)] {
+        let rows = [ActorOp::DeleteActor, upsert(key, "v")];
+        let terms = LoadTerms { overwrite, run: None };
+        let imported = answered(stage.owner.requests.import().run(&instance(), &rows, terms, clock::monotonic())).await;
+        assert_eq!(imported.expect("an import").state.kept, u64::from(key != stored));
+        let rows = epoch.reader().scan_state(Some(&instance()), None, 9, clock::wall()).expect("a read");
+        assert_eq!(Vec::from_iter(rows.into_iter().map(|row| row.key)), [stored]);
+        assert_eq!(*service.imported.lock(), vec![instance(); told]);
+    }
+    drop(epoch);
     stage.end().await;
 }

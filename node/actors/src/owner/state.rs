@@ -56,17 +56,6 @@ impl OwnerState {
         let intents = commits.intents.clone();
         let turns = TurnRunner::new(context, lease.clone(), scheduler.clone(), drain.clone(), writes.clone(), commits);
         let turns = Arc::new(turns);
-        let reminders = Arc::new(ReminderRunner {
-            partition: partition.clone(),
-            lease: lease.clone(),
-            scheduler: scheduler.clone(),
-            turns: turns.clone(),
-            writes: writes.clone(),
-            drain: drain.clone(),
-            context: context.clone(),
-        });
-        let maintenance =
-            OwnerMaintenance::new(context, partition.clone(), lease.clone(), scheduler.clone(), reminders);
         let services = Arc::new(EpochServices::new(OwnedEpoch {
             range,
             clock: context.clock.clone(),
@@ -76,6 +65,18 @@ impl OwnerState {
             writes: writes.clone(),
             drain: drain.clone(),
         }));
+        let reminders = Arc::new(ReminderRunner {
+            partition: partition.clone(),
+            lease: lease.clone(),
+            scheduler: scheduler.clone(),
+            turns: turns.clone(),
+            writes: writes.clone(),
+            drain: drain.clone(),
+            services: services.clone(),
+            context: context.clone(),
+        });
+        let maintenance =
+            OwnerMaintenance::new(context, partition.clone(), lease.clone(), scheduler.clone(), reminders);
         let requests = OwnerRequests::new(
             context,
             range,

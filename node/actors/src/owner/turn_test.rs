@@ -353,6 +353,8 @@ fn report(node: NodeId, presence: NodePresence) -> Arc<NodeReport> {
         has_problems: false,
         missed_firings: "".into(),
         subscriptions: 0,
+        app_id: "".into(),
+        workers: 0,
     })
 }
 

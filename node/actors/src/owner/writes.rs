@@ -30,6 +30,8 @@ const LOWERED_WITHIN: Duration = DOUBT.saturating_mul(2);
 /// How long a write waits for the log. A leader that has just lost its majority still takes commands, and answers them
 /// only when the majority is back.
 pub(super) const COMMITTED_WITHIN: Duration = Duration::from_secs(40);
+/// The most companions in one entry. Their keys add less than 1 MiB to it.
+const MAX_COMPANIONS: usize = 160;
 
 /// Operations on one actor that become one command in the log.
 pub(super) struct StateWrite {
@@ -71,8 +73,8 @@ impl OwnerWrites {
 
     /// Refuses to store more while the disk is nearly full, and events while the topics are over their budget.
     pub fn check_disk(&self, ops: &[ActorOp]) -> Result<(), Error> {
-        if added_bytes(ops) > 0 && self.disk.is_short_for(GroupId::Partition(self.partition.id())) {
-            return Err(Error::DiskFull);
+        if added_bytes(ops) > 0 {
+            self.check_room()?;
         }
         for op in ops {
             if let ActorOp::Topic { shard, op: TopicOp::Publish { .. } } = op
@@ -82,6 +84,10 @@ impl OwnerWrites {
             }
         }
         Ok(())
+    }
+
+    pub fn check_room(&self) -> Result<(), Error> {
+        if self.disk.is_short_for(GroupId::Partition(self.partition.id())) { Err(Error::DiskFull) } else { Ok(()) }
     }
 
     fn takes_events(&self, shard: &ShardKey) -> Result<bool, Error> {
@@ -192,12 +198,22 @@ impl OwnerWrites {
     }
 
     /// Commits a write without a look at the mailbox. The caller keeps it in order with the turns of the actor.
-    pub async fn propose(&self, actor: ActorKey, StateWrite { author, ops, now }: StateWrite) -> Result<(), Error> {
+    pub fn propose(&self, actor: ActorKey, write: StateWrite) -> impl Future<Output = Result<(), Error>> {
+        self.propose_with(actor, write, Vec::new())
+    }
+
+    /// As [`Self::propose`]. The same entry changes companions of the actor.
+    pub async fn propose_with(
+        &self,
+        actor: ActorKey,
+        StateWrite { author, ops, now }: StateWrite,
+        companions: Vec<(ActorKey, ActorOp)>,
+    ) -> Result<(), Error> {
         let write = author.and_then(|author| Some((author.token.activation, author.number?)));
         let _pending = self.disk.expect(added_bytes(&ops));
         let command = ActorCommand { epoch: self.lease.epoch(), actor, write, now, ops };
         partition::check(&command)?;
-        let command = Arc::new(PartitionCommand::Actor(command));
+        let command = Arc::new(with_companions(command, companions)?);
         let deadline = clock::monotonic().saturating_add(self.retry_for);
         loop {
             self.lease.check()?;
@@ -298,6 +314,23 @@ impl Drop for AnnouncedWrite {
             self.writes.write_resolved(&self.actor, WriteOutcome::Unknown);
         }
     }
+}
+
+fn with_companions(primary: ActorCommand, companions: Vec<(ActorKey, ActorOp)>) -> Result<PartitionCommand, Error> {
+    if companions.is_empty() {
+        return Ok(PartitionCommand::Actor(primary));
+    }
+    if companions.len() > MAX_COMPANIONS {
+        return Err(Error::TooLarge(format!("one step changes more than {MAX_COMPANIONS} index entries and wake-ups")));
+    }
+    let ActorCommand { epoch, now, .. } = primary;
+    let mut commands = vec![primary];
+    for (actor, op) in companions {
+        let command = ActorCommand { epoch, actor, write: None, now, ops: vec![op] };
+        partition::check(&command)?;
+        commands.push(command);
+    }
+    Ok(PartitionCommand::Batch(BatchCommand { epoch, revision_floor: 0, hold: None, run: None, commands }))
 }
 
 fn added_bytes(ops: &[ActorOp]) -> u64 {

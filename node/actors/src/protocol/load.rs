@@ -80,8 +80,11 @@ impl BatchOutcome {
         Self { left: (0..actors).collect(), ..Self::default() }
     }
 
-    /// Counts the rows of an actor or bucket.
+    /// Counts the rows of an actor or bucket. Users know nothing of companions.
     pub fn count(&mut self, actor: &ActorKey, rows: ImportedRows) {
+        if actor.is_companion() {
+            return;
+        }
         if bucket::is_of_buckets(&actor.namespace) {
             self.of_stores += rows;
         } else {

@@ -34,8 +34,8 @@ use crate::context::NodeContext;
 use crate::operations::actors::transaction::{Error as Unfit, TTL, expiry_of};
 use crate::operations::{actors as api, idempotency};
 
-fn own_actor(node: &NodeContext, actor_type: &str, actor_id: &str) -> Result<ActorKey, ApiError> {
-    api::own_actor(node, actor_type.into(), actor_id.into())
+fn actor_of(node: &NodeContext, actor_type: &str, actor_id: &str) -> Result<ActorKey, ApiError> {
+    api::actor(node, actor_type.into(), actor_id.into())
 }
 
 pub async fn invoke(
@@ -44,7 +44,7 @@ pub async fn invoke(
     metadata: &HeaderMap,
     asked: InvokeActorRequest,
 ) -> Result<InvokeActorResponse, ApiError> {
-    let actor = api::actor(node, asked.actor_type.as_str().into(), asked.actor_id.as_str().into())?;
+    let actor = actor_of(node, &asked.actor_type, &asked.actor_id)?;
     let method = method::normalize(&asked.method)
         .map_err(|why| ApiError::new(ApiCode::BadRequest, format!("invalid actor method: {why}")))?;
     let mut headers = HeaderMap::try_with_capacity(asked.metadata.len() + ROOM)
@@ -92,7 +92,7 @@ pub async fn invoke(
 }
 
 pub async fn get_state(node: &NodeContext, asked: GetActorStateRequest) -> Result<GetActorStateResponse, ApiError> {
-    let actor = own_actor(node, &asked.actor_type, &asked.actor_id)?;
+    let actor = actor_of(node, &asked.actor_type, &asked.actor_id)?;
     let Some(value) = api::state::get(node, &actor, &asked.key).await? else {
         return Ok(GetActorStateResponse::default());
     };
@@ -105,7 +105,7 @@ pub async fn save_state(
     source: WriteSource,
     asked: ExecuteActorStateTransactionRequest,
 ) -> Result<(), ApiError> {
-    let actor = own_actor(node, &asked.actor_type, &asked.actor_id)?;
+    let actor = actor_of(node, &asked.actor_type, &asked.actor_id)?;
     let now = clock::wall();
     let ops: Result<Vec<_>, Unfit> = asked.operations.into_iter().map(|row| operation(row, now)).collect();
     if let Err(Unfit::Unsupported(operation)) = &ops {
@@ -133,7 +133,7 @@ pub async fn put_reminder(
     source: WriteSource,
     asked: RegisterActorReminderRequest,
 ) -> Result<(), ApiError> {
-    let actor = own_actor(node, &asked.actor_type, &asked.actor_id)?;
+    let actor = actor_of(node, &asked.actor_type, &asked.actor_id)?;
     let request = ReminderRequest {
         data: json_of(&asked.data),
         due_time: asked.due_time,
@@ -169,7 +169,7 @@ pub async fn delete_reminder(
     source: WriteSource,
     asked: UnregisterActorReminderRequest,
 ) -> Result<(), ApiError> {
-    let actor = own_actor(node, &asked.actor_type, &asked.actor_id)?;
+    let actor = actor_of(node, &asked.actor_type, &asked.actor_id)?;
     api::reminders::delete(node, &actor, source, &asked.name).await
 }
 
@@ -180,7 +180,7 @@ pub async fn delete_reminders(
     asked: UnregisterActorRemindersByTypeRequest,
 ) -> Result<UnregisterActorRemindersByTypeResponse, ApiError> {
     match asked.actor_id {
-        Some(id) => api::reminders::delete_of_actor(node, &own_actor(node, &asked.actor_type, &id)?, source).await?,
+        Some(id) => api::reminders::delete_of_actor(node, &actor_of(node, &asked.actor_type, &id)?, source).await?,
         None => api::reminders::delete_of_type(node, &asked.actor_type, source).await?,
     }
     Ok(UnregisterActorRemindersByTypeResponse {})
@@ -190,7 +190,7 @@ pub async fn get_reminder(
     node: &NodeContext,
     asked: GetActorReminderRequest,
 ) -> Result<GetActorReminderResponse, ApiError> {
-    let actor = own_actor(node, &asked.actor_type, &asked.actor_id)?;
+    let actor = actor_of(node, &asked.actor_type, &asked.actor_id)?;
     let reminder = api::reminders::get(node, &actor, &asked.name).await?;
     let ActorReminder { actor_type, actor_id, due_time, period, data, ttl } = shown(&actor, &reminder);
     Ok(GetActorReminderResponse { actor_type, actor_id, due_time, period, data, ttl })
@@ -206,7 +206,7 @@ pub async fn list_reminders(
     };
     let reminders = match asked.actor_id {
         Some(id) => {
-            let actor = own_actor(node, &asked.actor_type, &id)?;
+            let actor = actor_of(node, &asked.actor_type, &id)?;
             let reminders = api::reminders::of_actor(node, &actor).await?;
             reminders.into_iter().map(|(name, reminder)| named(name, &actor, &reminder)).collect()
         }
@@ -235,7 +235,7 @@ pub async fn put_timer(
     source: WriteSource,
     asked: RegisterActorTimerRequest,
 ) -> Result<(), ApiError> {
-    let actor = own_actor(node, &asked.actor_type, &asked.actor_id)?;
+    let actor = actor_of(node, &asked.actor_type, &asked.actor_id)?;
     let request = TimerRequest {
         data: json_of(&asked.data),
         callback: asked.callback,
@@ -252,6 +252,6 @@ pub async fn delete_timer(
     source: WriteSource,
     asked: UnregisterActorTimerRequest,
 ) -> Result<(), ApiError> {
-    let actor = own_actor(node, &asked.actor_type, &asked.actor_id)?;
+    let actor = actor_of(node, &asked.actor_type, &asked.actor_id)?;
     api::timers::delete(node, &actor, source, &asked.name)
 }

@@ -61,7 +61,7 @@ pub async fn subscribe(node: &Arc<NodeContext>, body: Bytes) -> Response<Body> {
             }
         }
     });
-    streams::answer(first, ReceiverStream::new(sent))
+    streams::answer(Some(first), ReceiverStream::new(sent))
 }
 
 pub async fn unsubscribe(

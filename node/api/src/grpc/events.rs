@@ -78,7 +78,7 @@ pub async fn subscribe(node: &Arc<NodeContext>, body: Body) -> Response<Body> {
         }
     });
     let welcome = ToApp { response_type: Some(ResponseType::InitialResponse(Welcome {})) };
-    streams::answer(welcome, ReceiverStream::new(asked).map(Ok))
+    streams::answer(Some(welcome), ReceiverStream::new(asked).map(Ok))
 }
 
 /// The types that the app hosts. Converts the message into the JSON of `/dapr/config`, and parses that.

@@ -5,8 +5,9 @@ use callboard_http::error::ApiError;
 use callboard_proto::dapr::runtime::actor_runtime::ActorRuntimeStatus;
 use callboard_proto::dapr::runtime::{
     ActiveActorsCount, ActorRuntime, AppConnectionHealthProperties, AppConnectionProperties, GetMetadataRequest,
-    GetMetadataResponse, MetadataHttpEndpoint, MetadataResiliency, PubsubSubscription, PubsubSubscriptionRule,
-    PubsubSubscriptionRules, PubsubSubscriptionType, RegisteredComponents, SetMetadataRequest,
+    GetMetadataResponse, MetadataHttpEndpoint, MetadataResiliency, MetadataWorkflowAccessPolicy, MetadataWorkflows,
+    PubsubSubscription, PubsubSubscriptionRule, PubsubSubscriptionRules, PubsubSubscriptionType, RegisteredComponents,
+    SetMetadataRequest,
 };
 
 use crate::context::NodeContext;
@@ -30,6 +31,8 @@ fn message(metadata: &NodeMetadata<'_>) -> GetMetadataResponse {
         capabilities: owned(component.capabilities),
     });
     let status = if runtime.host_ready { ActorRuntimeStatus::Running } else { ActorRuntimeStatus::Initializing };
+    let connected_workers = metadata.workflows.as_ref().map_or(0, |workers| count(workers.count));
+    let policies = metadata.workflow_access_policies.iter();
     GetMetadataResponse {
         id: metadata.id.to_owned(),
         active_actors_count: counts(&metadata.actors),
@@ -66,6 +69,8 @@ fn message(metadata: &NodeMetadata<'_>) -> GetMetadataResponse {
             .iter()
             .map(|resiliency| MetadataResiliency { name: resiliency.name.to_owned() })
             .collect(),
+        workflows: Some(MetadataWorkflows { connected_workers }),
+        workflow_access_policies: policies.map(|one| MetadataWorkflowAccessPolicy { name: one.name.into() }).collect(),
         ..GetMetadataResponse::default()
     }
 }

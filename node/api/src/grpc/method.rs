@@ -5,8 +5,10 @@
 
 use crate::metrics::Label;
 use crate::operations::unsupported::UnsupportedApi;
+use crate::operations::workflows::runtime::WorkflowControl;
 
 const SERVICE: &str = "/dapr.proto.runtime.v1.Dapr/";
+const TASK_HUB: &str = "/TaskHubSidecarService/";
 
 /// The method that a call names.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -16,8 +18,8 @@ pub enum CalledMethod {
     Unsupported(UnsupportedApi),
     /// A method that the Configuration has switched off.
     NotOffered,
-    /// The Dapr service has no such method.
-    Unknown(String),
+    /// A service of the node has no such method.
+    Unknown,
     Reflection(ReflectionVersion),
     /// A method of another service, which belongs to an app.
     OfApp,
@@ -66,6 +68,32 @@ pub enum DaprMethod {
     GetMetadata,
     SetMetadata,
     Shutdown,
+    StartWorkflow,
+    GetWorkflow,
+    RaiseEventWorkflow,
+    ControlWorkflow(WorkflowControl),
+    TaskHub(TaskHubMethod),
+}
+
+/// The methods of the separate service for workflow clients and workers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TaskHubMethod {
+    Hello,
+    Start,
+    Get,
+    WaitForStart,
+    WaitForCompletion,
+    RaiseEvent,
+    Suspend,
+    Resume,
+    Terminate,
+    Purge,
+    Rerun,
+    List,
+    GetHistory,
+    GetWorkItems,
+    CompleteTurn,
+    CompleteActivity,
 }
 
 /// The versions of the reflection service. They differ only in their names.
@@ -78,11 +106,13 @@ pub enum ReflectionVersion {
 impl CalledMethod {
     pub fn of(path: &str) -> Self {
         if let Some(name) = path.strip_prefix(SERVICE) {
-            let missing = || {
-                UnsupportedApi::of_method(name)
-                    .map_or_else(|| CalledMethod::Unknown(name.to_owned()), CalledMethod::Unsupported)
-            };
+            let missing = || UnsupportedApi::of_method(name).map_or(CalledMethod::Unknown, CalledMethod::Unsupported);
             return DaprMethod::named(name).map_or_else(missing, CalledMethod::Dapr);
+        }
+        if let Some(name) = path.strip_prefix(TASK_HUB) {
+            return TaskHubMethod::named(name)
+                .map(DaprMethod::TaskHub)
+                .map_or(CalledMethod::Unknown, CalledMethod::Dapr);
         }
         match path {
             "/callboard.v1.Locks/Prolong" => CalledMethod::Dapr(DaprMethod::ProlongLock),
@@ -92,8 +122,6 @@ impl CalledMethod {
             "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo" => {
                 CalledMethod::Reflection(ReflectionVersion::V1Alpha)
             }
-            // Clients of workflows call the engine over a separate service.
-            path if path.starts_with("/TaskHubSidecarService/") => CalledMethod::Unsupported(UnsupportedApi::Workflow),
             _ => CalledMethod::OfApp,
         }
     }
@@ -101,7 +129,7 @@ impl CalledMethod {
     pub fn label(&self) -> Label {
         match self {
             CalledMethod::Dapr(rpc) => rpc.label(),
-            CalledMethod::Unsupported(_) | CalledMethod::NotOffered | CalledMethod::Unknown(_) => Label::Refused,
+            CalledMethod::Unsupported(_) | CalledMethod::NotOffered | CalledMethod::Unknown => Label::Refused,
             CalledMethod::Reflection(_) => Label::Metadata,
             CalledMethod::OfApp => Label::Invoke,
         }
@@ -149,6 +177,15 @@ impl DaprMethod {
             "GetMetadata" => DaprMethod::GetMetadata,
             "SetMetadata" => DaprMethod::SetMetadata,
             "Shutdown" => DaprMethod::Shutdown,
+            "StartWorkflowAlpha1" | "StartWorkflowBeta1" => DaprMethod::StartWorkflow,
+            "GetWorkflowAlpha1" | "GetWorkflowBeta1" => DaprMethod::GetWorkflow,
+            "RaiseEventWorkflowAlpha1" | "RaiseEventWorkflowBeta1" => DaprMethod::RaiseEventWorkflow,
+            "PauseWorkflowAlpha1" | "PauseWorkflowBeta1" => DaprMethod::ControlWorkflow(WorkflowControl::Pause),
+            "ResumeWorkflowAlpha1" | "ResumeWorkflowBeta1" => DaprMethod::ControlWorkflow(WorkflowControl::Resume),
+            "TerminateWorkflowAlpha1" | "TerminateWorkflowBeta1" => {
+                DaprMethod::ControlWorkflow(WorkflowControl::Terminate)
+            }
+            "PurgeWorkflowAlpha1" | "PurgeWorkflowBeta1" => DaprMethod::ControlWorkflow(WorkflowControl::Purge),
             _ => return None,
         })
     }
@@ -187,7 +224,51 @@ impl DaprMethod {
             DaprMethod::PublishEvent | DaprMethod::BulkPublishEvent => Label::Publish,
             DaprMethod::GetMetadata | DaprMethod::SetMetadata => Label::Metadata,
             DaprMethod::Shutdown => Label::Shutdown,
+            DaprMethod::TaskHub(TaskHubMethod::WaitForStart | TaskHubMethod::WaitForCompletion) => Label::WorkflowWait,
+            // A worker reads a history that it has dropped from its cache.
+            DaprMethod::TaskHub(
+                TaskHubMethod::Hello
+                | TaskHubMethod::GetWorkItems
+                | TaskHubMethod::GetHistory
+                | TaskHubMethod::CompleteTurn
+                | TaskHubMethod::CompleteActivity,
+            ) => Label::WorkflowWorker,
+            DaprMethod::StartWorkflow
+            | DaprMethod::GetWorkflow
+            | DaprMethod::RaiseEventWorkflow
+            | DaprMethod::ControlWorkflow(_)
+            | DaprMethod::TaskHub(_) => Label::Workflows,
         }
+    }
+
+    /// Whether the answer is a stream that lasts until the node closes its servers.
+    pub fn is_subscription(self) -> bool {
+        [Self::SubscribeConfiguration, Self::SubscribeTopicEvents, Self::TaskHub(TaskHubMethod::GetWorkItems)]
+            .contains(&self)
+    }
+}
+
+impl TaskHubMethod {
+    fn named(name: &str) -> Option<Self> {
+        Some(match name {
+            "Hello" => Self::Hello,
+            "StartInstance" => Self::Start,
+            "GetInstance" => Self::Get,
+            "WaitForInstanceStart" => Self::WaitForStart,
+            "WaitForInstanceCompletion" => Self::WaitForCompletion,
+            "RaiseEvent" => Self::RaiseEvent,
+            "SuspendInstance" => Self::Suspend,
+            "ResumeInstance" => Self::Resume,
+            "TerminateInstance" => Self::Terminate,
+            "PurgeInstances" => Self::Purge,
+            "RerunWorkflowFromEvent" => Self::Rerun,
+            "ListInstanceIDs" => Self::List,
+            "GetInstanceHistory" => Self::GetHistory,
+            "GetWorkItems" => Self::GetWorkItems,
+            "CompleteWorkflowTask" | "CompleteOrchestratorTask" => Self::CompleteTurn,
+            "CompleteActivityTask" => Self::CompleteActivity,
+            _ => return None,
+        })
     }
 }
 
@@ -201,22 +282,19 @@ mod tests {
         assert_eq!(of("InvokeActor"), CalledMethod::Dapr(DaprMethod::InvokeActor));
         assert_eq!(of("SubscribeActorEventsAlpha1"), CalledMethod::Dapr(DaprMethod::SubscribeActorEvents));
         assert_eq!(of("BulkPublishEventAlpha1"), CalledMethod::Dapr(DaprMethod::BulkPublishEvent));
-        for (name, part) in [
-            ("SubtleSignAlpha1", UnsupportedApi::Cryptography),
-            ("StartWorkflowBeta1", UnsupportedApi::Workflow),
-            ("ConverseAlpha2", UnsupportedApi::Conversation),
-        ] {
+        for (name, part) in
+            [("SubtleSignAlpha1", UnsupportedApi::Cryptography), ("ConverseAlpha2", UnsupportedApi::Conversation)]
+        {
             assert_eq!(of(name), CalledMethod::Unsupported(part), "{name}");
         }
-        assert_eq!(of("Nonsense"), CalledMethod::Unknown("Nonsense".to_owned()));
+        assert_eq!(of("Nonsense"), CalledMethod::Unknown);
     }
 
     #[test]
     fn other_services_belong_to_apps() {
         assert_eq!(CalledMethod::of("/helloworld.Greeter/SayHello"), CalledMethod::OfApp);
         assert_eq!(CalledMethod::of("/"), CalledMethod::OfApp);
-        let workflow = CalledMethod::of("/TaskHubSidecarService/Hello");
-        assert_eq!(workflow, CalledMethod::Unsupported(UnsupportedApi::Workflow));
+        assert_eq!(CalledMethod::of("/TaskHubSidecarService/RewindInstance"), CalledMethod::Unknown);
         let reflection = "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo";
         assert_eq!(CalledMethod::of(reflection), CalledMethod::Reflection(ReflectionVersion::V1Alpha));
     }

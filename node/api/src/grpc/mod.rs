@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   method       finds the method of a call
+//!   record       counts and logs a call
 //!   unary        decodes and encodes unary calls and their errors
 //!   streams      calls with many messages
 //!   actors       calls of actors, their state, reminders and timers
@@ -17,6 +18,7 @@
 //!   publish      events for topics
 //!   events       the stream over which an app hosts actors
 //!   topic_streams  the stream over which an app gets the events of a topic
+//!   taskhub      the service for workflow clients and workers
 //!   reflection   the description of the API, for tools
 //! ```
 //!
@@ -33,25 +35,26 @@ mod locks;
 mod metadata;
 mod method;
 mod publish;
+mod record;
 mod reflection;
 mod secrets;
 mod state;
 mod stores;
 mod streams;
+mod taskhub;
 mod topic_streams;
 mod unary;
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use callboard_base::clock;
-use callboard_engine::Instant;
 use callboard_engine::work::LARGE_BODY;
 use callboard_http::body::Body;
 use callboard_http::error::{ApiCode, text};
 use callboard_http::grpc::headers::{is_grpc, read_trace};
 use callboard_http::grpc::{Code, GrpcStatus, frame, status};
-use callboard_http::observed::ReadFrame;
 use callboard_http::server::{RequestHandler, ServedAnswer};
 use callboard_http::trace_context;
 use callboard_http::trace_context::InvalidTraceHeaders;
@@ -61,26 +64,30 @@ use callboard_telemetry::traces::export;
 use callboard_telemetry::traces::span::Span;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::request::Parts;
-use http::{HeaderMap, Request, Response, StatusCode, Uri};
+use http::{HeaderMap, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use invoke::CalledService;
-use method::{CalledMethod, DaprMethod};
+use method::{CalledMethod, DaprMethod, TaskHubMethod};
+use record::CalledRpc;
 use reflection::ReflectionService;
 
-use super::admission::{ApiLog, RequestAdmission, overloaded};
+use super::admission::{RequestAdmission, overloaded};
 use super::context::{NodeContext, NodePhase};
 use super::headers::FORCE_SHUTDOWN;
 use super::large_requests::begin_in_pool;
 use super::operations::locks::LockRequestKind;
+use super::operations::workflows::runtime as workflows;
 use super::operations::{self, ShutdownKind};
 use super::rights::{AccessDenied, RouteRight};
 use super::span_tags::tag_headers;
-use crate::metrics::{ApiMetrics, Label};
+use crate::metrics::Label;
 
 /// The gRPC API of a node; clones share it.
 #[derive(Clone)]
 pub struct GrpcApi {
     inner: Arc<GrpcApiInner>,
+    /// The client of this connection.
+    client: Option<SocketAddr>,
 }
 
 struct GrpcApiInner {
@@ -92,12 +99,13 @@ struct GrpcApiInner {
 
 impl GrpcApi {
     pub(crate) fn new(node: Arc<NodeContext>, invoker: ServiceInvoker, admission: Arc<RequestAdmission>) -> Self {
-        Self { inner: Arc::new(GrpcApiInner { node, invoker, admission, reflection: ReflectionService::new() }) }
+        let inner = GrpcApiInner { node, invoker, admission, reflection: ReflectionService::new() };
+        Self { inner: Arc::new(inner), client: None }
     }
 }
 
 impl RequestHandler for GrpcApi {
-    async fn handle(&self, request: Request<Incoming>) -> Response<ServedAnswer> {
+    async fn handle(&self, mut request: Request<Incoming>) -> Response<ServedAnswer> {
         let Some(kind) = request.headers().get(CONTENT_TYPE).filter(|kind| is_grpc(kind)).cloned() else {
             return text(StatusCode::UNSUPPORTED_MEDIA_TYPE, "this port speaks gRPC only\n").map(ServedAnswer::from);
         };
@@ -114,8 +122,10 @@ impl RequestHandler for GrpcApi {
             called = CalledMethod::NotOffered;
         }
         let label = called.label();
-        let is_subscription =
-            matches!(called, CalledMethod::Dapr(DaprMethod::SubscribeConfiguration | DaprMethod::SubscribeTopicEvents));
+        let is_subscription = matches!(called, CalledMethod::Dapr(rpc) if rpc.is_subscription());
+        if called == CalledMethod::Dapr(DaprMethod::TaskHub(TaskHubMethod::CompleteActivity)) {
+            request.extensions_mut().insert(taskhub::ResultUpload::begin(&self.inner.node, self.client));
+        }
         let slot = admission.admit(label);
         let log = admission.log(label, request.headers(), |_| request.uri().path().to_owned());
         let (metrics, uri) = (admission.metrics.clone(), request.uri().clone());
@@ -125,7 +135,10 @@ impl RequestHandler for GrpcApi {
         let mut asked = 0;
         let response = match &slot {
             Some(_) => {
-                let (head, body) = request.into_parts();
+                let (mut head, body) = request.into_parts();
+                if let Some(client) = self.client.filter(|_| label == Label::WorkflowWorker) {
+                    head.extensions.insert(client);
+                }
                 // No limit here, because the call may stream. Each message is checked when it is read.
                 let (body, until_answer) = Body::received(body, head.version, u64::MAX);
                 let request = Request::from_parts(head, body);
@@ -144,41 +157,9 @@ impl RequestHandler for GrpcApi {
         let slot = slot.filter(|_| !is_subscription);
         response.map(|body| ServedAnswer { body: body.observed(move |frame| rpc.read(frame)), slot })
     }
-}
 
-/// A call of this API. It counts when this is dropped: when its answer has ended, or when the caller has left.
-struct CalledRpc {
-    metrics: Arc<ApiMetrics>,
-    label: Label,
-    uri: Uri,
-    started: Instant,
-    log: Option<ApiLog>,
-    span: Span,
-    /// `None` until the call has ended.
-    status: Option<Code>,
-    code: Option<ApiCode>,
-    /// The lengths of the request and of the answer. `None` if the call streams.
-    lengths: Option<[u64; 2]>,
-}
-
-impl CalledRpc {
-    /// Reads the status at the end of an answer that streams.
-    fn read(&mut self, frame: ReadFrame<'_>) {
-        self.status = self.status.or_else(|| status::code_at_end(frame));
-    }
-}
-
-impl Drop for CalledRpc {
-    fn drop(&mut self) {
-        let (status, took) =
-            (self.status.unwrap_or(Code::Cancelled), clock::monotonic().saturating_since(self.started));
-        self.metrics.answered_grpc(self.label, self.uri.path(), status, self.code, self.lengths, took);
-        if let Some(log) = self.log.take() {
-            log.write("gRPC", status as u16, None, took);
-        }
-        if status != Code::Ok {
-            self.span.set_error(&format_args!("{status:?}"));
-        }
+    fn connected(&self, client: SocketAddr) -> Self {
+        Self { client: Some(client), ..self.clone() }
     }
 }
 
@@ -195,7 +176,11 @@ impl GrpcApiInner {
         let read = read_trace(headers).map_err(InvalidTraceHeaders::from);
         let trace = match read.and_then(|()| trace_context::accept(headers, rand::random, export::samples)) {
             Ok(trace) => trace,
-            Err(invalid) => return unary::ended(GrpcStatus::new(Code::InvalidArgument, invalid.to_string())),
+            Err(invalid) => {
+                // The token is not checked yet, and behind a proxy a stranger may share the connection of a worker.
+                taskhub::settle_upload(request.extensions());
+                return unary::ended(GrpcStatus::new(Code::InvalidArgument, invalid.to_string()));
+            }
         };
         *span = Span::request(&trace, || request.uri().path().to_owned());
         if span.is_recorded() {
@@ -204,6 +189,7 @@ impl GrpcApiInner {
             tag_headers(span, request.headers());
         }
         if let Err(denied) = self.admission.tokens.authorize(RouteRight::App, request.headers_mut()) {
+            taskhub::settle_upload(request.extensions());
             return unary::ended(unauthenticated(denied));
         }
         let mut response = match called {
@@ -220,8 +206,9 @@ impl GrpcApiInner {
             CalledMethod::NotOffered => {
                 unary::ended(GrpcStatus::new(Code::Unimplemented, "requested endpoint is not available"))
             }
-            CalledMethod::Unknown(name) => {
-                let why = format!("unknown method {name} for service dapr.proto.runtime.v1.Dapr");
+            CalledMethod::Unknown => {
+                let (service, name) = request.uri().path().trim_start_matches('/').split_once('/').unwrap_or_default();
+                let why = format!("unknown method {name} for service {service}");
                 unary::ended(GrpcStatus::new(Code::Unimplemented, why))
             }
             CalledMethod::Reflection(version) => {
@@ -253,10 +240,14 @@ impl GrpcApiInner {
             return Box::pin(events::subscribe(node, body)).await;
         }
         let limit = node.config.http.max_body;
-        let message = if rpc == DaprMethod::SubscribeConfiguration {
+        let message = if rpc.is_subscription() {
             Box::pin(streams::first_message(node, frame::one(body, limit))).await
         } else {
-            frame::one(body, limit).await.map_err(GrpcStatus::from)
+            let message = frame::one(body, limit).await;
+            if let (DaprMethod::TaskHub(method), Err(error)) = (rpc, &message) {
+                Box::pin(taskhub::refuse_answer(node, method, &head, error)).await;
+            }
+            message.map_err(GrpcStatus::from)
         };
         match message {
             Ok(body) if body.len() > LARGE_BODY => Box::pin(self.dispatch_large(rpc, head, body, span)).await,
@@ -355,6 +346,17 @@ impl GrpcApiInner {
             DaprMethod::BulkPublishEvent => {
                 Box::pin(unary::answer(limit, body, |asked| publish::bulk(node, &head, span.0, asked))).await
             }
+            DaprMethod::StartWorkflow => {
+                Box::pin(unary::answer(limit, body, |asked| workflows::start(node, &head.headers, asked))).await
+            }
+            DaprMethod::GetWorkflow => Box::pin(unary::answer(limit, body, |asked| workflows::get(node, asked))).await,
+            DaprMethod::RaiseEventWorkflow => {
+                Box::pin(unary::answer(limit, body, |asked| workflows::raise(node, asked))).await
+            }
+            DaprMethod::ControlWorkflow(control) => {
+                Box::pin(unary::answer(limit, body, |asked| workflows::control(node, control, asked))).await
+            }
+            DaprMethod::TaskHub(method) => taskhub::answer(node, method, &head, body).await,
             DaprMethod::GetMetadata => unary::answer(limit, body, |asked| metadata::get(node, asked)).await,
             DaprMethod::SetMetadata => unary::answer(limit, body, |asked| metadata::set(node, asked)).await,
             DaprMethod::Shutdown => unary::answer(limit, body, |()| shut_down(node, &head.headers)).await,

@@ -56,12 +56,12 @@ async fn draining(mut phase: watch::Receiver<NodePhase>) {
 
 /// An answer with the message `first`, then the messages of `next`. It ends with the first status in `next`, or with
 /// [`node_ends`] if there is none.
-pub fn answer<M, S>(first: M, next: S) -> Response<Body>
+pub fn answer<M, S>(first: Option<M>, next: S) -> Response<Body>
 where
     M: Message + Unpin + 'static,
     S: Stream<Item = Result<M, GrpcStatus>> + Send + Unpin + 'static,
 {
-    let mut response = Response::new(Body::stream(StreamedMessages { first: Some(first), next, ended: false }));
+    let mut response = Response::new(Body::stream(StreamedMessages { first, next, ended: false }));
     response.headers_mut().insert(CONTENT_TYPE, GRPC);
     response
 }

@@ -88,7 +88,7 @@ pub async fn subscribe(node: &Arc<NodeContext>, limit: u64, body: Body) -> Respo
     let message = |sent| ToApp { subscribe_topic_events_response_type: Some(sent) };
     let events = ReceiverStream::new(events).map(move |event| Ok(message(Sent::EventMessage(event))));
     let last = ended.map(|status| Err(status.unwrap_or_else(|_| streams::node_ends()))).into_stream();
-    streams::answer(message(Sent::InitialResponse(Welcome {})), events.chain(last))
+    streams::answer(Some(message(Sent::InitialResponse(Welcome {}))), events.chain(last))
 }
 
 fn read(initial: Initial, budget: &WorkBudget) -> Result<TopicSubscription, GrpcStatus> {

@@ -36,11 +36,7 @@ pub async fn handle(
     request: Request<Body>,
 ) -> Result<Response<Body>, ApiError> {
     let path = route.actor();
-    let (actor_type, actor_id) = (path.actor_type.clone(), path.actor_id.clone());
-    let is_method = matches!(route, ActorRoute::Method { .. });
-    let actor =
-        if is_method { api::actor(node, actor_type, actor_id) } else { api::own_actor(node, actor_type, actor_id) };
-    let actor = actor?;
+    let actor = api::actor(node, path.actor_type.clone(), path.actor_id.clone())?;
     match route {
         ActorRoute::Method { method, .. } => {
             let _place = calls.of_actor_call(request.version(), request.headers(), &actor.actor_type)?;

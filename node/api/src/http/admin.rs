@@ -47,6 +47,7 @@ mod stored;
 mod texts;
 mod topics;
 mod upgrade;
+mod workflows;
 
 /// How long the public port repeats an answer to `ready`.
 const PROOF_LASTS: Duration = Duration::from_millis(250);
@@ -137,6 +138,16 @@ fn dispatch(call: RoutedAdminCall<'_>) -> StartedHandler<'_> {
         AdminRoute::DiscardParked => call.run(topics::discard),
         AdminRoute::PurgeTopic => call.run(topics::purge),
         AdminRoute::RemoveConsumerGroup => call.run(topics::remove_group),
+        AdminRoute::ListWorkflows => call.run(workflows::list),
+        AdminRoute::RunWorkflow => call.run_with_body(workflows::run),
+        AdminRoute::PurgeWorkflows => call.run(workflows::purge_all),
+        AdminRoute::GetWorkflow => call.run(workflows::details),
+        AdminRoute::PurgeWorkflow => call.run(workflows::purge),
+        AdminRoute::RaiseWorkflowEvent => call.run_with_body(workflows::raise),
+        AdminRoute::SuspendWorkflow => call.run_with_body(workflows::suspend),
+        AdminRoute::ResumeWorkflow => call.run_with_body(workflows::resume),
+        AdminRoute::TerminateWorkflow => call.run_with_body(workflows::terminate),
+        AdminRoute::RerunWorkflow => call.run_with_body(workflows::rerun),
         AdminRoute::ListSettingStores => call.run(settings::stores),
         AdminRoute::ListSettings => call.run(move |node, request| settings::items(node, request, role)),
         AdminRoute::GetSettingHistory => call.run(move |node, request| settings::history(node, request, role)),

@@ -345,6 +345,7 @@ fn label(routed: &Result<ApiRoute, RouteError>) -> Label {
         Ok(ApiRoute::Configuration(_)) => Label::Configuration,
         Ok(ApiRoute::Lock(_)) => Label::Lock,
         Ok(ApiRoute::Job(_)) => Label::Jobs,
+        Ok(ApiRoute::Workflow(_)) => Label::Workflows,
         Ok(ApiRoute::Publish(_)) => Label::Publish,
         Ok(ApiRoute::Binding { .. }) => Label::Bindings,
         Ok(ApiRoute::Metadata | ApiRoute::MetadataKey { .. }) => Label::Metadata,

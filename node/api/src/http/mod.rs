@@ -25,6 +25,7 @@ pub mod route;
 mod secrets;
 pub mod spans;
 pub mod state;
+mod workflows;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -159,6 +160,7 @@ impl RequestHandler for PublicApi {
                 | ApiRoute::Configuration(_)
                 | ApiRoute::Lock(_)
                 | ApiRoute::Job(_)
+                | ApiRoute::Workflow(_)
                 | ApiRoute::Publish(_)
                 | ApiRoute::Binding { .. }
                 | ApiRoute::Unsupported(_)
@@ -211,6 +213,7 @@ impl HttpApiInner {
             }
             Ok(ApiRoute::Lock(route)) => Box::pin(locks::handle(node, route, request.into_body())).await,
             Ok(ApiRoute::Job(route)) => Box::pin(jobs::handle(node, route, request.into_body())).await,
+            Ok(ApiRoute::Workflow(route)) => Box::pin(workflows::handle(node, route, request)).await,
             Ok(ApiRoute::Binding { name }) => Box::pin(bindings::handle(node, name, request)).await,
             Ok(ApiRoute::Publish(route)) => Box::pin(publish::handle(node, route, request)).await,
             Ok(ApiRoute::Invoke) => Box::pin(self.invoker.handle(request)).await,
@@ -253,7 +256,7 @@ fn parsed_part(route: &ApiRoute) -> Option<ParsedPart> {
     match route {
         ApiRoute::Actor(ActorRoute::Method { .. }) => None,
         ApiRoute::Publish(route) if route.is_bulk => Some(ParsedPart::Outline),
-        ApiRoute::Publish(_) | ApiRoute::Lock(_) => Some(ParsedPart::Few),
+        ApiRoute::Publish(_) | ApiRoute::Lock(_) | ApiRoute::Workflow(_) => Some(ParsedPart::Few),
         ApiRoute::Actor(_) | ApiRoute::State(_) | ApiRoute::Binding { .. } => Some(ParsedPart::Outline),
         ApiRoute::Job(_) => Some(ParsedPart::Whole),
         ApiRoute::Secret(_)

@@ -19,6 +19,7 @@ use callboard_ingress_server::management::{ManagedSubject, subject_of};
 use http::Method;
 
 use crate::operations::unsupported::UnsupportedApi;
+use crate::operations::workflows::runtime::WorkflowControl;
 use crate::rights::RouteRight;
 
 /// The route of a request.
@@ -30,6 +31,7 @@ pub enum ApiRoute {
     Configuration(ConfigurationRoute),
     Lock(LockRoute),
     Job(JobRoute),
+    Workflow(WorkflowRoute),
     Publish(PublishRoute),
     /// `POST|PUT bindings/{name}`
     Binding {
@@ -80,6 +82,7 @@ impl ApiRoute {
             | Self::Configuration(_)
             | Self::Lock(_)
             | Self::Job(_)
+            | Self::Workflow(_)
             | Self::Publish(_)
             | Self::Binding { .. }
             | Self::Unsupported(_)
@@ -217,6 +220,26 @@ pub enum JobCall {
     Delete,
 }
 
+/// A call of the workflow API, below `/v1.0`, `/v1.0-alpha1` or `/v1.0-beta1`. The component may have any name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WorkflowRoute {
+    /// The id of the instance. For a start, the name of the workflow.
+    pub name: String,
+    pub endpoint: WorkflowEndpoint,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum WorkflowEndpoint {
+    /// `POST workflows/{component}/{name}/start`
+    Start,
+    /// `GET workflows/{component}/{id}`
+    Get,
+    /// `POST workflows/{component}/{id}/raiseEvent/{event}`
+    Raise { event_name: String },
+    /// `POST workflows/{component}/{id}/pause`, `resume`, `terminate` or `purge`
+    Control(WorkflowControl),
+}
+
 /// `POST|PUT publish/{pubsub}/{topic}`, and `publish/bulk/{pubsub}/{topic}`, which is also below `/v1.0-alpha1`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PublishRoute {
@@ -304,6 +327,11 @@ fn matched(method: &Method, path: &str) -> Result<Option<ApiRoute>, RouteError> 
     {
         return Ok(Some(ApiRoute::Configuration(found)));
     }
+    if matches!(stage, "" | "-alpha1" | "-beta1")
+        && let Some(found) = workflow(method, rest)?
+    {
+        return Ok(Some(ApiRoute::Workflow(found)));
+    }
     if let Some(found) = publish(method, stage, rest)? {
         return Ok(Some(ApiRoute::Publish(found)));
     }
@@ -385,6 +413,23 @@ fn job(method: &Method, rest: &str) -> Result<Option<JobRoute>, RouteError> {
         _ => return Ok(None),
     };
     Ok(Some(JobRoute { name: unescape("name", name)?.into_owned(), call }))
+}
+
+fn workflow(method: &Method, rest: &str) -> Result<Option<WorkflowRoute>, RouteError> {
+    let Some(rest) = rest.strip_prefix("workflows/") else { return Ok(None) };
+    let segments: Vec<_> = rest.splitn(5, '/').collect();
+    let [_component, name, verb @ ..] = &segments[..] else { return Ok(None) };
+    let endpoint = match (method.as_str(), verb) {
+        ("GET", []) => WorkflowEndpoint::Get,
+        ("POST", ["start"]) => WorkflowEndpoint::Start,
+        ("POST", ["raiseEvent", event]) => WorkflowEndpoint::Raise { event_name: unescape("eventName", event)?.into() },
+        ("POST", ["pause"]) => WorkflowEndpoint::Control(WorkflowControl::Pause),
+        ("POST", ["resume"]) => WorkflowEndpoint::Control(WorkflowControl::Resume),
+        ("POST", ["terminate"]) => WorkflowEndpoint::Control(WorkflowControl::Terminate),
+        ("POST", ["purge"]) => WorkflowEndpoint::Control(WorkflowControl::Purge),
+        _ => return Ok(None),
+    };
+    Ok(Some(WorkflowRoute { name: unescape("instanceID", name)?.into_owned(), endpoint }))
 }
 
 fn publish(method: &Method, stage: &str, rest: &str) -> Result<Option<PublishRoute>, RouteError> {

@@ -128,10 +128,25 @@ fn a_topic_is_the_whole_rest_of_the_path() {
 }
 
 #[test]
+fn workflows_have_their_routes_in_three_versions() {
+    for (method, path, endpoint) in [
+        ("GET", "/v1.0/workflows/dapr/a%2Fb/", WorkflowEndpoint::Get),
+        ("POST", "/v1.0-alpha1/workflows/any/a%2Fb/start", WorkflowEndpoint::Start),
+        ("POST", "/v1.0-beta1/workflows/dapr/a%2Fb/purge", WorkflowEndpoint::Control(WorkflowControl::Purge)),
+        ("POST", "/v1.0/workflows/dapr/a%2Fb/raiseEvent/c%20d", WorkflowEndpoint::Raise { event_name: "c d".into() }),
+    ] {
+        assert_eq!(routed(method, path), ApiRoute::Workflow(WorkflowRoute { name: "a/b".into(), endpoint }), "{path}");
+    }
+    for path in ["/v1.0/workflows/dapr/a/purge", "/v1.0/workflows/dapr", "/v1.0-alpha2/workflows/dapr/a"] {
+        assert_eq!(routed("GET", path), ApiRoute::Invoke, "{path}");
+    }
+}
+
+#[test]
 fn missing_parts_of_the_api_are_recognised() {
     for (path, part) in [
         ("/v1.0-alpha2/conversation/c/converse", UnsupportedApi::Conversation),
-        ("/v1.0-beta1/workflows/dapr/w/start", UnsupportedApi::Workflow),
+        ("/v1.0-alpha1/crypto/c/encrypt", UnsupportedApi::Cryptography),
     ] {
         assert_eq!(routed("POST", path), ApiRoute::Unsupported(part), "{path}");
     }

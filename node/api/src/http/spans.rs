@@ -8,7 +8,7 @@ use callboard_invoke::target::{self, RequestedTarget};
 use callboard_telemetry::traces::span::Span;
 use http::Request;
 
-use super::route::{ActorRoute, ApiRoute, LockRoute, RouteError, StateCall};
+use super::route::{ActorRoute, ApiRoute, LockRoute, RouteError, StateCall, WorkflowEndpoint};
 use crate::span_tags::{tag_headers, tag_store, tag_topic};
 
 pub fn begin(trace: &TraceContext, routed: &Result<ApiRoute, RouteError>, request: &Request<Body>) -> Span {
@@ -64,6 +64,7 @@ fn tag_target(span: &mut Span, routed: &Result<ApiRoute, RouteError>, request: &
             ApiRoute::Configuration(_)
             | ApiRoute::Lock(_)
             | ApiRoute::Job(_)
+            | ApiRoute::Workflow(_)
             | ApiRoute::Unsupported(_)
             | ApiRoute::Metadata
             | ApiRoute::MetadataKey { .. }
@@ -129,6 +130,12 @@ pub fn operation(routed: &Result<ApiRoute, RouteError>) -> String {
         Ok(ApiRoute::Lock(LockRoute::Prolong { store })) => format!("/v1.0-alpha1/prolong/{store}"),
         Ok(ApiRoute::Lock(LockRoute::Unlock { store })) => format!("/v1.0-alpha1/unlock/{store}"),
         Ok(ApiRoute::Job(_)) => "/v1.0-alpha1/jobs".to_owned(),
+        Ok(ApiRoute::Workflow(route)) => match route.endpoint {
+            WorkflowEndpoint::Start => "StartWorkflow".to_owned(),
+            WorkflowEndpoint::Get => "GetWorkflow".to_owned(),
+            WorkflowEndpoint::Raise { .. } => "RaiseEventWorkflow".to_owned(),
+            WorkflowEndpoint::Control(control) => format!("{control:?}Workflow"),
+        },
         Ok(ApiRoute::Publish(route)) => {
             format!("/v1.0/publish/{}{}/{}", if route.is_bulk { "bulk/" } else { "" }, route.pubsub, route.topic)
         }

@@ -1,7 +1,8 @@
-//! What the API counts: its answers, operations on stores, and publishes.
+//! What the API counts: its answers, operations on stores and workflows, and publishes.
 
 pub mod components;
 pub mod publishes;
+pub mod workflows;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -47,6 +48,12 @@ pub enum Label {
     Bindings,
     /// Events are published.
     Publish,
+    /// An instance of a workflow is started, read or changed.
+    Workflows,
+    /// A client waits for an instance to start or to end.
+    WorkflowWait,
+    /// A worker asks for work items, or answers one.
+    WorkflowWorker,
     /// The description of the node: `/v1.0/metadata`.
     Metadata,
     /// A probe of the node's health.
@@ -77,9 +84,12 @@ impl Label {
             | Label::Lock
             | Label::Publish
             | Label::Bindings
+            | Label::Workflows
             | Label::Jobs => true,
             Label::ActorEvents
             | Label::TopicEvents
+            | Label::WorkflowWait
+            | Label::WorkflowWorker
             | Label::Metadata
             | Label::Health
             | Label::Shutdown

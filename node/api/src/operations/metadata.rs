@@ -30,6 +30,8 @@ const VERSION_KEY: &str = "daprRuntimeVersion";
 const STORE_CAPABILITIES: [&str; 4] = ["ETAG", "TRANSACTIONAL", "TTL", "ACTOR"];
 /// The features that are on by default. Only `HotReload` can be switched off.
 const FEATURES: [&str; 2] = ["ActorStateTTL", "HotReload"];
+/// Dapr hosts these internal actor types while a worker is connected, and tools wait for them.
+const WORKFLOW_ACTORS: [&str; 3] = ["activity", "retentioner", "workflow"];
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -51,6 +53,16 @@ pub struct NodeMetadata<'a> {
     pub actor_runtime: ActorRuntime,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub resiliencies: Vec<NamedItem<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub workflows: Option<ConnectedWorkers>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub workflow_access_policies: Vec<NamedItem<'a>>,
+}
+
+#[derive(Serialize)]
+pub struct ConnectedWorkers {
+    #[serde(rename = "connectedWorkers")]
+    pub count: usize,
 }
 
 #[derive(Serialize, Clone)]
@@ -155,6 +167,8 @@ pub struct MetadataSources<'a> {
     pub app: &'a AppView,
     /// Activations of this node by type.
     pub active: Vec<(String, usize)>,
+    /// The open streams of workflow workers.
+    pub workers: usize,
     pub resources: &'a Resources,
     /// Of all three kinds, also those whose component does not exist.
     pub subscriptions: Vec<Arc<TopicSubscription>>,
@@ -180,6 +194,8 @@ pub fn get<'a>(facts: &'a MetadataSources<'a>) -> NodeMetadata<'a> {
         http_endpoints: resources.endpoints.iter().map(|endpoint| NamedItem { name: &endpoint.name }).collect(),
         app_connection_properties: facts.config.app.as_ref().map_or_else(AppConnection::default, connection),
         resiliencies: resources.resiliencies.iter().map(|one| NamedItem { name: &one.name }).collect(),
+        workflows: (facts.workers > 0).then_some(ConnectedWorkers { count: facts.workers }),
+        workflow_access_policies: resources.workflow_access.names.iter().map(|name| NamedItem { name }).collect(),
     }
 }
 
@@ -239,6 +255,10 @@ fn capabilities_of(kind: &str) -> &'static [&'static str] {
 fn active_actors(facts: &MetadataSources<'_>) -> Vec<ActiveTypeCount> {
     let hosted = facts.app.hosted.iter().flat_map(|hosted| hosted.types.keys());
     let mut counts: BTreeMap<String, usize> = hosted.map(|actor_type| (actor_type.to_string(), 0)).collect();
+    if facts.workers > 0 {
+        let Config { namespace, app_id, .. } = facts.config;
+        counts.extend(WORKFLOW_ACTORS.map(|kind| (format!("dapr.internal.{namespace}.{app_id}.{kind}"), 0)));
+    }
     for (actor_type, count) in &facts.active {
         *counts.entry(actor_type.clone()).or_default() += count;
     }
@@ -293,6 +313,7 @@ pub fn of<T>(node: &NodeContext, show: impl FnOnce(NodeMetadata<'_>) -> T) -> T 
         phase: *node.phase.borrow(),
         app: &app,
         active: node.actors.active_counts(),
+        workers: node.workflows.workers().streams(),
         resources: &resources,
         subscriptions: node.subscriber.subscriptions(),
         extended: &extended,

@@ -14,6 +14,7 @@ pub mod publish;
 pub mod secrets;
 pub mod state;
 pub mod unsupported;
+pub mod workflows;
 
 use std::sync::Arc;
 use std::time::Duration;

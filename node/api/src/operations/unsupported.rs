@@ -7,7 +7,6 @@ use callboard_http::error::{ApiCode, ApiError};
 pub enum UnsupportedApi {
     Cryptography,
     Conversation,
-    Workflow,
 }
 
 impl UnsupportedApi {
@@ -16,7 +15,6 @@ impl UnsupportedApi {
         Some(match segment {
             "crypto" | "subtlecrypto" => UnsupportedApi::Cryptography,
             "conversation" => UnsupportedApi::Conversation,
-            "workflows" => UnsupportedApi::Workflow,
             _ => return None,
         })
     }
@@ -28,7 +26,6 @@ impl UnsupportedApi {
             "Encrypt" | "Decrypt" => UnsupportedApi::Cryptography,
             "Converse" => UnsupportedApi::Conversation,
             plain if plain.starts_with("Subtle") => UnsupportedApi::Cryptography,
-            plain if plain.ends_with("Workflow") => UnsupportedApi::Workflow,
             _ => return None,
         })
     }
@@ -37,7 +34,6 @@ impl UnsupportedApi {
         let what = match self {
             UnsupportedApi::Cryptography => "cryptography API",
             UnsupportedApi::Conversation => "conversation API",
-            UnsupportedApi::Workflow => "workflow engine",
         };
         ApiError::new(ApiCode::ApiUnimplemented, format!("this API is not implemented: this runtime has no {what}"))
     }

@@ -112,10 +112,18 @@ kinds! {
     EventsParked = "events-parked", critical: false;
     /// Events wait for a consumer group, and it does not catch up.
     LagGrowing = "lag-growing", critical: false;
+    /// A worker of workflows has not read or answered its work.
+    WorkerFailing = "worker-failing", critical: false;
     /// Reminders, jobs or their firings were given up.
     RemindersDropped = "reminders-dropped", critical: false;
     /// Due reminders wait for the turns of earlier ones.
     RemindersWaiting = "reminders-waiting", critical: false;
+    /// Workflow instances cannot go on with the code or the limits that their workers have.
+    WorkflowsStalled = "workflows-stalled", critical: false;
+    /// The workflow instances of an app fill its share of a node's memory, so further ones wait.
+    WorkflowsWithoutMemory = "workflows-without-memory", critical: false;
+    /// Workflow instances have work for an app that has no worker.
+    WorkflowsWithoutWorker = "workflows-without-worker", critical: false;
     /// Acknowledged writes were discarded with a turn that failed.
     WritesDiscarded = "writes-discarded", critical: false;
     /// Writes were accepted that may come from a handler that the app had given up.

@@ -55,6 +55,8 @@ fn heard(node: u64, presence: NodePresence) -> Arc<NodeReport> {
         has_problems: false,
         missed_firings: "".into(),
         subscriptions: 0,
+        app_id: "".into(),
+        workers: 0,
     })
 }
 

@@ -5,6 +5,7 @@
 //!   line         one line of the input
 //!   dapr_keys    what a key of Dapr means: a value, reminders, or nothing to import
 //!   reminders    the formats in which Dapr stores reminders
+//!   workflows    which of Dapr's workflows have not ended
 //!   survey       counts the rows, and keeps the first mistakes
 //! ```
 //!
@@ -47,6 +48,7 @@ mod line;
 mod redis_scan;
 mod reminders;
 mod survey;
+mod workflows;
 
 /// The longest line in bytes. It has room for the largest value as JSON and in base64.
 const MAX_LINE: u64 = 64 << 20;

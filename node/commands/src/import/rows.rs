@@ -8,9 +8,10 @@ use callboard_actors::protocol::scan::ReminderRow;
 use callboard_machine::partition::ActorOp;
 use callboard_raft::{PartitionReader, StateRow};
 use callboard_storage::Error;
-use callboard_types::{ActorKey, Timestamp, is_of_topics, target_namespace};
+use callboard_types::{ActorKey, Timestamp};
 
 use crate::loader::{BatchRoom, REMINDER_TEXTS, remaining_reminder};
+use crate::restore::belongs_to_topics;
 
 /// Rows read at a time.
 const PAGE: usize = 64;
@@ -32,7 +33,7 @@ pub fn batches(reader: PartitionReader, now: Timestamp) -> impl Iterator<Item = 
         of_state.scan_state(None, last.as_ref(), PAGE, now)
     });
     // The positions of two clusters cannot be mixed in one shard.
-    let state = state.filter(|row| !row.as_ref().is_ok_and(|row| is_of_topics(target_namespace(&row.actor.namespace))));
+    let state = state.filter(|row| !row.as_ref().is_ok_and(|row| belongs_to_topics(&row.actor.namespace)));
     let reminders = paged(move |last: Option<&ReminderRow>| {
         let last = last.map(|(actor, name, _)| (actor.clone(), name.clone()));
         reader.scan_reminders(None, last.as_ref(), PAGE)
@@ -89,6 +90,11 @@ where
         let actor = with_state.into_iter().chain(with_reminder).min()?.clone();
         let mut room = BatchRoom::of(&actor);
         let mut ops = Vec::new();
+        let is_first = self.last.as_ref() != Some(&actor);
+        // A workflow instance is replaced or kept as a whole.
+        if is_first && actor.is_instance() && room.take(0) {
+            ops.push(ActorOp::DeleteActor);
+        }
         // The key counts twice, because the condition of the write contains it, too.
         let fits = |room: &mut BatchRoom, row: &StateRow| {
             row.actor == actor && room.take(2 * row.key.len() + row.value.value.len())
@@ -105,7 +111,6 @@ where
         {
             ops.push(remaining_reminder(&actor, name, reminder));
         }
-        let is_first = self.last.as_ref() != Some(&actor);
         self.last = Some(actor.clone());
         Some(Ok(ImportBatch { actor, is_first, ops }))
     }

@@ -22,6 +22,9 @@ pub struct LoadTotals {
 impl LoadTotals {
     /// Counts the rows of an actor or bucket.
     pub fn count(&mut self, actor: &ActorKey, rows: ImportedRows) {
+        if actor.is_companion() {
+            return;
+        }
         if bucket::is_of_buckets(&actor.namespace) {
             self.of_stores += rows;
         } else {

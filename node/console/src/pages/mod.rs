@@ -15,6 +15,8 @@
 //! | `/reminders?view=&type=` | `reminders` | `filter`, `schedule`, `dropped` |
 //! | `/topics`, `/topic?topic=&group=` | `topics`, `topic` | `topics`; `groups`, `events` or `parked` |
 //! | `/event?topic=&group=&event=` | `event` | `event` |
+//! | `/workflows?app=&name=&status=&since=&before=` | `workflows` | `filter`, `instances`, `by-id` |
+//! | `/workflow?app=&id=` | `workflow` | `waiting`, `summary`, `error`, `input`, `output`, `timeline`, `raise` or `rerun` |
 //! | `/services`, `/service?id=` | `services`, `service` | `services`; `summary`, `instances`, `methods` |
 //! | `/configuration`, `/item?key=` | `configuration`, `item` | `items`, `kie`; `value`, `history` |
 //! | `/proxies`, `/proxy?name=` | `proxies`, `proxy` | `proxies`; `trace` |
@@ -34,6 +36,7 @@ mod services;
 mod topics;
 mod traces;
 mod traffic;
+pub mod workflows;
 
 use crate::view::ConsolePage;
 use crate::visit::PageVisit;
@@ -53,7 +56,7 @@ const fn section(group: &'static str, label: &'static str, path: &'static str, i
     NavigationLink { group, label, path, icon, is_current: false }
 }
 
-pub const SECTIONS: [NavigationLink; 11] = [
+pub const SECTIONS: [NavigationLink; 12] = [
     section("", "Overview", "/", "M1.5 8h3l2-5 3 10 2-5h3"),
     section("", "Cluster", "/cluster", "M8 2a6 6 0 1 0 0 12A6 6 0 0 0 8 2v3M13.2 11l-2.6-1.5M2.8 11l2.6-1.5"),
     section("", "Apps", "/apps", "M2 2h5v5H2zM9 9h5v5H9zM7 4.5h4.5V9"),
@@ -62,6 +65,7 @@ pub const SECTIONS: [NavigationLink; 11] = [
     section("", "Slow and failed", "/traces", "M2 3.5h12M4 8h6M8 12.5h5"),
     section("", "Reminders and jobs", "/reminders", "M8 2a6 6 0 1 0 0 12A6 6 0 0 0 8 2M8 5v3l2 1.5"),
     section("", "Topics", "/topics", "M2 3.5h12v9H2zM2 4l6 5 6-5"),
+    section("", "Workflows", "/workflows", "M1.5 6h4v4h-4zM10.5 2h4v4h-4zM10.5 10h4v4h-4zM5.5 8H8M10.5 4H8v8h2.5"),
     section("Platform", "Services", "/services", "M2 2.5h12v4H2zM2 9.5h12v4H2zM4.5 4.5h.5M4.5 11.5h.5"),
     section("", "Configuration", "/configuration", "M2 5h12M2 11h12M6 3v4M10.5 9v4"),
     section("", "Proxies", "/proxies", "M2 5h11M10.5 2.5L13 5l-2.5 2.5M14 11H3M5.5 8.5L3 11l2.5 2.5"),
@@ -84,6 +88,8 @@ pub async fn show(visit: &PageVisit) -> Option<ConsolePage> {
         "/topics" => topics::list_page(visit).await,
         "/topic" => topics::page(visit).await,
         "/event" => topics::event_page(visit).await,
+        "/workflows" => workflows::list_page(visit).await,
+        "/workflow" => workflows::page(visit).await,
         "/services" => services::list_page(visit).await,
         "/service" => services::page(visit).await,
         "/configuration" => configuration::list_page(visit).await,

@@ -23,7 +23,7 @@ const ROWS: usize = 6;
 /// Errors count as trouble from this many, if they are also one of twenty calls.
 const MANY_ERRORS: u64 = 5;
 /// The kinds of problems that another page says more about: the sentence, and that page.
-const HEADLINES: [(ProblemKind, &str, &str); 8] = [
+const HEADLINES: [(ProblemKind, &str, &str); 10] = [
     (ProblemKind::NoMajority, "Too many nodes are down, so a part of the cluster cannot serve.", "/cluster"),
     (ProblemKind::NoOwner, "Some partitions have no owner, so calls of their actors wait.", "/cluster"),
     (ProblemKind::Deadlock, "A deadlock blocks calls.", "/calls"),
@@ -31,6 +31,8 @@ const HEADLINES: [(ProblemKind, &str, &str); 8] = [
     (ProblemKind::AppDown, "An app does not answer.", "/apps"),
     (ProblemKind::EventsParked, "Parked events wait for you.", "/topics"),
     (ProblemKind::LagGrowing, "A subscriber does not keep up with its events.", "/topics"),
+    (ProblemKind::WorkflowsStalled, "Some workflows cannot go on.", "/workflows?status=STALLED"),
+    (ProblemKind::WorkflowsWithoutWorker, "Some workflows wait for a worker.", "/workflows"),
     (ProblemKind::DeadlockSuspected, "A deadlock is suspected.", "/calls"),
 ];
 

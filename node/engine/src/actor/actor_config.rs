@@ -39,7 +39,6 @@ use xxhash_rust::xxh3::Xxh3;
 use crate::parse::duration::{self, parse_go_with_days};
 use crate::parse::json::{self, JsonFields};
 use crate::parse::names;
-use crate::reminder::job;
 
 /// Dapr's default for `actorIdleTimeout`.
 pub(crate) const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(60 * 60);
@@ -223,10 +222,7 @@ impl ConfigDocument {
         let top = self.settings.top(self.drain_rebalanced, &mut warnings)?;
         let mut types: BTreeMap<Arc<str>, ActorTypeConfig> = BTreeMap::new();
         for name in self.entities {
-            match names::check_type(&name) {
-                Ok(()) if job::app_of(&name).is_some() => {
-                    warnings.add(format!("the actor type {:?} is not hosted: it is reserved for jobs", short(&name)));
-                }
+            match names::check_hosted_type(&name) {
                 Ok(()) => {
                     types.insert(name.into(), top);
                 }

@@ -70,6 +70,10 @@ pub struct NodeReport {
     pub missed_firings: Arc<str>,
     /// Changes with the subscriptions to topics that it serves. 0: it serves none.
     pub subscriptions: u64,
+    /// `--app-id`, also if the app has no port.
+    pub app_id: Arc<str>,
+    /// A digest of what its workers of workflows offer. 0: it has never had one.
+    pub workers: u64,
 }
 
 impl NodeReport {
@@ -347,6 +351,8 @@ mod tests {
             has_problems: false,
             missed_firings: "".into(),
             subscriptions: 0,
+            app_id: "".into(),
+            workers: 0,
         }
     }
 

@@ -7,7 +7,7 @@
 //!
 //! *Deliberately absent:* normalisation of methods (a path, not a name) and any notion of which types are hosted.
 
-use callboard_types::ErrorClass;
+use callboard_types::{ErrorClass, RESERVED_TYPES};
 
 /// Longest name or id, in characters.
 pub const MAX_NAME: usize = 500;
@@ -82,6 +82,9 @@ pub enum Error {
     /// An app may take this id from outside for another one.
     #[error("invalid actorId: apps may read it as another id: it has an escape such as %61, a ; or a blank at one end")]
     Ambiguous,
+    /// The type belongs to the node itself. This has its first 64 characters.
+    #[error("the actor type {0:?} is reserved for jobs and workflows")]
+    Reserved(String),
     /// The text has more than [`MAX_NAME`] characters.
     #[error("{} is longer than {MAX_NAME} characters", .0.prefix())]
     TooLong(NameKind),
@@ -101,6 +104,18 @@ impl Error {
 /// As [`check`].
 pub fn check_type(name: &str) -> Result<(), Error> {
     check(NameKind::ActorType, name)
+}
+
+/// Checks the name of a type that an app is to host.
+///
+/// # Errors
+///
+/// As [`check`], or [`Error::Reserved`].
+pub fn check_hosted_type(name: &str) -> Result<(), Error> {
+    if name.starts_with(RESERVED_TYPES) {
+        return Err(Error::Reserved(name.chars().take(SHOWN).collect()));
+    }
+    check_type(name)
 }
 
 /// Checks the id of an actor.

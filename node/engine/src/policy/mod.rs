@@ -5,3 +5,4 @@ pub mod fingerprint;
 pub mod path_readings;
 pub mod resiliency;
 pub mod verb_readings;
+pub mod workflow;

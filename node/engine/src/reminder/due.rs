@@ -26,7 +26,8 @@
 //!
 //! *Starting over.* Reminders up to the cursor may have been left out: those of parked or slow types, or too many of
 //! one actor. To read them again, the table empties its queue, sets the cursor to the start and ignores the running
-//! scan. Pending firings stay, so that no reminder has two firings at a time.
+//! scan. Pending firings stay, so that no reminder has two firings at a time. [`DueTable::refire`] starts over at a
+//! limited rate (`rescan`).
 //!
 //! Effects arrive late, so the table may hand out a firing whose reminder was deleted or changed a moment ago. The
 //! shell reads the row right before it dispatches. If the row is absent or has another version, the shell calls
@@ -40,6 +41,7 @@
 //! regains a partition makes another table and scans.
 
 mod queue;
+mod rescan;
 mod slow;
 mod types;
 
@@ -48,6 +50,7 @@ use std::sync::Arc;
 
 use callboard_types::{ActorKey, Timestamp};
 use queue::FiringQueue;
+use rescan::RescanPace;
 use slow::SlowTypes;
 use types::ReminderVersion;
 pub use types::{DueEntry, DueKey, DueLimits, IndexScan, ReminderFiring, ReminderId};
@@ -115,9 +118,10 @@ pub struct DueTable {
     /// Namespace and type of reminders that have no host.
     parked: BTreeSet<(Arc<str>, Arc<str>)>,
     slow: SlowTypes,
-    /// Counts the reported changes of hosts.
+    /// Counts the reported changes of hosts, and of what the shell holds.
     hosts: u64,
     scan: Option<RunningScan>,
+    rescan: RescanPace,
 }
 
 impl DueTable {
@@ -135,6 +139,7 @@ impl DueTable {
             slow: SlowTypes::default(),
             hosts: 0,
             scan: None,
+            rescan: RescanPace::default(),
         }
     }
 
@@ -183,6 +188,7 @@ impl DueTable {
                 None => break,
             }
         }
+        self.pace_rescans(now);
         firings
     }
 
@@ -255,6 +261,28 @@ impl DueTable {
         }
     }
 
+    /// The shell holds the work of this firing in its own memory. The table forgets the firing, which stays due in the
+    /// index, so it comes again whenever the table starts over.
+    ///
+    /// False: nothing was changed, and the caller has to use [`again_at`](Self::again_at). The shell may have dropped the
+    /// work since the firing was taken.
+    #[must_use]
+    pub fn hold(&mut self, firing: &ReminderFiring) -> bool {
+        let is_held = self.pending.get(&firing.id).is_none_or(|pending| pending.hosts == self.hosts);
+        if is_held {
+            self.resolved(firing);
+        }
+        is_held
+    }
+
+    /// The firings that the shell has [held](Self::hold) come again, and so do those of the parked types that `hosts`
+    /// accepts. The shell may call this often: [`take_due`](Self::take_due) starts over only after a pass and a rest.
+    pub fn refire(&mut self, hosts: impl Fn(&str, &str) -> bool) {
+        self.hosts += 1;
+        self.parked.retain(|(namespace, actor_type)| !hosts(namespace, actor_type));
+        self.rescan.is_wanted = true;
+    }
+
     /// The scan that is needed, if any. It counts as running until [`refill`](Self::refill) or
     /// [`refill_failed`](Self::refill_failed); it must read the index after this call.
     pub fn wants_refill(&mut self) -> Option<IndexScan> {
@@ -282,6 +310,7 @@ impl DueTable {
         if scan.void {
             return;
         }
+        self.rescan.count_rows(rows.len());
         let first = scan.after.iter();
         assert!(
             first.chain(rows.iter().map(|row| &row.key)).is_sorted_by(|a, b| a < b),
@@ -307,10 +336,10 @@ impl DueTable {
         self.scan = None;
     }
 
-    /// When the next firing may be taken, as far as the reminders are in memory.
+    /// When the next firing may be taken, as far as the reminders are in memory, or when the table starts over.
     pub fn next_due(&self) -> Option<Timestamp> {
         let waiting = self.waiting.first().map(|(at, _)| *at);
-        self.next_queued().into_iter().chain(waiting).min()
+        self.next_queued().into_iter().chain(waiting).chain(self.rescan.next_pass()).min()
     }
 
     /// Firings taken and not resolved.

@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use callboard_types::{ActorKey, FailurePolicy, Timestamp};
+use callboard_types::{ActorKey, FailurePolicy, JOB_TYPES, Timestamp};
 use chrono::DateTime;
 use chrono_tz::Tz;
 use croner::Cron;
@@ -22,8 +22,6 @@ use super::{ReminderPlan, data_member, policy_member};
 use crate::parse::duration::{CalendarInterval, MAX_TIME_TEXT, parse_interval, parse_when, shown};
 use crate::parse::json::{self, JsonFields};
 
-/// How the reserved actor types of jobs begin. The id of the app follows.
-const TYPES: &str = "dapr.internal.job.";
 /// How the names of the jobs of cron bindings begin. Apps cannot use such names.
 const TICKS: &str = "dapr.internal.cron.";
 /// How many missed runs of a cron expression are counted. That takes one search for each.
@@ -31,7 +29,7 @@ const COUNTED_RUNS: u64 = 10_000;
 
 /// The actor type of the keys of an app's jobs.
 pub fn type_of(app_id: &str) -> String {
-    format!("{TYPES}{app_id}")
+    format!("{JOB_TYPES}{app_id}")
 }
 
 /// The key of a job. Its reminder has the name of the job, too.
@@ -41,7 +39,7 @@ pub fn key_of(namespace: &str, app_id: &str, name: &str) -> ActorKey {
 
 /// The app whose jobs have keys of this type. `None`: it is a type of actors.
 pub fn app_of(actor_type: &str) -> Option<&str> {
-    actor_type.strip_prefix(TYPES)
+    actor_type.strip_prefix(JOB_TYPES)
 }
 
 /// The name of the job that makes the ticks of a cron binding. `schedule` is a checksum of the schedule's text. The end

@@ -3,6 +3,8 @@
 //!
 //! Source: "gRPC over HTTP2", the rule `Length-Prefixed-Message`.
 
+use std::time::Duration;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use callboard_base::compute::ComputePool;
 use callboard_base::held::HeldMemory;
@@ -16,6 +18,9 @@ use crate::body::{Body, CollectPace};
 
 /// The number of bytes before a message.
 const HEAD: usize = 5;
+/// How many bytes of a message that is too large are kept, and how long they may take.
+const BEGINNING: usize = 4_096;
+const BEGINNING_WITHIN: Duration = Duration::from_millis(500);
 /// The most fields of a message, at all levels.
 const MAX_FIELDS: u64 = 400_000;
 /// The memory of a decoded field, in bytes.
@@ -31,6 +36,8 @@ pub enum Error {
         length: u64,
         /// The largest allowed length in bytes.
         limit: u64,
+        /// The first bytes of the message, which may say what it is about.
+        beginning: Vec<u8>,
     },
     /// The prefix marks the message as compressed.
     #[error("grpc: compressed messages are not supported")]
@@ -167,13 +174,24 @@ impl GrpcMessages {
 ///
 /// As [`GrpcMessages::next`]. [`Error::Cut`] if there is no message, and [`Error::More`] if there are several.
 pub async fn one(mut body: Body, limit: u64) -> Result<Bytes, Error> {
-    let whole = read_one(&mut body, limit).await;
+    let mut whole = read_one(&mut body, limit).await;
+    if let Err(Error::TooLarge { beginning, .. }) = &mut whole {
+        let _elapsed = tokio::time::timeout(BEGINNING_WITHIN, read_beginning(&mut body, beginning)).await;
+    }
     if let Err(Error::TooLarge { .. } | Error::Compressed | Error::More | Error::Body(body::Error::NoMemory(_))) = whole
     {
         // The client may still be sending, and reads the error only after that.
         body.discard().await;
     }
     whole
+}
+
+async fn read_beginning(body: &mut Body, beginning: &mut Vec<u8>) {
+    while beginning.len() < BEGINNING
+        && let Ok(Some(chunk)) = body.next_chunk().await
+    {
+        beginning.extend(chunk.iter().take(BEGINNING - beginning.len()));
+    }
 }
 
 async fn read_one(body: &mut Body, limit: u64) -> Result<Bytes, Error> {
@@ -233,7 +251,8 @@ fn length(read: &[u8], limit: u64) -> Result<Option<usize>, Error> {
     let Some([compressed, length @ ..]) = read.first_chunk::<HEAD>() else { return Ok(None) };
     let length = u32::from_be_bytes(*length);
     if u64::from(length) > limit {
-        return Err(Error::TooLarge { length: length.into(), limit });
+        let beginning = read[HEAD..read.len().min(HEAD + BEGINNING)].to_vec();
+        return Err(Error::TooLarge { length: length.into(), limit, beginning });
     }
     if *compressed != 0 {
         return Err(Error::Compressed);
@@ -300,6 +319,15 @@ mod tests {
         let text = "grpc: received message larger than max (105 vs. 50); --max-body-size sets the limit";
         assert_eq!(error.to_string(), text);
         assert_eq!(error.code(), Code::ResourceExhausted);
+    }
+
+    #[tokio::test]
+    async fn the_beginning_of_a_message_over_the_limit_is_kept() {
+        let sent = put(&pair(&"x".repeat(2 * BEGINNING)));
+        for size in [HEAD, sent.len()] {
+            let error = one(in_pieces(sent.clone(), size).await, 50).await.unwrap_err();
+            assert!(matches!(error, Error::TooLarge { beginning, .. } if beginning == sent[HEAD..][..BEGINNING]));
+        }
     }
 
     #[tokio::test]

@@ -83,6 +83,10 @@ pub struct NodeAnnouncement {
     pub missed_firings: Arc<str>,
     /// A digest of the subscriptions to topics that the node serves. 0: it serves none.
     pub subscriptions: u64,
+    /// `--app-id`, also if the app has no port.
+    pub app_id: Arc<str>,
+    /// A digest of what its workers of workflows offer. 0: it has never had one.
+    pub workers: u64,
 }
 
 impl Default for NodeAnnouncement {
@@ -108,6 +112,8 @@ impl Default for NodeAnnouncement {
             has_problems: false,
             missed_firings: "".into(),
             subscriptions: 0,
+            app_id: "".into(),
+            workers: 0,
         }
     }
 }
@@ -174,6 +180,10 @@ struct OwnAnnouncement {
     missed_firings: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     subscriptions: Option<u64>,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    app_id: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    workers: Option<u64>,
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -216,6 +226,8 @@ impl NodeAnnouncement {
             has_problems: self.has_problems,
             missed_firings: short(&self.missed_firings),
             subscriptions: Some(self.subscriptions).filter(|digest| *digest != 0),
+            app_id: short(&self.app_id),
+            workers: Some(self.workers).filter(|digest| *digest != 0),
         };
         let mut keys = GossipKeys::new();
         keys.insert(ME.to_owned(), serde_json::to_string(&me).unwrap_or_default());
@@ -288,6 +300,8 @@ impl NodeAnnouncement {
             has_problems: me.has_problems,
             missed_firings: me.missed_firings.into(),
             subscriptions: me.subscriptions.unwrap_or_default(),
+            app_id: me.app_id.into(),
+            workers: me.workers.unwrap_or_default(),
         })
     }
 }

@@ -235,6 +235,8 @@ fn report(one: &SeenMember, presence: NodePresence) -> NodeReport {
         has_problems: said.has_problems,
         missed_firings: said.missed_firings.clone(),
         subscriptions: said.subscriptions,
+        app_id: said.app_id.clone(),
+        workers: said.workers,
     }
 }
 

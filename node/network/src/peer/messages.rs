@@ -56,6 +56,8 @@ requests! {
     Hosted: HostedQuery -> wire::Hosted, PeerFailure, OfItsOwn;
     // To the node of a subscriber.
     Deliver: DeliverEvents -> wire::EventOutcomes, PeerFailure, WithCaller;
+    // To the node of a worker of workflows.
+    Work: AssignWork -> wire::WorkOutcome, PeerFailure, WithCaller;
     // About the cluster.
     Form: BootstrapMessage -> wire::BootstrapMessage, PeerFailure, OfItsOwn;
     Join: Join -> wire::Joined, PeerFailure, OfItsOwn;

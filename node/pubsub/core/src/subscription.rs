@@ -382,7 +382,7 @@ impl ActorTarget {
             [Some(actor_type), Some(method), Some(id)] => (actor_type, method, id),
             [_, _, _] => return Err(Error::Actor("needs actorType, actorMethod and actorId in its metadata")),
         };
-        names::check_type(actor_type)?;
+        names::check_hosted_type(actor_type)?;
         // The method becomes a part of a path. It must not lead to another actor, or to a reminder.
         if !is_valid_name(method) || method.contains(['/', '\\', '?', '#', '%']) || method.starts_with('.') {
             return Err(Error::Actor("needs a plain name as its actorMethod"));

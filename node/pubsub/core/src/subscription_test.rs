@@ -85,6 +85,15 @@ fn each_group_and_each_expression_for_the_actor_has_its_own_marks() {
 }
 
 #[test]
+fn no_subscription_reaches_a_workflow_or_a_job() {
+    for reserved in ["dapr.internal.default.shop.workflow", "dapr.internal.job.shop"] {
+        let metadata = json!({"actorType": reserved, "actorMethod": "add", "actorId": "event.subject"});
+        let refusal = of_app(json!({"metadata": metadata})).unwrap_err().to_string();
+        assert!(refusal.contains("is reserved"), "{refusal}");
+    }
+}
+
+#[test]
 fn an_event_chooses_its_actor_but_no_other_path() {
     let metadata = json!({"actorType": "Cart", "actorMethod": "add", "actorId": "event.subject"});
     let actor = of_app(json!({"metadata": metadata})).unwrap().actor.unwrap();

@@ -15,7 +15,7 @@ use callboard_pubsub_core::subscription::TopicSubscription;
 
 use super::binding::{BINDING_TYPES, BindingComponent};
 use super::configuration::Configuration;
-use super::document::{ResourceDocument, ResourceMetadata, ResourceReader};
+use super::document::{ResourceDocument, ResourceMetadata, ResourceReader, WORKFLOW_POLICY};
 use super::endpoint::HttpEndpoint;
 use super::error::{Error, IgnoreReason, IgnoredResource};
 use super::executor::PolicyExecutors;
@@ -24,6 +24,7 @@ use super::middleware::{HttpMiddleware, HttpPipeline};
 use super::secrets::SecretStores;
 use super::store::StateComponent;
 use super::unused::UnusedResource;
+use super::workflow::access::{self, WorkflowAccessList};
 use super::{binding, broker_checks, document, files, pubsub, secrets, store};
 
 /// The types of lock stores begin with this.
@@ -32,7 +33,7 @@ const LOCKS: &str = "lock.";
 const CONFIGURATIONS: &str = "configuration.";
 
 /// The kinds of resources that have an effect in a resource folder. Only these need names of their own.
-const USED_KINDS: [&str; 3] = ["Component", "HTTPEndpoint", "Resiliency"];
+const USED_KINDS: [&str; 4] = ["Component", "HTTPEndpoint", "Resiliency", WORKFLOW_POLICY];
 
 /// The kind and the name of a resource.
 type ResourceKey = (String, String);
@@ -66,6 +67,8 @@ pub struct Resources {
     pub resiliencies: Vec<ResourceMetadata>,
     /// The executors of their policies. `None` without a Resiliency.
     pub executors: Option<Arc<PolicyExecutors>>,
+    /// The WorkflowAccessPolicy resources.
+    pub workflow_access: WorkflowAccessList,
     /// What the files of `--config` say. The defaults, if there are none.
     pub configuration: Configuration,
     /// For the secrets API, and for the other resources.
@@ -241,6 +244,7 @@ impl Resources {
         for (path, text) in &files.configurations {
             resources.take_configuration(text, path, reader, &mut found)?;
         }
+        resources.workflow_access = found.workflow_access(reader.app_id, &files)?;
         let FoundDocuments { documents, texts, mut complaints, names_stores, names_pubsubs, secret_stores } = found;
         let (denied, documents): (Vec<_>, Vec<_>) =
             documents.into_iter().partition(|(_, document)| resources.configuration.denies(document));
@@ -391,7 +395,7 @@ impl Resources {
         Ok(())
     }
 
-    /// Reads a Configuration file. It may also contain Resiliency documents, as in a resource folder.
+    /// Reads a Configuration file. It may also contain a Resiliency or a WorkflowAccessPolicy.
     fn take_configuration(
         &mut self,
         text: &str,
@@ -401,6 +405,10 @@ impl Resources {
     ) -> Result<(), Error> {
         let broken = |why| Error::Configuration { path: path.to_owned(), why };
         for text in document::split(&document::expand(text, reader.env)) {
+            if access::may_be_in(text) {
+                found.take_file(text, path, reader)?;
+                continue;
+            }
             let Some(document) = ResourceDocument::parse_configuration(text).map_err(broken)? else { continue };
             if document.kind == "Resiliency" {
                 found.take(document, text, path, reader)?;
@@ -442,6 +450,10 @@ impl FoundDocuments {
     fn take_file(&mut self, text: &str, path: &Path, reader: ResourceReader<'_>) -> Result<(), Error> {
         for text in document::split(text) {
             match ResourceDocument::parse(text) {
+                Ok(Some(other)) if other.kind != WORKFLOW_POLICY && access::may_be_in(text) => {
+                    return Err(broken_policy(path, &format!("the kind of its document is {}", other.kind)));
+                }
+                Err(why) if access::may_be_in(text) => return Err(broken_policy(path, &why)),
                 Ok(Some(document)) => self.take(document, text, path, reader)?,
                 Ok(None) => {}
                 Err(why) => {
@@ -456,6 +468,18 @@ impl FoundDocuments {
             }
         }
         Ok(())
+    }
+
+    /// Takes the access policies out of the documents. A file that cannot be read may have one, so it closes the list.
+    fn workflow_access(&mut self, app_id: &str, files: &ResourceFiles) -> Result<WorkflowAccessList, Error> {
+        let mut list = WorkflowAccessList::of_app(app_id);
+        if !files.unreadable.is_empty() {
+            list.close();
+        }
+        for (path, document) in self.documents.extract_if(.., |(_, document)| document.kind == WORKFLOW_POLICY) {
+            list.take(document).map_err(|why| broken_policy(&path, &why))?;
+        }
+        Ok(list)
     }
 
     /// Notes a file that cannot be read. It may have a state store, so there must be no default store.
@@ -492,6 +516,10 @@ impl FoundDocuments {
     }
 }
 
+fn broken_policy(path: &Path, why: &str) -> Error {
+    Error::WithoutEffect(format!("{}: a {WORKFLOW_POLICY} cannot be used: {why}", path.display()))
+}
+
 /// A warning for each Subscription whose component does not exist.
 fn without_component(resources: &Resources) -> Vec<String> {
     let lacking = resources.subscriptions.iter().filter(|one| resources.pubsub(&one.pubsub).is_none());
@@ -504,3 +532,6 @@ mod tests;
 
 #[cfg(test)]
 mod safety_test;
+
+#[cfg(test)]
+mod workflow_test;

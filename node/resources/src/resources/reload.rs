@@ -6,7 +6,8 @@
 //! limited number of them for all its nodes.
 //!
 //! If a changed file is broken or empty, its old content stays in use, and the log names the file. If the files
-//! contradict each other, or if a pipeline would lose its middleware, nothing changes. If the secrets of a state store
+//! contradict each other, if a pipeline would lose its middleware, or if a WorkflowAccessPolicy is broken, nothing
+//! changes. If the secrets of a state store
 //! cannot be read again, the store keeps its old ones. The node lists each file with an error as a problem. That text
 //! gives no reason, because an error of a parser may quote a secret.
 
@@ -27,7 +28,7 @@ use crate::document::ResourceDocument;
 use crate::files::{FolderState, is_deleted, read_named};
 use crate::{
     EnvVars, Error, IgnoredResource, LiveResources, ResourceFiles, ResourceReader, StateComponent, broker_checks,
-    document, encryption, store,
+    document, encryption, store, workflow,
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -134,6 +135,12 @@ impl ResourceSource {
         let names_it = |text: &str| text.split(|c: char| !c.is_alphanumeric()).any(|word| word == store::DEFAULT_NAME);
         files.resources.iter().any(|(_, text)| encryption::may_be_in(text) && names_it(text))
             || files.unreadable.iter().any(|(path, _)| names_it(&path.to_string_lossy()))
+    }
+
+    /// Whether a file may have a WorkflowAccessPolicy. No error may make the node start without it.
+    pub fn may_guard_workflows(&self) -> bool {
+        let Ok(files) = ResourceFiles::read(&self.folders, &[], |_| None) else { return false };
+        files.resources.iter().any(|(_, text)| workflow::access::may_be_in(text))
     }
 
     /// Adds the store with the default name if it must exist and the files do not define it.

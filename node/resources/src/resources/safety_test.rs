@@ -10,7 +10,10 @@ const BY_LIMIT: &str = "spec: {httpPipeline: {handlers: [{name: limit, type: mid
 fn read_ignoring(ignored: &[&str], resources: &str, configuration: &str) -> Result<Resources, Error> {
     let file = |name: &str, text: &str| vec![(PathBuf::from(name), text.to_owned())];
     let (resources, configurations) = (file("a.yaml", resources), file("c.yaml", configuration));
-    let files = ResourceFiles { resources, configurations, unreadable: Vec::new() };
+    read_files(ignored, ResourceFiles { resources, configurations, unreadable: Vec::new() })
+}
+
+pub(super) fn read_files(ignored: &[&str], files: ResourceFiles) -> Result<Resources, Error> {
     let ignored: Vec<String> = ignored.iter().map(|name| (*name).to_owned()).collect();
     let reader = ResourceReader {
         app_id: "app",
@@ -24,7 +27,7 @@ fn read_ignoring(ignored: &[&str], resources: &str, configuration: &str) -> Resu
     Resources::of(files, reader, &read_text, None).map(|(resources, _)| resources)
 }
 
-fn read(resources: &str, configuration: &str) -> Result<Resources, Error> {
+pub(super) fn read(resources: &str, configuration: &str) -> Result<Resources, Error> {
     read_ignoring(&[], resources, configuration)
 }
 

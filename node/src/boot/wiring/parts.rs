@@ -34,6 +34,8 @@ use callboard_pubsub_server::subscriber_sync::{PublishedOffers, SubscriberSync};
 use callboard_registry_core::cluster::EngineCluster;
 use callboard_registry_core::{RegistrySettings, SidecarCaller};
 use callboard_registry_server::RegistryContext;
+use callboard_workflow_server::workers::{Workers, WorkersContext};
+use callboard_workflow_server::{InstanceTelemetry, WorkflowParts, Workflows};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
@@ -210,6 +212,29 @@ pub fn subscriber_sync(member: &ClusterMember, blocks: &BuildingBlocks, publishe
         },
         published,
     }
+}
+
+pub fn workers_context(joined: &JoinedNode) -> WorkersContext {
+    WorkersContext {
+        node: joined.node(),
+        config: joined.local.config.clone(),
+        resources: joined.local.process.resources.clone(),
+        links: joined.links.clone(),
+        questions: Arc::default(),
+        tasks: joined.tasks().clone(),
+    }
+}
+
+pub fn start_workflows(
+    member: &ClusterMember,
+    actors: Actors,
+    workers: Workers,
+    telemetry: Arc<InstanceTelemetry>,
+) -> Workflows {
+    let questions = member.questions.clone();
+    let live = member.joined.local.process.resources.clone();
+    workers.start(member.gossip.clone(), questions.clone());
+    Workflows::new(WorkflowParts { actors, workers, questions, live, telemetry, tasks: member.joined.tasks().clone() })
 }
 
 /// Lists the problems that follow from the figures of the building blocks.

@@ -142,6 +142,12 @@ fn without_ids(path: &str) -> Cow<'_, str> {
             format!("/{version}/{api}/{store}").into()
         }
         [version, "jobs", _] if version.starts_with("v1.0") => format!("/{version}/jobs/{{name}}").into(),
+        [version, "workflows", component, _] if version.starts_with("v1.0") => {
+            format!("/{version}/workflows/{component}/{{instanceId}}").into()
+        }
+        [version, "workflows", component, _, verb, ..] if version.starts_with("v1.0") && verb != "start" => {
+            format!("/{version}/workflows/{component}/{{instanceId}}/{verb}").into()
+        }
         [version, "actors", actor_type, _, part, ..] if version.starts_with("v1.0") => {
             ["/", version, "/actors/", actor_type, "/{id}/", part].concat().into()
         }
@@ -174,6 +180,9 @@ mod tests {
             ("/v1.0/state/mystore", "/v1.0/state/mystore"),
             ("/v1.0/actors/cat/felix/method/stroke", "/v1.0/actors/cat/{id}/method"),
             ("/v1.0-alpha1/jobs/nightly", "/v1.0-alpha1/jobs/{name}"),
+            ("/v1.0/workflows/dapr/order/start", "/v1.0/workflows/dapr/order/start"),
+            ("/v1.0/workflows/dapr/7", "/v1.0/workflows/dapr/{instanceId}"),
+            ("/v1.0/workflows/dapr/7/raiseEvent/paid", "/v1.0/workflows/dapr/{instanceId}/raiseEvent"),
             ("/actors/cat/felix/method/remind/feed", "actors/cat/{id}/method/remind/feed"),
             ("/actors/cat/felix", "actors/cat/{id}"),
             ("/orders/state/1", "/orders/state/1"),

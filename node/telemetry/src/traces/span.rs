@@ -11,6 +11,7 @@ use std::time::Duration;
 use callboard_base::clock;
 use callboard_engine::Instant;
 use callboard_http::trace_context::{SpanContext, TRACEPARENT, TRACESTATE, TraceContext};
+use callboard_types::Timestamp;
 use http::{HeaderMap, StatusCode};
 
 use super::export;
@@ -90,6 +91,22 @@ impl Span {
         Self::first(headers, SpanKind::Internal, name)
     }
 
+    /// A span whose id was chosen at `begun`, maybe on another node. It ends when it is dropped, like all spans.
+    pub fn past(
+        context: SpanContext,
+        parent: Option<u64>,
+        kind: SpanKind,
+        begun: Timestamp,
+        name: impl FnOnce() -> String,
+    ) -> Self {
+        let mut span = Self::begin(Some(context), parent, kind, name);
+        if let Some(open) = &mut span.0 {
+            open.record.took = open.record.begun.saturating_since(begun);
+            open.record.begun = begun;
+        }
+        span
+    }
+
     fn first(headers: &mut HeaderMap, kind: SpanKind, name: impl FnOnce() -> String) -> Self {
         if !export::is_on() {
             return Self(None);
@@ -158,7 +175,7 @@ impl Drop for Span {
     fn drop(&mut self) {
         if let Some(open) = self.0.take() {
             let OpenSpan { mut record, began } = *open;
-            record.took = clock::monotonic().saturating_since(began);
+            record.took += clock::monotonic().saturating_since(began);
             export::record(record);
         }
     }

@@ -11,7 +11,36 @@ use callboard_storage::codec::state_value_expiry;
 use callboard_storage::{Error, StateTable, StateView, keyspace};
 use callboard_types::{ActorKey, Timestamp};
 
-use super::{ActorQuery, ActorRow, MAX_SCAN};
+use super::{ActorQuery, ActorRow, MAX_SCAN, PartitionReader};
+
+impl PartitionReader {
+    /// The actor of each of the first `limit` state rows in a range of actors, also of rows that have expired.
+    ///
+    /// # Errors
+    ///
+    /// The store cannot be read, or a key is damaged.
+    pub fn actors_of_state(&self, actors: &Range<ActorKey>, limit: usize) -> Result<Vec<ActorKey>, Error> {
+        self.actors_of(&STATE, actors, limit)
+    }
+
+    /// The actor of each of the first `limit` reminders in a range of actors.
+    ///
+    /// # Errors
+    ///
+    /// The store cannot be read, or a key is damaged.
+    pub fn actors_of_reminders(&self, actors: &Range<ActorKey>, limit: usize) -> Result<Vec<ActorKey>, Error> {
+        self.actors_of(&REMINDERS, actors, limit)
+    }
+
+    fn actors_of(&self, rows: &RowLocation, actors: &Range<ActorKey>, limit: usize) -> Result<Vec<ActorKey>, Error> {
+        if actors.is_empty() {
+            return Ok(Vec::new());
+        }
+        let before = |actor| (rows.of_actor)(self.state.row_prefix(), actor).start;
+        let keys = self.view()?.keys(rows.table, before(&actors.start)..before(&actors.end), limit.min(MAX_SCAN))?;
+        keys.iter().map(|key| (rows.actor_of)(key)).collect()
+    }
+}
 
 /// Finds the actors of a query that have a row of state or a reminder.
 pub struct ActorSeek<'a> {
@@ -154,12 +183,13 @@ impl TableWalk {
         while !self.left.is_empty() {
             let Some((key, _)) = view.scan(self.rows.table, self.left.clone(), 1)?.into_iter().next() else { break };
             let actor = (self.rows.actor_of)(&key)?;
-            if actor.actor_id.starts_with(id_prefix) {
+            let is_listed = !actor.is_of_service();
+            if is_listed && actor.actor_id.starts_with(id_prefix) {
                 return Ok(Some(actor));
             }
             let ids = |prefix: &str| (self.rows.of_type)(row_prefix, &actor.namespace, &actor.actor_type, prefix);
             let wanted = ids(id_prefix).start;
-            self.left.start = if key < wanted { wanted } else { ids("").end };
+            self.left.start = if is_listed && key < wanted { wanted } else { ids("").end };
         }
         Ok(None)
     }

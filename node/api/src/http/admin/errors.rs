@@ -18,7 +18,7 @@ pub fn unavailable(error: Error) -> ApiError {
             "the owner of partition {partition} does not answer, so the list would be incomplete"
         ));
     }
-    try_later(error)
+    if let Error::Invalid(why) = error { ApiError::bad_request(why) } else { try_later(error) }
 }
 
 /// A write has failed. Dapr's API answers 500 to an invalid one, and this API answers 400.

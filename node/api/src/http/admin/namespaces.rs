@@ -7,8 +7,11 @@ use callboard_http::error::{ApiCode, ApiError};
 
 use crate::context::NodeContext;
 
-/// The namespace that a request about an actor type means.
+/// The namespace that a request about an actor type means. No such request reaches workflows.
 pub fn namespace_of_type(node: &NodeContext, named: Option<&str>, actor_type: &str) -> Result<String, ApiError> {
+    if node.actors.key(actor_type.into(), "".into()).is_instance() {
+        return Err(ApiError::bad_request("this actor type is reserved for workflows: use `callboard workflows`"));
+    }
     let meta = node.actors.meta().borrow().clone();
     let with_type = meta.types.keys().filter(|(_, name)| name == actor_type).map(|(namespace, _)| namespace.as_str());
     choose_namespace(node, named, with_type.collect())

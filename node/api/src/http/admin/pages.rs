@@ -47,8 +47,10 @@ pub fn cursor_of<const N: usize>(parts: [String; N]) -> String {
 
 /// The cursor for a position. The fourth part says whether it is in a bucket of the state API.
 pub fn cursor_at((actor, key): &ScanPosition) -> String {
-    let kind = if is_of_buckets(&actor.namespace) { "store" } else { "actor" };
-    cursor(&[&*actor.actor_type, &*actor.actor_id, key.as_str(), kind, namespace_of_apps(&actor.namespace)])
+    let is_of_store = is_of_buckets(&actor.namespace) && !actor.is_companion();
+    let kind = if is_of_store { "store" } else { "actor" };
+    let namespace = if is_of_store { namespace_of_apps(&actor.namespace) } else { &actor.namespace };
+    cursor(&[&*actor.actor_type, &*actor.actor_id, key.as_str(), kind, namespace])
 }
 
 /// The opposite of [`cursor_at`].

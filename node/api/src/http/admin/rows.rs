@@ -22,13 +22,15 @@ use callboard_machine::meta::MetaState;
 use callboard_machine::partition::StateValue;
 use callboard_raft::StateRow;
 use callboard_types::ActorKey;
+use callboard_workflow_core::keys::{InstanceKey, app_of};
 use serde::Serialize;
 
 use super::errors::{no_state, unavailable, unencodable};
 use super::pages::{bounds, cursor, cursor_at, cursor_parts, position_after};
 use crate::context::NodeContext;
 use crate::filtered_scan::{
-    ActorRows, FilteredRows, NamespaceRows, PrefixRows, StateRowsByPrefix, before, judge_from_start, walk,
+    ActorRows, ExportedRows, FilteredRows, NamespaceRows, PrefixRows, RowFilter, StateRowsByPrefix, before,
+    judge_from_start, walk,
 };
 use crate::http::state::embedded;
 
@@ -102,22 +104,40 @@ async fn state_lines(
     }
     let judge_in = |namespace: &str, actor: &ActorKey, key: &str| {
         let apps = TypeApps { meta: &meta, namespace, own };
-        let named = PrefixRows { namespace, prefix, apps: apps.all(), app_of: |kind: &str| apps.of(kind) };
+        // No app registers the type of its workflows. `exported` checks whether they are of the app that the prefix names.
+        let asked = prefix.split('|').next().unwrap_or_default();
+        let app_of = |kind: &str| {
+            if app_of(namespace, kind).is_some_and(|app| app.starts_with(asked)) { asked } else { apps.of(kind) }
+        };
+        let named = PrefixRows { namespace, prefix, apps: apps.all().into_iter().chain([asked]).collect(), app_of };
         judge_from_start(&StateRowsByPrefix(named), actor, key)
     };
-    let filter = NamespaceRows { only: request.namespace.as_deref(), judge_in };
+    let filter = exported(NamespaceRows { only: request.namespace.as_deref(), judge_in }, prefix, request);
     let position = |row: &StateRow| (row.actor.clone(), row.key.clone());
     let read = |after, limit| node.actors.scan_state(Some(after), limit);
     let FilteredRows { rows, more } = walk(&filter, after, bounds(limit), position, read).await.map_err(unavailable)?;
     let mut lines = JsonLines::default();
     for row in &rows {
-        let apps = TypeApps { meta: &meta, namespace: namespace_of_apps(&row.actor.namespace), own };
+        let namespace =
+            if row.actor.is_companion() { &row.actor.namespace } else { namespace_of_apps(&row.actor.namespace) };
+        let apps = TypeApps { meta: &meta, namespace, own };
         let line = listing(&apps, &row.actor, &row.key, &row.value, Some(cursor_at(&position(row))), role);
         lines.push(&line).map_err(unencodable)?;
     }
     // A full page continues at the cursor of its last line. A page that ended early needs an extra line.
     let reminders = request.reminders.then(|| reminder_cursor(&before("", "", "")));
     lines_answer(lines, more.as_ref().map(cursor_at).or(reminders).filter(|_| rows.len() < limit))
+}
+
+/// An export has all rows of a workflow instance or none. An instance cannot go on without its reminders.
+fn exported(filter: impl RowFilter, prefix: &str, request: &GetState) -> impl RowFilter {
+    let has_instance = move |place: &ActorKey| {
+        InstanceKey::at(place).is_some_and(|key| {
+            request.namespace.as_deref().is_none_or(|only| *only == *key.namespace)
+                && format!("{}||{}||{}||", key.app, key.actor().actor_type, key.id).starts_with(prefix)
+        })
+    };
+    ExportedRows { filter, has_instance: request.reminders.then_some(has_instance) }
 }
 
 /// A reminder or job as a backup has it, with its cursor.
@@ -138,7 +158,7 @@ async fn reminder_lines(
     let judge_in = |namespace: &str, actor: &ActorKey, name: &str| {
         judge_from_start(&ActorRows { namespace, actor_type: None, id: None }, actor, name)
     };
-    let filter = NamespaceRows { only: request.namespace.as_deref(), judge_in };
+    let filter = exported(NamespaceRows { only: request.namespace.as_deref(), judge_in }, prefix, request);
     let limit = request.limit.0;
     let position = |(actor, name, _): &ReminderRow| (actor.clone(), name.clone());
     let read = |after, limit| node.actors.scan_reminders(Some(after), limit);
@@ -149,7 +169,9 @@ async fn reminder_lines(
     for (actor, name, reminder) in rows {
         let apps = TypeApps { meta: &meta, namespace: &actor.namespace, own: &node.config.app_id };
         let app = job::app_of(&actor.actor_type).unwrap_or_else(|| apps.of(&actor.actor_type));
-        if !format!("{app}||{}||{}||{name}", actor.actor_type, actor.actor_id).starts_with(prefix) {
+        if !actor.is_of_service()
+            && !format!("{app}||{}||{}||{name}", actor.actor_type, actor.actor_id).starts_with(prefix)
+        {
             continue;
         }
         let cursor = reminder_cursor(&(actor.clone(), name.clone()));
@@ -191,7 +213,8 @@ impl<'a> TypeApps<'a> {
     }
 
     fn key(&self, actor: &ActorKey, key: &str) -> String {
-        format!("{}||{}||{}||{key}", self.of(&actor.actor_type), actor.actor_type, actor.actor_id)
+        let app = app_of(self.namespace, &actor.actor_type).unwrap_or_else(|| self.of(&actor.actor_type));
+        format!("{app}||{}||{}||{key}", actor.actor_type, actor.actor_id)
     }
 }
 

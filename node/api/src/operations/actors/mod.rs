@@ -18,26 +18,17 @@ use callboard_engine::actor::mailbox::TurnRefusal;
 use callboard_engine::parse::names;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_http::trace_context::TraceContext;
-use callboard_types::ActorKey;
+use callboard_types::{ActorKey, RESERVED_TYPES};
 use http::{Extensions, HeaderMap};
 
 use crate::context::NodeContext;
 
-/// The prefix of types that belong to Dapr's workflow engine. Callers may not use them directly.
-const RESERVED: &str = "dapr.internal.";
-
-/// Checks the names, and returns the actor whose method is called.
+/// Checks the names, and returns the actor. Refuses reserved types.
 pub fn actor(node: &NodeContext, actor_type: Arc<str>, actor_id: Arc<str>) -> Result<ActorKey, ApiError> {
     names::check_type(&actor_type).map_err(ApiError::bad_request)?;
     names::check_id(&actor_id).map_err(ApiError::bad_request)?;
     let actor = node.actors.key(actor_type, actor_id);
     callboard_machine::partition::check_actor(&actor).map_err(ApiError::bad_request)?;
-    Ok(actor)
-}
-
-/// Checks the names, and returns the actor whose state, reminders or timers are used. Refuses reserved types.
-pub fn own_actor(node: &NodeContext, actor_type: Arc<str>, actor_id: Arc<str>) -> Result<ActorKey, ApiError> {
-    let actor = actor(node, actor_type, actor_id)?;
     check_reserved(&actor.actor_type)?;
     Ok(actor)
 }
@@ -50,7 +41,7 @@ pub fn source(headers: &HeaderMap, extensions: &Extensions) -> WriteSource {
 }
 
 fn check_reserved(actor_type: &str) -> Result<(), ApiError> {
-    if !actor_type.starts_with(RESERVED) {
+    if !actor_type.starts_with(RESERVED_TYPES) {
         return Ok(());
     }
     let message = format!(

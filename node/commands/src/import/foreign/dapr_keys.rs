@@ -33,6 +33,7 @@ use serde_json::Value;
 
 use super::line::{DaprRow, ImportLine};
 use super::reminders::{self, DaprProgress};
+use super::workflows::DaprWorkflowRow;
 use crate::store_layout::SourceLayout;
 
 const SEPARATOR: &str = "||";
@@ -98,6 +99,8 @@ impl DaprKeyOptions {
 pub enum SkippedRow {
     /// The row has no use in the cluster. The text names all rows of its kind.
     Needless(&'static str),
+    /// The row stands for a workflow that has not ended. The text names its app and its id.
+    OpenWorkflow(String),
     Mistake(anyhow::Error),
 }
 
@@ -111,7 +114,7 @@ pub type ImportRow = Result<BackupRecord, SkippedRow>;
 
 const OTHER_KEYS: &str = "keys that are no state of Dapr";
 const HIDDEN: &str = "secrets that were exported without the operator's token";
-const WORKFLOWS: &str = "rows of workflows, which Callboard does not run";
+pub const WORKFLOWS: &str = "rows of workflows";
 const FINISHED: &str = "reminders that will not fire again";
 
 /// What a row of Dapr is.
@@ -144,6 +147,8 @@ pub struct DaprKeys {
     layouts: BTreeMap<ActorKey, PartitionBy>,
     /// With `--partition-by-key`: the digests of the values whose partition key is their key already.
     self_placed: HashSet<u128>,
+    /// The digests of the workflows that have ended.
+    ended: HashSet<u128>,
 }
 
 impl DaprKeys {
@@ -157,11 +162,16 @@ impl DaprKeys {
             apps: HashMap::new(),
             layouts: BTreeMap::new(),
             self_placed: HashSet::new(),
+            ended: HashSet::new(),
         })
     }
 
     /// Remembers what this row says about other rows.
     pub fn note(&mut self, row: &DaprRow) -> anyhow::Result<()> {
+        if let Some(row) = DaprWorkflowRow::of(row).filter(DaprWorkflowRow::is_end) {
+            ensure!(self.ended.len() < MAX_PROGRESS, "the source has more than {MAX_PROGRESS} workflows: purge some");
+            self.ended.insert(short(row.instance));
+        }
         match kind_of(row) {
             DaprKeyKind::Progress(name, progress) => {
                 ensure!(self.progress.len() < MAX_PROGRESS, "the source has more than {MAX_PROGRESS} reminders");
@@ -283,7 +293,12 @@ impl DaprKeys {
             [prefix, key] => (self.bucket(prefix)?, key.to_owned(), self.of_store(&row.value)?),
             [] | [_, _, _] => return Err(SkippedRow::Needless(OTHER_KEYS)),
             [_, actor_type, ..] if actor_type.starts_with(INTERNAL_TYPES) => {
-                return Err(SkippedRow::Needless(WORKFLOWS));
+                return Err(match DaprWorkflowRow::of(row) {
+                    Some(row) if row.is_metadata() && !self.ended.contains(&short(row.instance)) => {
+                        SkippedRow::OpenWorkflow(format!("{:.200}: {:.200}", row.app, row.id))
+                    }
+                    Some(_) | None => SkippedRow::Needless(WORKFLOWS),
+                });
             }
             [app, actor_type, ref rest @ ..] => {
                 let (id, key) = self.id_and_key(rest)?;
@@ -387,7 +402,9 @@ fn checked(mut record: BackupRecord, now: Timestamp) -> ImportRow {
             (actor.clone(), ActorOp::Upsert { key: key.clone(), value: value.value.clone(), expires_at: None })
         }
         BackupRecord::Reminder { actor, name, reminder } => {
-            reminders::complete(actor, name, reminder)?;
+            if !actor.is_of_service() {
+                reminders::complete(actor, name, reminder)?;
+            }
             let (name, spec) = (name.clone(), reminder.spec.clone());
             (actor.clone(), ActorOp::PutReminder { name, spec, due: reminder.due, overwrite: false })
         }
@@ -404,7 +421,7 @@ fn check_row(actor: &ActorKey, op: &ActorOp) -> anyhow::Result<()> {
     check_op(op)?;
     if bucket::is_of_buckets(&actor.namespace) {
         ensure!(!actor.actor_type.is_empty(), "the store has no name");
-    } else {
+    } else if !actor.is_instance() {
         names::check_type(&actor.actor_type)?;
         names::check_id(&actor.actor_id)?;
     }

@@ -40,7 +40,7 @@ fn shown_with(options: DaprKeyOptions, lines: &[Vec<u8>]) -> Vec<String> {
             format!("{actor} {name} at {due} {:?} {:?}", spec.period, spec.repeats)
         }
         Ok(other) => panic!("{other:?}"),
-        Err(SkippedRow::Needless(_)) => "needless".to_owned(),
+        Err(SkippedRow::Needless(_) | SkippedRow::OpenWorkflow(_)) => "needless".to_owned(),
         Err(SkippedRow::Mistake(_)) => "mistake".to_owned(),
     };
     rows_with(options, lines).into_iter().map(show).collect()
@@ -274,4 +274,29 @@ fn the_export_of_a_reader_deletes_no_value_of_a_map() {
     assert_eq!(shown(&[line.to_string().into_bytes()]), ["@keyValueMaps:default/m k = null"]);
     line["hidden"] = json!(true);
     assert_eq!(shown(&[line.to_string().into_bytes()]), ["needless"]);
+}
+
+#[test]
+fn the_survey_names_the_workflows_that_have_not_ended() {
+    let of = |rest: &str, value: Vec<u8>| row(&format!("shop||dapr.internal.default.shop.workflow||{rest}"), value);
+    let event = |kind: u64, content: Vec<u8>| [integer(1, u64::MAX), time(2, 60), field(kind, content)].concat();
+    let mut lines = vec![
+        of("ended||metadata", integer(2, 2)),
+        of("ended||history-000001", event(4, integer(1, 1))),
+        of("a||b\x1b||history-000000", event(3, field(1, "order"))),
+        of("a||b\x1b||metadata", integer(2, 1)),
+        row("shop||dapr.internal.default.shop.activity||a::0||metadata", "1"),
+    ];
+    lines.extend((0..30).map(|id| of(&format!("pending-{id}||metadata"), integer(1, 1))));
+    let mut survey = ImportSurvey::default();
+    rows_with(DaprKeyOptions::default(), &lines).into_iter().for_each(|row| survey.add(1, row));
+    let mut out = Vec::new();
+    survey.print(&mut out).unwrap();
+    let out = String::from_utf8(out).unwrap();
+    assert!(out.contains("rows of workflows: 35\n"), "{out}");
+    assert!(
+        out.contains("have not ended: 31. Let them end under Dapr first.\n  shop: a||b \n  shop: pending-0\n"),
+        "{out}"
+    );
+    assert!(out.contains("  shop: pending-18\n  and 11 more\n"), "{out}");
 }

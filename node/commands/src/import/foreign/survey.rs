@@ -7,13 +7,15 @@ use callboard_backup::BackupRecord;
 use callboard_engine::placement::bucket::StateBucket;
 use callboard_engine::reminder::job;
 
-use super::dapr_keys::{ImportRow, SkippedRow};
+use super::dapr_keys::{ImportRow, SkippedRow, WORKFLOWS};
 use crate::table;
 
 /// The most places that have a line of their own.
 const PLACES: usize = 200;
 /// The most mistakes that are shown.
 const MISTAKES: usize = 10;
+/// The most workflows that are named.
+const OPEN_WORKFLOWS: usize = 20;
 
 #[derive(Default)]
 pub struct ImportSurvey {
@@ -22,6 +24,8 @@ pub struct ImportSurvey {
     needless: BTreeMap<&'static str, u64>,
     first_mistakes: Vec<String>,
     mistakes: u64,
+    first_open_workflows: Vec<String>,
+    open_workflows: usize,
 }
 
 impl ImportSurvey {
@@ -35,6 +39,13 @@ impl ImportSurvey {
                 *self.places.entry(place).or_default() += 1;
             }
             Err(SkippedRow::Needless(what)) => *self.needless.entry(what).or_default() += 1,
+            Err(SkippedRow::OpenWorkflow(name)) => {
+                *self.needless.entry(WORKFLOWS).or_default() += 1;
+                self.open_workflows += 1;
+                if self.open_workflows <= OPEN_WORKFLOWS {
+                    self.first_open_workflows.push(table::printable(&name));
+                }
+            }
             Err(SkippedRow::Mistake(error)) => {
                 self.mistakes += 1;
                 if self.first_mistakes.len() < MISTAKES {
@@ -58,6 +69,14 @@ impl ImportSurvey {
         for (what, count) in &self.needless {
             writeln!(out, "Left out, {what}: {count}")?;
         }
+        if self.open_workflows > 0 {
+            let count = self.open_workflows;
+            writeln!(out, "Left behind, workflows that have not ended: {count}. Let them end under Dapr first.")?;
+            writeln!(out, "  {}", self.first_open_workflows.join("\n  "))?;
+            if count > OPEN_WORKFLOWS {
+                writeln!(out, "  and {} more", count - OPEN_WORKFLOWS)?;
+            }
+        }
         if self.has_mistakes() {
             writeln!(out, "Rows that cannot be read: {}\n  {}", self.mistakes, self.first_mistakes.join("\n  "))?;
         }
@@ -71,6 +90,10 @@ fn place_of(record: &BackupRecord) -> [String; 3] {
         BackupRecord::Reminder { actor, .. } => (actor, "reminders"),
         BackupRecord::ActorType { .. } | BackupRecord::Registry { .. } => return Default::default(),
     };
+    if actor.is_of_service() {
+        let [namespace, actor_type, _] = actor.primary();
+        return [namespace, "rows of workflows", actor_type].map(str::to_owned);
+    }
     match (StateBucket::at(actor), job::app_of(&actor.actor_type)) {
         (Some(StateBucket { namespace, store, prefix, .. }), _) => {
             let owner = if prefix.is_empty() { store } else { format!("{store}, prefix {prefix}") };

@@ -229,8 +229,8 @@ proptest! {
 }
 
 #[test]
-fn no_app_hosts_the_type_of_jobs() {
-    let hosted = parse(br#"{"entities":["dapr.internal.job.shop"]}"#).unwrap();
+fn no_app_hosts_the_types_of_jobs_and_workflows() {
+    let hosted = parse(br#"{"entities":["dapr.internal.job.shop","dapr.internal.default.shop.workflow"]}"#).unwrap();
     assert!(hosted.types.is_empty());
     assert!(hosted.warnings[0].contains("reserved for jobs"));
 }

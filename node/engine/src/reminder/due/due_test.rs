@@ -269,3 +269,18 @@ fn a_hundred_thousand_reminders_pass_through_the_window() {
     }
     assert_eq!((fired, table.pending()), (COUNT as usize, 0));
 }
+
+#[test]
+fn a_held_firing_takes_no_memory_and_comes_again_when_the_shell_drops_its_work() {
+    let mut table = complete(vec![entry(1, 10, 1, 1)]);
+    let firing = one(&mut table, 10);
+    assert!(table.hold(&firing));
+    assert_eq!((table.pending(), table.loaded(), table.wants_refill()), (0, 0, None));
+    table.refire(|_, _| false);
+    assert_eq!(take(&mut table, 10), []);
+    assert_eq!(table.wants_refill().unwrap().after, None);
+    table.refill(vec![entry(1, 10, 1, 1)], true);
+    assert_eq!(one(&mut table, 10), firing);
+    table.refire(|_, _| false);
+    assert!(!table.hold(&firing), "the shell may have dropped the work after its answer");
+}

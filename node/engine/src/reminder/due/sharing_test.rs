@@ -352,3 +352,25 @@ fn a_type_that_was_passed_over_comes_back_when_there_is_room() {
     take(&mut table, seconds(81));
     assert!(!is_passed_over(&table));
 }
+
+#[test]
+fn a_backlog_that_is_refired_all_the_time_starves_no_later_reminder_and_is_read_with_rests() {
+    let backlog = (0..1_000).map(|n| entry(id("Backlog", &n.to_string(), 0), 1));
+    let index = index(backlog.chain([entry(id("Other", "a", 0), 2)]));
+    let mut table = DueTable::new(limits(10, 8));
+    let mut fired = Vec::new();
+    for _ in 0..500 {
+        table.refire(|_, _| true);
+        for firing in take(&mut table, 5) {
+            assert!(table.hold(&firing));
+            fired.push(firing.id);
+        }
+        refill(&mut table, &index);
+    }
+    assert_eq!(fired, Vec::from_iter(index.keys().map(|key| key.id.clone())));
+    assert_eq!(table.next_due(), Some(Timestamp(100_105)));
+    take(&mut table, 100_104);
+    assert_eq!(table.wants_refill(), None);
+    take(&mut table, 100_105);
+    assert_eq!(table.wants_refill(), Some(IndexScan { after: None, limit: 10 }));
+}

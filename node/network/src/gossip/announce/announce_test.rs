@@ -31,6 +31,8 @@ fn sample() -> NodeAnnouncement {
         has_problems: false,
         missed_firings: "".into(),
         subscriptions: 0,
+        app_id: "".into(),
+        workers: 0,
     }
 }
 
@@ -188,6 +190,8 @@ fn announcement() -> impl Strategy<Value = NodeAnnouncement> {
             has_problems: recovery % 3 == 1,
             missed_firings: if recovery % 5 == 0 { "Cat=latest" } else { "" }.into(),
             subscriptions: recovery % 3,
+            app_id: "shop".into(),
+            workers: recovery % 5,
         },
     )
 }

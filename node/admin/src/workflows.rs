@@ -1,0 +1,184 @@
+//! Workflows for operators: the instances, their histories, and what each waits for.
+//!
+//! A reader sees inputs, outputs and errors, as a reader sees state. Long ones are cut, and end with an ellipsis.
+//! Times are RFC 3339.
+
+use serde::{Deserialize, Serialize};
+
+/// The status of an instance.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "UPPERCASE")]
+pub enum WorkflowPhase {
+    /// No worker has run it yet.
+    #[default]
+    Pending,
+    /// It works, or waits for a result, a timer or an event.
+    Running,
+    /// It waits until it is resumed.
+    Suspended,
+    /// No worker can continue it.
+    Stalled,
+    /// It has returned its output.
+    Completed,
+    /// It has ended with an error.
+    Failed,
+    /// A client or its parent has ended it.
+    Terminated,
+}
+
+impl WorkflowPhase {
+    /// Those of ended instances come last.
+    pub const ALL: [Self; 7] =
+        [Self::Pending, Self::Running, Self::Suspended, Self::Stalled, Self::Completed, Self::Failed, Self::Terminated];
+
+    /// Its name in Dapr's API, and in this one.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Pending => "PENDING",
+            Self::Running => "RUNNING",
+            Self::Suspended => "SUSPENDED",
+            Self::Stalled => "STALLED",
+            Self::Completed => "COMPLETED",
+            Self::Failed => "FAILED",
+            Self::Terminated => "TERMINATED",
+        }
+    }
+
+    /// The opposite of [`name`](Self::name). Small letters count, too.
+    pub fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|phase| phase.name().eq_ignore_ascii_case(name))
+    }
+
+    /// Whether the instance takes no further step.
+    pub const fn has_ended(self) -> bool {
+        matches!(self, Self::Completed | Self::Failed | Self::Terminated)
+    }
+}
+
+/// One page of instances, the newest first. It may be short or empty, and still have a `next`.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct WorkflowPage {
+    /// Children are among them.
+    pub instances: Vec<WorkflowLine>,
+    /// The cursor of the next page. `None`: this is the last one.
+    pub next: Option<String>,
+}
+
+/// An instance in a list.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct WorkflowLine {
+    /// The namespace of its app.
+    pub namespace: String,
+    /// The app whose workers run it.
+    pub app: String,
+    /// Unique within the app.
+    pub id: String,
+    /// The name of the workflow.
+    pub name: String,
+    /// How far it is.
+    pub status: WorkflowPhase,
+    /// When its start was accepted.
+    pub created_at: String,
+    /// When it took its last step.
+    pub updated_at: String,
+    /// What the workflow says about itself.
+    pub custom_status: Option<String>,
+    /// The message of the error with which it has failed.
+    pub failure: Option<String>,
+}
+
+/// One instance, with a page of its history.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct WorkflowDetails {
+    /// What a list says about it.
+    pub instance: WorkflowLine,
+    /// One sentence on what it waits for. `None`: it has ended, and has nothing left to deliver.
+    pub waiting: Option<String>,
+    /// It is stalled, has work for an app that has no worker, or waits for a lost child.
+    pub is_blocked: bool,
+    /// The instance whose child it is.
+    pub parent: Option<WorkflowAddress>,
+    /// What it was started with.
+    pub input: Option<String>,
+    /// What it has returned.
+    pub output: Option<String>,
+    /// The type, the message, the stack trace and the causes of its error.
+    pub error: Option<String>,
+    /// The oldest first.
+    pub events: Vec<WorkflowEventLine>,
+    /// The cursor of the next page of its history. `None`: this is the last one.
+    pub next: Option<String>,
+}
+
+/// Names an instance within a namespace.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct WorkflowAddress {
+    /// The app whose workers run it.
+    pub app: String,
+    /// Unique within the app.
+    pub id: String,
+}
+
+/// One event of a history.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct WorkflowEventLine {
+    /// The turn that has stored it, from 1. `None`: it is accepted, and waits for the next turn.
+    pub turn: Option<u32>,
+    /// As `dapr workflow history` names it, such as `TaskScheduled`.
+    #[serde(rename = "type")]
+    pub kind: String,
+    /// For people, such as `Activity called`. `None`: the event only marks a turn.
+    pub title: Option<String>,
+    /// When it happened.
+    pub at: String,
+    /// The number of the activity, timer or child that it begins. A rerun can begin there.
+    pub step: Option<i32>,
+    /// The number of the step that it ends.
+    pub ends: Option<i32>,
+    /// The instance still waits for this step.
+    pub is_open: bool,
+    /// The name of the workflow, activity, timer or event.
+    pub name: Option<String>,
+    /// The other app that runs the step.
+    pub app: Option<String>,
+    /// The child, or the instance that it starts or sends an event to.
+    pub instance: Option<WorkflowAddress>,
+    /// When the timer is due.
+    pub fire_at: Option<String>,
+    /// The status that it gives to the instance.
+    pub status: Option<WorkflowPhase>,
+    /// The id of the execution of the workflow or the activity.
+    pub execution_id: Option<String>,
+    /// Its input, result or reason.
+    pub data: Option<String>,
+    /// The type and the message of its error, and further lines.
+    pub error: Option<String>,
+}
+
+impl WorkflowEventLine {
+    /// One word if the instance has not dealt with the event yet.
+    pub fn remark(&self) -> Option<&'static str> {
+        self.is_open.then_some("open").or(self.turn.is_none().then_some("queued"))
+    }
+}
+
+/// What a purge has done.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct PurgedWorkflows {
+    /// The ids of the deleted instances. Their children are deleted with them.
+    pub purged: Vec<String>,
+    /// For each instance that stays: its id, and why.
+    pub failed: Vec<String>,
+    /// The cursor of the next page. `None`: this is the last one.
+    pub next: Option<String>,
+}

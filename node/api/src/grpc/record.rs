@@ -1,0 +1,50 @@
+//! The record of a call in the metrics, the log and its trace.
+
+use std::sync::Arc;
+
+use callboard_base::clock;
+use callboard_engine::Instant;
+use callboard_http::error::ApiCode;
+use callboard_http::grpc::{Code, status};
+use callboard_http::observed::ReadFrame;
+use callboard_telemetry::traces::span::Span;
+use http::Uri;
+
+use crate::admission::ApiLog;
+use crate::metrics::{ApiMetrics, Label};
+
+/// A call of this API. It counts when this is dropped: when its answer has ended, or when the caller has left.
+pub struct CalledRpc {
+    pub metrics: Arc<ApiMetrics>,
+    pub label: Label,
+    pub uri: Uri,
+    pub started: Instant,
+    pub log: Option<ApiLog>,
+    pub span: Span,
+    /// `None` until the call has ended.
+    pub status: Option<Code>,
+    pub code: Option<ApiCode>,
+    /// The lengths of the request and of the answer. `None` if the call streams.
+    pub lengths: Option<[u64; 2]>,
+}
+
+impl CalledRpc {
+    /// Reads the status at the end of an answer that streams.
+    pub fn read(&mut self, frame: ReadFrame<'_>) {
+        self.status = self.status.or_else(|| status::code_at_end(frame));
+    }
+}
+
+impl Drop for CalledRpc {
+    fn drop(&mut self) {
+        let (status, took) =
+            (self.status.unwrap_or(Code::Cancelled), clock::monotonic().saturating_since(self.started));
+        self.metrics.answered_grpc(self.label, self.uri.path(), status, self.code, self.lengths, took);
+        if let Some(log) = self.log.take() {
+            log.write("gRPC", status as u16, None, took);
+        }
+        if status != Code::Ok {
+            self.span.set_error(&format_args!("{status:?}"));
+        }
+    }
+}

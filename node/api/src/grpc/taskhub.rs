@@ -1,0 +1,288 @@
+//! `TaskHubSidecarService`: what the workflow clients and workers of the SDKs call.
+//!
+//! Source: the protocol of the Durable Task Framework, as Dapr's SDKs ship it.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use callboard_http::body::Body;
+use callboard_http::error::{ApiCode, ApiError};
+use callboard_http::grpc::{Code, GrpcStatus, frame};
+use callboard_proto::taskhub::purge_instances_request::Request as PurgeTarget;
+use callboard_proto::taskhub::{self as wire, OrchestrationStatus};
+use callboard_workflow_core::events::from_wire;
+use callboard_workflow_core::keys::WorkflowApp;
+use callboard_workflow_core::requests::{AwaitedStatus, Insistence, Payloads, TreeReach};
+use callboard_workflow_server::search::InstanceQuery;
+use callboard_workflow_server::workers::{WorkKind, Workers};
+use futures_util::future::{BoxFuture, try_join_all};
+use futures_util::{StreamExt, stream};
+use http::header::USER_AGENT;
+use http::request::Parts;
+use http::{Extensions, HeaderMap, Response};
+use prost::{Message, Name};
+
+use super::method::TaskHubMethod;
+use super::{streams, unary};
+use crate::context::NodeContext;
+use crate::operations::workflows::errors::WorkflowCallError;
+use crate::operations::workflows::instance::{CalledWorkflow, given_or_random, other_app};
+
+/// The ids on a page, unless the client asks for fewer.
+const PAGE_SIZE: u32 = 1_024;
+/// How many instances a purge by filter deletes at a time.
+const PURGED_AT_ONCE: usize = 64;
+
+/// Answers a call. The extensions of `head` have the address of the client.
+pub fn answer<'a>(
+    node: &'a NodeContext,
+    method: TaskHubMethod,
+    head: &'a Parts,
+    body: Bytes,
+) -> BoxFuture<'a, Response<Body>> {
+    let client = head.extensions.get::<SocketAddr>().copied();
+    match method {
+        TaskHubMethod::Hello => call(body, |()| async { Ok(()) }),
+        TaskHubMethod::Start => call(body, |asked| start(node, &head.headers, asked)),
+        TaskHubMethod::Get => call(body, |asked| get(node, asked)),
+        TaskHubMethod::WaitForStart => call(body, |asked| wait(node, AwaitedStatus::Started, asked)),
+        TaskHubMethod::WaitForCompletion => call(body, |asked| wait(node, AwaitedStatus::Ended, asked)),
+        TaskHubMethod::RaiseEvent => call(body, |asked| raise(node, asked)),
+        TaskHubMethod::Suspend => call(body, |asked| suspend(node, asked)),
+        TaskHubMethod::Resume => call(body, |asked| resume(node, asked)),
+        TaskHubMethod::Terminate => call(body, |asked| terminate(node, asked)),
+        TaskHubMethod::Purge => call(body, |asked| purge(node, asked)),
+        TaskHubMethod::Rerun => call(body, |asked| rerun(node, asked)),
+        TaskHubMethod::List => call(body, |asked| list(node, asked)),
+        TaskHubMethod::GetHistory => call(body, |asked| history(node, asked)),
+        TaskHubMethod::GetWorkItems => {
+            Box::pin(async move { work_items(node, &head.headers, client, body).unwrap_or_else(unary::ended) })
+        }
+        TaskHubMethod::CompleteTurn => call(body, move |answer| async move {
+            node.workflows.workers().complete_turn(answer, client);
+            Ok(wire::CompleteTaskResponse {})
+        }),
+        TaskHubMethod::CompleteActivity => call(body, move |answer| async move {
+            settle_upload(&head.extensions);
+            let stored = node.workflows.complete_activity(answer, client).await;
+            stored.map_err(|error| ApiError::new(ApiCode::Unavailable, error.to_string()))?;
+            Ok(wire::CompleteTaskResponse {})
+        }),
+    }
+}
+
+/// Ends the work item whose answer is too large. Most workers only log the error, and the item would stay open.
+pub async fn refuse_answer(node: &NodeContext, method: TaskHubMethod, head: &Parts, error: &frame::Error) {
+    let answers =
+        [(TaskHubMethod::CompleteTurn, WorkKind::Turn), (TaskHubMethod::CompleteActivity, WorkKind::Activity)];
+    if let Some((_, kind)) = answers.into_iter().find(|(answer, _)| *answer == method)
+        && let frame::Error::TooLarge { length, beginning, .. } = error
+    {
+        settle_upload(&head.extensions);
+        node.workflows.refuse_answer(kind, beginning, *length as usize, head.extensions.get().copied()).await;
+    }
+}
+
+/// The result of an activity on its way in. No SDK sends a result twice. So if its call ends before the node has read it,
+/// the streams of its connection end, and the activity runs again.
+pub struct ResultUpload {
+    workers: Workers,
+    client: Option<SocketAddr>,
+    is_settled: AtomicBool,
+}
+
+impl ResultUpload {
+    pub fn begin(node: &NodeContext, client: Option<SocketAddr>) -> Arc<Self> {
+        Arc::new(Self { workers: node.workflows.workers().clone(), client, is_settled: AtomicBool::new(false) })
+    }
+}
+
+impl Drop for ResultUpload {
+    fn drop(&mut self) {
+        if !*self.is_settled.get_mut() {
+            self.workers.disconnect(self.client);
+        }
+    }
+}
+
+/// Lets the streams outlive the [`ResultUpload`] of this call, if it has one.
+pub fn settle_upload(extensions: &Extensions) {
+    if let Some(upload) = extensions.get::<Arc<ResultUpload>>() {
+        upload.is_settled.store(true, Ordering::Relaxed);
+    }
+}
+
+/// A unary call. The limits of an instance bound its answer, so a history that has outgrown `--max-body-size` can be read.
+fn call<'a, Q, A, F>(body: Bytes, run: impl FnOnce(Q) -> F + Send + 'a) -> BoxFuture<'a, Response<Body>>
+where
+    Q: Name + Default + 'a,
+    A: Message + 'a,
+    F: Future<Output = Result<A, ApiError>> + Send + 'a,
+{
+    Box::pin(unary::answer(u32::MAX.into(), body, run))
+}
+
+fn work_items(
+    node: &NodeContext,
+    headers: &HeaderMap,
+    client: Option<SocketAddr>,
+    body: Bytes,
+) -> Result<Response<Body>, GrpcStatus> {
+    let (asked, _memory) = frame::decode::<wire::GetWorkItemsRequest>(body)?;
+    let user_agent = headers.get(USER_AGENT).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let items = node.workflows.workers().open(&asked, user_agent, client);
+    let items = items.map_err(|error| GrpcStatus::new(Code::Unavailable, error.to_string()))?;
+    let items = items.take_until(node.subscriptions.closed.clone().cancelled_owned());
+    // The worker of the SDK for JavaScript connects again only after the status OK.
+    Ok(streams::answer(None, items.map(Ok).chain(stream::iter([Err(GrpcStatus::new(Code::Ok, ""))])).boxed()))
+}
+
+async fn start(
+    node: &NodeContext,
+    headers: &HeaderMap,
+    asked: wire::CreateInstanceRequest,
+) -> Result<wire::CreateInstanceResponse, ApiError> {
+    let instance_id = given_or_random(&asked.instance_id);
+    let instance = CalledWorkflow::routed(node, asked.router.as_ref(), &instance_id)?;
+    let starts_now = asked.scheduled_start_timestamp.is_none();
+    instance.start(asked, headers).await?;
+    if starts_now {
+        instance.first_turn().await;
+    }
+    Ok(wire::CreateInstanceResponse { instance_id, staged: instance.is_staged() })
+}
+
+async fn get(node: &NodeContext, asked: wire::GetInstanceRequest) -> Result<wire::GetInstanceResponse, ApiError> {
+    let instance = CalledWorkflow::routed(node, asked.router.as_ref(), &asked.instance_id)?;
+    let workflow_state = instance.get(payloads(&asked)).await?;
+    Ok(wire::GetInstanceResponse { exists: workflow_state.is_some(), workflow_state })
+}
+
+async fn wait(
+    node: &NodeContext,
+    status: AwaitedStatus,
+    asked: wire::GetInstanceRequest,
+) -> Result<wire::GetInstanceResponse, ApiError> {
+    let instance = CalledWorkflow::routed(node, asked.router.as_ref(), &asked.instance_id)?;
+    match node.subscriptions.closed.run_until_cancelled(Box::pin(instance.wait(status, payloads(&asked)))).await {
+        Some(Err(purged)) if purged.is_not_found() => Ok(wire::GetInstanceResponse::default()),
+        Some(state) => Ok(wire::GetInstanceResponse { exists: true, workflow_state: Some(state?) }),
+        None => Err(ApiError::new(ApiCode::Unavailable, "the node is stopping")),
+    }
+}
+
+async fn raise(node: &NodeContext, asked: wire::RaiseEventRequest) -> Result<wire::RaiseEventResponse, ApiError> {
+    let instance = CalledWorkflow::routed(node, asked.router.as_ref(), &asked.instance_id)?;
+    instance.raise(asked.name, asked.input).await?;
+    Ok(wire::RaiseEventResponse { staged: instance.is_staged() })
+}
+
+async fn suspend(node: &NodeContext, asked: wire::SuspendRequest) -> Result<wire::SuspendResponse, ApiError> {
+    CalledWorkflow::routed(node, asked.router.as_ref(), &asked.instance_id)?.suspend(asked.reason).await?;
+    Ok(wire::SuspendResponse::default())
+}
+
+async fn resume(node: &NodeContext, asked: wire::ResumeRequest) -> Result<wire::ResumeResponse, ApiError> {
+    CalledWorkflow::routed(node, asked.router.as_ref(), &asked.instance_id)?.resume(asked.reason).await?;
+    Ok(wire::ResumeResponse::default())
+}
+
+async fn terminate(node: &NodeContext, asked: wire::TerminateRequest) -> Result<wire::TerminateResponse, ApiError> {
+    let reach = if asked.recursive { TreeReach::Recursive } else { TreeReach::Alone };
+    CalledWorkflow::routed(node, asked.router.as_ref(), &asked.instance_id)?.terminate(asked.output, reach).await?;
+    Ok(wire::TerminateResponse::default())
+}
+
+async fn purge(
+    node: &NodeContext,
+    asked: wire::PurgeInstancesRequest,
+) -> Result<wire::PurgeInstancesResponse, ApiError> {
+    let reach = if asked.recursive { TreeReach::Recursive } else { TreeReach::Alone };
+    let insistence = if asked.force() { Insistence::Forced } else { Insistence::Normal };
+    let deleted = match (asked.request, other_app(node, asked.router.as_ref())?) {
+        (Some(PurgeTarget::InstanceId(id)), app) => {
+            CalledWorkflow::of(node, app, &id)?.purge(reach, insistence).await?
+        }
+        (Some(PurgeTarget::PurgeInstanceFilter(filter)), None) => purge_all(node, filter, reach, insistence).await?,
+        (Some(PurgeTarget::PurgeInstanceFilter(_)), Some(_)) | (None, _) => {
+            return Err(ApiError::bad_request("a purge needs an instance ID, or a filter for the app's own instances"));
+        }
+    };
+    let deleted_instance_count = i32::try_from(deleted).unwrap_or(i32::MAX);
+    Ok(wire::PurgeInstancesResponse { deleted_instance_count, is_complete: Some(true) })
+}
+
+/// A filter without a status finds only finished instances. Those that cannot be purged yet are skipped.
+async fn purge_all(
+    node: &NodeContext,
+    filter: wire::PurgeInstanceFilter,
+    reach: TreeReach,
+    insistence: Insistence,
+) -> Result<u32, WorkflowCallError> {
+    let finished = [OrchestrationStatus::Completed, OrchestrationStatus::Failed, OrchestrationStatus::Terminated];
+    let mut statuses = filter.runtime_status;
+    statuses.sort_unstable();
+    statuses.dedup();
+    let mut query = InstanceQuery {
+        namespace: Some(node.config.namespace.clone()),
+        app: Some(node.config.app_id.clone()),
+        statuses: if statuses.is_empty() { finished.map(i32::from).into() } else { statuses },
+        created_from: filter.created_time_from.map(|time| from_wire(Some(time))),
+        created_before: filter.created_time_to.map(|time| from_wire(Some(time))),
+        limit: PURGED_AT_ONCE,
+        ..InstanceQuery::default()
+    };
+    let mut deleted = 0;
+    loop {
+        let page = node.workflows.search().find(&query).await?;
+        let purges = try_join_all(page.items.into_iter().map(|found| async move {
+            match CalledWorkflow::found(node, found).purge(reach, insistence).await {
+                Err(WorkflowCallError::Refused(Code::NotFound | Code::FailedPrecondition, _)) => Ok(0),
+                purged => purged,
+            }
+        }));
+        deleted += purges.await?.iter().sum::<u32>();
+        query.cursor = page.next;
+        if query.cursor.is_none() {
+            return Ok(deleted);
+        }
+    }
+}
+
+async fn rerun(
+    node: &NodeContext,
+    mut asked: wire::RerunWorkflowFromEventRequest,
+) -> Result<wire::RerunWorkflowFromEventResponse, ApiError> {
+    let router = asked.router.take();
+    let new_instance_id =
+        CalledWorkflow::routed(node, router.as_ref(), &asked.source_instance_id)?.rerun(asked).await?;
+    let copy = CalledWorkflow::routed(node, router.as_ref(), &new_instance_id)?;
+    copy.first_turn().await;
+    Ok(wire::RerunWorkflowFromEventResponse { new_instance_id, staged: copy.is_staged() })
+}
+
+async fn list(
+    node: &NodeContext,
+    asked: wire::ListInstanceIDsRequest,
+) -> Result<wire::ListInstanceIDsResponse, ApiError> {
+    let app = WorkflowApp::new(node.config.namespace.as_str(), node.config.app_id.as_str());
+    let token = asked.continuation_token.as_deref().filter(|token| !token.is_empty());
+    let size = asked.page_size.filter(|size| *size > 0).unwrap_or(PAGE_SIZE) as usize;
+    let page = node.workflows.search().ids(&app, asked.instance_id_prefix(), token, size).await;
+    let page = page.map_err(WorkflowCallError::from)?;
+    Ok(wire::ListInstanceIDsResponse { instance_ids: page.items, continuation_token: page.next })
+}
+
+async fn history(
+    node: &NodeContext,
+    asked: wire::GetInstanceHistoryRequest,
+) -> Result<wire::GetInstanceHistoryResponse, ApiError> {
+    let events = CalledWorkflow::of(node, None, &asked.instance_id)?.history().await?;
+    Ok(wire::GetInstanceHistoryResponse { events })
+}
+
+fn payloads(asked: &wire::GetInstanceRequest) -> Payloads {
+    if asked.get_inputs_and_outputs { Payloads::With } else { Payloads::Without }
+}

@@ -1,0 +1,87 @@
+//! The errors of workflow calls.
+
+use std::fmt::Display;
+
+use callboard_http::error::{ApiCode, ApiError, SOON};
+use callboard_http::grpc::Code;
+use callboard_workflow_core::refusal::InstanceRefusalKind;
+use callboard_workflow_server::Error;
+use callboard_workflow_server::access::AccessRefusal;
+use callboard_workflow_server::search::SearchError;
+
+use crate::operations::actors::errors::common;
+
+/// Why a call has failed.
+#[derive(Debug)]
+pub enum WorkflowCallError {
+    /// All endpoints have this error.
+    Common(ApiError),
+    /// Each endpoint of the runtime API has its own code for it. The SDKs get this status and this text.
+    Refused(Code, String),
+}
+
+impl WorkflowCallError {
+    /// The error of an endpoint of the runtime API.
+    pub fn of_endpoint(self, code: ApiCode, prefix: impl Display) -> ApiError {
+        match self {
+            Self::Common(error) => error,
+            Self::Refused(_, why) => ApiError::new(code, format!("{prefix}: {why}")),
+        }
+    }
+
+    pub fn is_not_found(&self) -> bool {
+        matches!(self, Self::Refused(Code::NotFound, _))
+    }
+}
+
+impl From<WorkflowCallError> for ApiError {
+    fn from(error: WorkflowCallError) -> Self {
+        match error {
+            WorkflowCallError::Common(error) => error,
+            WorkflowCallError::Refused(status, why) => ApiError::new(ApiCode::WorkflowRefused, why).with_grpc(status),
+        }
+    }
+}
+
+impl From<Error> for WorkflowCallError {
+    fn from(error: Error) -> Self {
+        let refusal = match error {
+            Error::Refused(refusal) => refusal,
+            Error::Actors(error) => {
+                return common(&error).map_or_else(|| Self::Refused(Code::Internal, error.to_string()), Self::Common);
+            }
+        };
+        let status = match refusal.kind() {
+            InstanceRefusalKind::NotFound | InstanceRefusalKind::NoSuchEvent => Code::NotFound,
+            InstanceRefusalKind::AlreadyExists => Code::AlreadyExists,
+            InstanceRefusalKind::NotCompleted | InstanceRefusalKind::Stalled | InstanceRefusalKind::Replaced => {
+                Code::FailedPrecondition
+            }
+            InstanceRefusalKind::Invalid => Code::InvalidArgument,
+            InstanceRefusalKind::Denied => Code::PermissionDenied,
+            InstanceRefusalKind::Busy => {
+                return Self::Common(ApiError::new(ApiCode::TooManyRequests, refusal.message).retry_after(SOON));
+            }
+        };
+        Self::Refused(status, refusal.message)
+    }
+}
+
+impl From<AccessRefusal> for WorkflowCallError {
+    fn from(refusal: AccessRefusal) -> Self {
+        let why = refusal.to_string();
+        match refusal {
+            AccessRefusal::Denied => Self::Refused(Code::PermissionDenied, why),
+            AccessRefusal::NoNode { .. } => Self::Common(ApiError::new(ApiCode::Unavailable, why).retry_after(SOON)),
+        }
+    }
+}
+
+impl From<SearchError> for WorkflowCallError {
+    fn from(error: SearchError) -> Self {
+        match error {
+            SearchError::InvalidCursor => Self::Common(ApiError::bad_request("the continuation token is not valid")),
+            SearchError::Actors(error) => Error::Actors(error).into(),
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! The worker of `callboard bench workflow`. Its workflow passes a number through five activities, and each adds one.
+//!
+//! It uses only what every version of Dapr has: whole histories, and the older method for the answer to a turn.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use callboard_proto::taskhub::history_event::EventType;
+use callboard_proto::taskhub::task_hub_sidecar_service_client::TaskHubSidecarServiceClient;
+use callboard_proto::taskhub::work_item::Request;
+use callboard_proto::taskhub::workflow_action::WorkflowActionType;
+use callboard_proto::taskhub::{
+    ActivityRequest, ActivityResponse, CompleteWorkflowAction, GetWorkItemsRequest, OrchestrationStatus,
+    ScheduleTaskAction, WorkItem, WorkflowAction, WorkflowRequest, WorkflowResponse,
+};
+use tonic::metadata::AsciiMetadataValue;
+use tonic::service::interceptor::{InterceptedService, Interceptor};
+use tonic::transport::{Channel, Endpoint};
+
+/// The name of the workflow, and of its activity.
+pub const NAME: &str = "callboard-bench";
+/// How many activities an instance runs.
+pub const ACTIVITIES: i32 = 5;
+/// The pause before the next attempt to reach a sidecar.
+pub const RETRY: Duration = Duration::from_millis(200);
+
+/// A client of a sidecar's workflow service.
+pub type HubClient = TaskHubSidecarServiceClient<InterceptedService<Channel, SidecarToken>>;
+
+/// Adds the API token to each call.
+#[derive(Debug, Clone)]
+pub struct SidecarToken(Option<AsciiMetadataValue>);
+
+impl Interceptor for SidecarToken {
+    fn call(&mut self, mut request: tonic::Request<()>) -> tonic::Result<tonic::Request<()>> {
+        if let Some(token) = &self.0 {
+            request.metadata_mut().insert("dapr-api-token", token.clone());
+        }
+        Ok(request)
+    }
+}
+
+/// A client with a connection of its own, which it opens when a call needs it.
+///
+/// # Errors
+///
+/// The token has invalid characters.
+pub fn connect(to: SocketAddr, token: Option<&str>) -> anyhow::Result<HubClient> {
+    let token = SidecarToken(token.map(str::parse).transpose().context("DAPR_API_TOKEN")?);
+    Ok(TaskHubSidecarServiceClient::with_interceptor(Endpoint::try_from(format!("http://{to}"))?.connect_lazy(), token))
+}
+
+/// Works until it gets an item of another workflow. It leaves that item unanswered, for the app's own workers.
+pub async fn serve(mut client: HubClient) -> anyhow::Error {
+    loop {
+        if let Ok(mut stream) = client.get_work_items(GetWorkItemsRequest::default()).await {
+            while let Ok(Some(item)) = stream.get_mut().message().await {
+                if answer(client.clone(), item).is_none() {
+                    return anyhow!("the sidecar's app has other workflows; use a sidecar with an app id of its own");
+                }
+            }
+        }
+        tokio::time::sleep(RETRY).await;
+    }
+}
+
+/// `None`: the item belongs to another workflow. A lost answer shows as an instance that does not end.
+fn answer(mut client: HubClient, item: WorkItem) -> Option<()> {
+    let completion_token = item.completion_token;
+    match item.request {
+        Some(Request::WorkflowRequest(turn)) => {
+            let response = WorkflowResponse { completion_token, ..replay(turn)? };
+            tokio::spawn(async move { client.complete_orchestrator_task(response).await });
+        }
+        Some(Request::ActivityRequest(task)) => {
+            let response = ActivityResponse { completion_token, ..add_one(task)? };
+            tokio::spawn(async move { client.complete_activity_task(response).await });
+        }
+        Some(Request::HealthPing(_)) | None => {}
+    }
+    Some(())
+}
+
+fn replay(turn: WorkflowRequest) -> Option<WorkflowResponse> {
+    let mut number = None;
+    let mut scheduled = 0;
+    let mut completed = 0;
+    for event in turn.past_events.into_iter().chain(turn.new_events) {
+        match event.event_type {
+            Some(EventType::ExecutionStarted(start)) if start.name != NAME => return None,
+            Some(EventType::ExecutionStarted(start)) => number = start.input,
+            Some(EventType::TaskScheduled(_)) => scheduled = event.event_id + 1,
+            Some(EventType::TaskCompleted(task)) if task.task_scheduled_id == completed => {
+                number = task.result;
+                completed += 1;
+            }
+            Some(_) | None => {}
+        }
+    }
+    let next = if completed == ACTIVITIES {
+        let workflow_status = OrchestrationStatus::Completed.into();
+        let end = CompleteWorkflowAction { workflow_status, result: number, ..Default::default() };
+        WorkflowActionType::CompleteWorkflow(end)
+    } else {
+        let task_execution_id = format!("{}-{completed}", turn.instance_id);
+        let task = ScheduleTaskAction { name: NAME.to_owned(), input: number, task_execution_id, ..Default::default() };
+        WorkflowActionType::ScheduleTask(task)
+    };
+    let action = WorkflowAction { id: completed, workflow_action_type: Some(next), router: None };
+    let actions = if scheduled > completed { Vec::new() } else { vec![action] };
+    Some(WorkflowResponse { instance_id: turn.instance_id, actions, ..Default::default() })
+}
+
+fn add_one(task: ActivityRequest) -> Option<ActivityResponse> {
+    let number: i64 = task.input.filter(|_| task.name == NAME)?.parse().ok()?;
+    let result = Some(number.saturating_add(1).to_string());
+    let instance_id = task.workflow_instance?.instance_id;
+    Some(ActivityResponse { instance_id, task_id: task.task_id, result, ..Default::default() })
+}

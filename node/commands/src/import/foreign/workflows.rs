@@ -1,0 +1,43 @@
+//! Reads the rows of Dapr's workflows as far as needed to tell which instances have not ended.
+//!
+//! Each instance has one row `app||dapr.internal.NAMESPACE.APP.workflow||id||metadata`. It has ended if one of its rows
+//! `history-NNNNNN` is a `HistoryEvent` with `executionCompleted`.
+
+use prost::Message;
+
+use super::line::DaprRow;
+
+/// What a row says about its instance.
+pub struct DaprWorkflowRow<'a> {
+    /// The beginning of all keys of the instance.
+    pub instance: &'a str,
+    pub app: &'a str,
+    pub id: &'a str,
+    key: &'a str,
+    value: &'a [u8],
+}
+
+#[derive(Message)]
+struct DaprHistoryEvent {
+    #[prost(message, optional, tag = "4")]
+    execution_completed: Option<()>,
+}
+
+impl<'a> DaprWorkflowRow<'a> {
+    /// `None`: the row belongs to no instance.
+    pub fn of(row: &'a DaprRow) -> Option<Self> {
+        let (instance, key) = row.key.rsplit_once("||")?;
+        let (app, actor) = instance.split_once("||dapr.internal.")?;
+        let (actor_type, id) = actor.split_once("||")?;
+        actor_type.ends_with(".workflow").then_some(Self { instance, app, id, key, value: &row.value })
+    }
+
+    pub fn is_metadata(&self) -> bool {
+        self.key == "metadata"
+    }
+
+    pub fn is_end(&self) -> bool {
+        self.key.starts_with("history-")
+            && DaprHistoryEvent::decode(self.value).is_ok_and(|event| event.execution_completed.is_some())
+    }
+}

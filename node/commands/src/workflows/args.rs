@@ -1,0 +1,241 @@
+//! The command line of `workflows`. It takes the flags of `dapr workflow`.
+//!
+//! An empty value is refused where a missing one means "all": it is most often a variable that a script has not set.
+
+use callboard_admin::workflows::WorkflowPhase;
+use clap::builder::NonEmptyStringValueParser as NonEmpty;
+use clap::{ArgGroup, Args, Subcommand, ValueEnum};
+use serde::de::IgnoredAny;
+
+#[derive(Debug, Args)]
+pub struct WorkflowsCommand {
+    #[command(subcommand)]
+    pub action: Option<WorkflowSubcommand>,
+    #[command(flatten)]
+    pub list: WorkflowListArgs,
+    /// The app of the instances; without it a list has all apps, and other commands mean the only app that runs
+    #[arg(long, short, global = true, value_name = "ID", value_parser = NonEmpty::new())]
+    pub app_id: Option<String>,
+    /// The namespace of the app; without it that of the asked node
+    #[arg(long, short, global = true, value_name = "NAME", value_parser = NonEmpty::new())]
+    pub namespace: Option<String>,
+    /// HTTP API of the node to ask
+    #[arg(long, global = true, value_name = "HOST:PORT")]
+    pub address: Option<String>,
+    #[arg(long, short, global = true, hide = true)]
+    pub kubernetes: bool,
+    // With these, Dapr finds its store and its scheduler. Here every node has both.
+    #[arg(long, short, global = true, hide = true)]
+    connection_string: Option<String>,
+    #[arg(long, short, global = true, hide = true)]
+    table_name: Option<String>,
+    #[arg(long, global = true, hide = true)]
+    scheduler_namespace: Option<String>,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum WorkflowSubcommand {
+    /// Search instances; the newest comes last
+    #[command(alias = "ls")]
+    List(WorkflowListArgs),
+    /// Show what an instance waits for, and its steps, children, inputs and errors
+    Show {
+        /// The id of the instance
+        id: String,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Print all events of an instance, with Dapr's names
+    History {
+        /// The id of the instance
+        id: String,
+        /// What to print
+        #[arg(long, short, value_name = "FORM", default_value = "short")]
+        output: WorkflowForm,
+    },
+    #[command(flatten)]
+    Change(WorkflowChangeArgs),
+    /// Delete ended instances with their children, by id or by filter
+    Purge(WorkflowPurgeArgs),
+}
+
+#[derive(Debug, Subcommand)]
+pub enum WorkflowChangeArgs {
+    /// Start an instance
+    Run {
+        /// The name of the workflow
+        name: String,
+        /// Without it a random one
+        #[arg(long, short, value_name = "ID")]
+        instance_id: Option<String>,
+        /// The input of the workflow
+        #[arg(long, short = 'x', value_name = "JSON", value_parser = payload, allow_negative_numbers = true)]
+        input: Option<String>,
+        /// A time such as 2025-01-31T08:00:00Z, or a duration after now such as 90m
+        #[arg(long, short, value_name = "TIME")]
+        start_time: Option<String>,
+    },
+    /// Send an event to an instance
+    #[command(alias = "raise")]
+    RaiseEvent {
+        /// The id of the instance, and the name of the event
+        #[arg(value_name = "ID/EVENT")]
+        target: String,
+        /// The payload of the event
+        #[arg(long, short = 'x', value_name = "JSON", value_parser = payload, allow_negative_numbers = true)]
+        input: Option<String>,
+    },
+    /// Let an instance take no step until it is resumed
+    Suspend(WorkflowReasonArgs),
+    /// Let a suspended instance go on
+    Resume(WorkflowReasonArgs),
+    /// End an instance and its children; this needs no worker
+    Terminate {
+        /// The id of the instance
+        id: String,
+        /// The output that it gets
+        #[arg(long, short, value_name = "JSON", value_parser = payload, allow_negative_numbers = true)]
+        output: Option<String>,
+    },
+    /// Run an ended instance again from one step, as another instance
+    Rerun {
+        /// The id of the ended instance
+        id: String,
+        /// The number of the step; without it the first one
+        #[arg(long, short = 'e', visible_alias = "event-id", value_name = "N")]
+        step: Option<u32>,
+        /// Without it a random one
+        #[arg(long, value_name = "ID")]
+        new_instance_id: Option<String>,
+        /// Another input for that step
+        #[arg(long, short = 'x', value_name = "JSON", value_parser = payload, allow_negative_numbers = true)]
+        input: Option<String>,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct WorkflowReasonArgs {
+    /// The id of the instance
+    pub id: String,
+    /// A text for its history
+    #[arg(long, short, value_name = "TEXT")]
+    pub reason: Option<String>,
+}
+
+#[derive(Debug, Default, PartialEq, Args)]
+pub struct WorkflowListArgs {
+    /// Only instances of this workflow
+    #[arg(long, short = 'w', visible_alias = "filter-name", value_parser = NonEmpty::new())]
+    pub name: Option<String>,
+    /// Only ids that begin with this text
+    #[arg(long, value_name = "TEXT", value_parser = NonEmpty::new())]
+    pub id_prefix: Option<String>,
+    /// Only those that are pending, running, suspended, stalled, completed, failed or terminated
+    #[arg(long, short, visible_alias = "filter-status", value_parser = status)]
+    pub status: Option<WorkflowPhase>,
+    /// Only those created since a time such as 2025-01-31T08:00:00Z, a date, or a duration before now such as 90m
+    #[arg(long, short = 'm', visible_alias = "filter-max-age", value_name = "TIME", value_parser = NonEmpty::new())]
+    pub since: Option<String>,
+    /// Only those created before such a time
+    #[arg(long, value_name = "TIME", value_parser = NonEmpty::new())]
+    pub before: Option<String>,
+    /// Only the newest N; without it a table has 1,000, and the other forms have all
+    #[arg(long, value_name = "N")]
+    pub limit: Option<usize>,
+    /// What to print
+    #[arg(long, short, value_name = "FORM", default_value = "short", default_value_if("json", "true", "json"))]
+    pub output: WorkflowForm,
+    /// The same as --output json
+    #[arg(long, conflicts_with = "output")]
+    json: bool,
+}
+
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("which").required(true).args(["ids", "all", "before"])))]
+pub struct WorkflowPurgeArgs {
+    /// The ids of the instances
+    pub ids: Vec<String>,
+    /// All that have ended
+    #[arg(long)]
+    all: bool,
+    /// All that have ended, and were created before a time, a date, or a duration before now such as 720h
+    #[arg(long, visible_alias = "all-older-than", value_name = "TIME", value_parser = NonEmpty::new())]
+    pub before: Option<String>,
+    /// Only those with this status
+    #[arg(long, visible_alias = "all-filter-status", conflicts_with = "ids", value_parser = status)]
+    pub status: Option<WorkflowPhase>,
+    /// Only those of this workflow
+    #[arg(long, conflicts_with = "ids", value_parser = NonEmpty::new())]
+    pub name: Option<String>,
+    /// Allow ids, or a status, of instances that have not ended
+    #[arg(long)]
+    pub force: bool,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
+pub enum WorkflowForm {
+    #[default]
+    Short,
+    Wide,
+    Yaml,
+    Json,
+    Ids,
+}
+
+fn status(name: &str) -> anyhow::Result<WorkflowPhase> {
+    let known = || WorkflowPhase::ALL.map(WorkflowPhase::name).join(", ");
+    WorkflowPhase::named(name).ok_or_else(|| anyhow::anyhow!("expected one of {}", known()))
+}
+
+/// SDKs read a payload as JSON, so a plain word becomes a string. Broken JSON is a mistake of the user.
+fn payload(text: &str) -> serde_json::Result<String> {
+    match serde_json::from_str::<IgnoredAny>(text) {
+        Ok(_) => Ok(text.to_owned()),
+        Err(error) if text.trim_start().starts_with(['{', '[', '"']) => Err(error),
+        Err(_) => serde_json::to_string(text),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn is_valid(line: &str) -> bool {
+        let grammar = WorkflowsCommand::augment_args(clap::Command::new("workflows").no_binary_name(true));
+        grammar.try_get_matches_from(line.split(' ')).is_ok()
+    }
+
+    #[test]
+    fn the_command_lines_of_dapr_are_valid() {
+        for line in [
+            "-a shop -n prod ls -w order -s RUNNING -m 1.5h -o wide -c redis://x -t state",
+            "list --app-id shop --filter-name order --filter-status FAILED --filter-max-age 2023-01-02 --output ids",
+            "run order -a shop -i 1 -x {} -s 0s",
+            "history 1 -o yaml",
+            "raise-event 1/paid --input -1",
+            "rerun 1 --event-id 2 --new-instance-id 2 -x 3",
+            "suspend 1 -r why",
+            "terminate 1 -o {}",
+            "purge 1 2 --force",
+            "purge --all-older-than 24h --all-filter-status FAILED --scheduler-namespace dapr-system",
+        ] {
+            assert!(is_valid(line), "{line}");
+        }
+    }
+
+    #[test]
+    fn a_purge_says_exactly_what_it_deletes() {
+        assert!(is_valid("purge --all"));
+        for rest in ["--force", "--status FAILED", "1 --all", "1 --name a", "--before=", "--all --name=", "--all -a "] {
+            assert!(!is_valid(&format!("purge {rest}")), "{rest}");
+        }
+    }
+
+    #[test]
+    fn a_payload_is_json() {
+        assert_eq!(payload(r#"{"a": 1.10}"#).unwrap(), r#"{"a": 1.10}"#);
+        assert_eq!(payload("tea").unwrap(), r#""tea""#);
+        assert!(payload("{a: 1}").is_err());
+    }
+}

@@ -1,0 +1,184 @@
+//! Prints instances and their histories. Lists and histories have the columns and the fields of `dapr workflow`.
+
+use std::io::{self, Write};
+
+use callboard_admin::workflows::{WorkflowDetails, WorkflowEventLine, WorkflowLine, WorkflowPhase};
+use callboard_base::clock;
+use callboard_engine::human;
+use chrono::DateTime;
+use serde_json::{Value, json};
+
+use super::args::WorkflowForm;
+use crate::table::{self, printable};
+
+/// The longest cell. A user copies ids from the table, and those of children are long.
+const MAX_CELL: usize = 160;
+
+/// The title of each column, and its field.
+type FieldColumns = [(&'static str, &'static str)];
+
+const WIDE_INSTANCES: &FieldColumns = &[
+    ("NAMESPACE", "namespace"),
+    ("APP ID", "appID"),
+    ("NAME", "name"),
+    ("INSTANCE ID", "instanceID"),
+    ("CREATED", "created"),
+    ("LAST UPDATE", "lastUpdate"),
+    ("STATUS", "runtimeStatus"),
+    ("CUSTOM STATUS", "customStatus"),
+    ("FAILURE MESSAGE", "failureMessage"),
+];
+const SHORT_INSTANCES: &FieldColumns = &[
+    ("NAME", "name"),
+    ("ID", "instanceID"),
+    ("STATUS", "runtimeStatus"),
+    ("CUSTOM STATUS", "customStatus"),
+    ("AGE", "age"),
+    ("APP ID", "appID"),
+];
+const WIDE_EVENTS: &FieldColumns = &[
+    ("PLAY", "play"),
+    ("TYPE", "type"),
+    ("NAME", "name"),
+    ("EVENTID", "eventId"),
+    ("TIMESTAMP", "timestamp"),
+    ("ELAPSED", "elapsed"),
+    ("STATUS", "status"),
+    ("DETAILS", "details"),
+    ("ROUTER", "router"),
+    ("EXECUTION_ID", "executionId"),
+    ("ATTRS", "attrs"),
+];
+const SHORT_EVENTS: &FieldColumns =
+    &[WIDE_EVENTS[1], WIDE_EVENTS[2], WIDE_EVENTS[3], WIDE_EVENTS[5], WIDE_EVENTS[6], WIDE_EVENTS[7]];
+
+pub fn instances(out: &mut impl Write, lines: &[WorkflowLine], form: WorkflowForm) -> anyhow::Result<()> {
+    let now = human::rfc3339(clock::wall());
+    let row = |line: &WorkflowLine| {
+        json!({
+            "namespace": line.namespace,
+            "appID": line.app,
+            "name": line.name,
+            "instanceID": line.id,
+            "created": line.created_at,
+            "lastUpdate": line.updated_at,
+            "age": elapsed(&line.created_at, &now),
+            "runtimeStatus": line.status,
+            "customStatus": table::optional(line.custom_status.as_ref()),
+            "failureMessage": table::optional(line.failure.as_ref()),
+        })
+    };
+    let columns = if form == WorkflowForm::Wide { WIDE_INSTANCES } else { SHORT_INSTANCES };
+    rows(out, &lines.iter().map(row).collect::<Vec<_>>(), form, columns, "instanceID")
+}
+
+pub fn history(out: &mut impl Write, details: &WorkflowDetails, form: WorkflowForm) -> anyhow::Result<()> {
+    let WorkflowDetails { instance, events, .. } = details;
+    let row = |(event, previous): (&WorkflowEventLine, &WorkflowEventLine)| {
+        let usual = if event.error.is_some() { WorkflowPhase::Failed } else { WorkflowPhase::Running };
+        let is_result = event.ends.is_some() || event.status.is_some_and(WorkflowPhase::has_ended);
+        let data = if is_result { "output" } else { "input" };
+        let ends = event.ends.map(|step| step.to_string());
+        let other = event.instance.as_ref().map(|other| other.id.clone());
+        json!({
+            "namespace": instance.namespace,
+            "appID": instance.app,
+            "play": event.turn,
+            "type": event.kind,
+            "name": event.name,
+            "eventId": event.step,
+            "timestamp": event.at,
+            "elapsed": elapsed(&previous.at, &event.at),
+            "status": event.status.unwrap_or(usual),
+            "details": pairs(&[("eventId", &ends), ("fireAt", &event.fire_at), ("instanceId", &other)], ","),
+            "router": event.app.as_ref().map_or(instance.app.clone(), |app| format!("{}->{app}", instance.app)),
+            "executionId": event.execution_id,
+            "attrs": pairs(&[(data, &event.data), ("errorMsg", &event.error)], ";"),
+        })
+    };
+    let previous = events.first().into_iter().chain(events);
+    let stored = events.iter().take_while(|event| event.turn.is_some());
+    let columns = if form == WorkflowForm::Wide { WIDE_EVENTS } else { SHORT_EVENTS };
+    rows(out, &stored.zip(previous).map(row).collect::<Vec<_>>(), form, columns, "eventId")
+}
+
+/// One instance for people.
+pub fn timeline(out: &mut impl Write, details: &WorkflowDetails) -> io::Result<()> {
+    let WorkflowLine { name, id, app, status, custom_status, .. } = &details.instance;
+    writeln!(out, "{}", printable(&format!("{name} {id} of {app}: {}", status.name())))?;
+    let parent = details.parent.as_ref().map(|parent| format!("{} of {}", parent.id, parent.app));
+    for (label, text) in [
+        ("", &details.waiting),
+        ("Parent: ", &parent),
+        ("Custom status: ", custom_status),
+        ("Input: ", &details.input),
+        ("Output: ", &details.output),
+        ("Error: ", &details.error),
+    ] {
+        if let Some(text) = text {
+            writeln!(out, "{label}{}", text.lines().map(printable).collect::<Vec<_>>().join("\n  "))?;
+        }
+    }
+    let steps: Vec<_> = details.events.iter().filter_map(timeline_row).collect();
+    if steps.is_empty() {
+        return Ok(());
+    }
+    writeln!(out)?;
+    table::print_within(out, &["TIME", "STEP", "WHAT", "NAME", "DATA"], &steps, MAX_CELL)
+}
+
+fn timeline_row(event: &WorkflowEventLine) -> Option<Vec<String>> {
+    let remark = table::optional(event.remark().map(|remark| format!(", {remark}")));
+    let event = event.clone();
+    let names = [event.name, event.instance.map(|other| other.id), event.app.map(|app| format!("at {app}"))];
+    Some(vec![
+        event.at,
+        table::optional(event.step.or(event.ends)),
+        event.title? + &remark,
+        names.into_iter().flatten().collect::<Vec<_>>().join(" "),
+        table::optional(event.error.or(event.data).or(event.fire_at)),
+    ])
+}
+
+pub fn purged(out: &mut impl Write, id: &str) -> io::Result<()> {
+    writeln!(out, "Purged workflow instance \"{}\"", printable(id))
+}
+
+/// `id` is the field for the form that has only ids.
+fn rows(
+    out: &mut impl Write,
+    rows: &[Value],
+    form: WorkflowForm,
+    columns: &FieldColumns,
+    id: &str,
+) -> anyhow::Result<()> {
+    match form {
+        WorkflowForm::Json => writeln!(out, "{}", serde_json::to_string_pretty(rows)?)?,
+        WorkflowForm::Yaml => write!(out, "{}", serde_yaml_ng::to_string(rows)?)?,
+        WorkflowForm::Ids => {
+            let mut ids = rows.iter().map(|row| table::cell(row.get(id))).filter(|id| !id.is_empty());
+            ids.try_for_each(|id| writeln!(out, "{}", printable(&id)))?;
+        }
+        WorkflowForm::Short | WorkflowForm::Wide if rows.is_empty() => writeln!(out, "None.")?,
+        WorkflowForm::Short | WorkflowForm::Wide => {
+            // Scripts split a line at its spaces.
+            let filled = |cell: String| if cell.is_empty() { "-".to_owned() } else { cell };
+            let cells = |row: &Value| columns.iter().map(|(_, field)| filled(table::cell(row.get(field)))).collect();
+            let titles: Vec<_> = columns.iter().map(|(title, _)| *title).collect();
+            table::print_within(out, &titles, &rows.iter().map(cells).collect::<Vec<_>>(), MAX_CELL)?;
+        }
+    }
+    Ok(())
+}
+
+/// `name=value` for each value that exists.
+fn pairs(values: &[(&str, &Option<String>)], separator: &str) -> String {
+    let given = values.iter().filter_map(|(name, value)| Some(format!("{name}={}", value.as_ref()?)));
+    given.collect::<Vec<_>>().join(separator)
+}
+
+/// The time between two times of the cluster API, as one word.
+fn elapsed(from: &str, to: &str) -> Option<String> {
+    let span = DateTime::parse_from_rfc3339(to).ok()? - DateTime::parse_from_rfc3339(from).ok()?;
+    Some(human::millis(span.num_milliseconds().max(0) as f64).replace(' ', ""))
+}

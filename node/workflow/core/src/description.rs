@@ -1,0 +1,174 @@
+//! What an instance has done, and what it waits for. An instance that has not ended always has a reason.
+
+use callboard_proto::taskhub::history_event::EventType;
+use callboard_proto::taskhub::{HistoryEvent, OrchestrationStatus, WorkflowState};
+use callboard_types::Timestamp;
+
+use crate::events::{NEVER, awaited_event, from_wire, is_terminal, target_app};
+use crate::execution::Execution;
+use crate::history::child_of;
+use crate::keys::InstanceKey;
+use crate::outbox::InstanceOutbox;
+use crate::rows::{DamagedInstance, InstanceRows};
+
+/// One instance, for operators.
+#[derive(Debug, Clone, PartialEq)]
+pub struct InstanceDescription {
+    /// With all payloads.
+    pub state: WorkflowState,
+    /// The events of past turns, and the latest stalls.
+    pub history: Vec<HistoryEvent>,
+    /// The events that wait for a turn.
+    pub inbox: Vec<HistoryEvent>,
+    /// The most telling one is the first.
+    pub waits: Vec<InstanceWait>,
+}
+
+/// One thing that an instance waits for.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct InstanceWait {
+    /// What it is.
+    pub reason: WaitReason,
+    /// When the wait began.
+    pub since: Timestamp,
+}
+
+/// The kinds of an [`InstanceWait`], the most telling one first.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum WaitReason {
+    /// A worker whose code or limit fits the history.
+    Stalled {
+        /// What does not fit.
+        description: String,
+    },
+    /// A client that resumes it.
+    Suspended,
+    /// A result that will not come, because the child has ended or is gone. Only the rows of the child show this.
+    LostChild {
+        /// The id of the child.
+        id: String,
+    },
+    /// The time of its start.
+    ScheduledStart {
+        /// That time.
+        at: Timestamp,
+    },
+    /// A replay by a worker of its own app.
+    Turn,
+    /// The result of an activity.
+    Activity {
+        /// The name of the activity.
+        name: String,
+        /// The app that runs it.
+        app: String,
+    },
+    /// The arrival of a message at another instance.
+    Delivery {
+        /// The app of that instance.
+        app: String,
+        /// Its id.
+        id: String,
+    },
+    /// The end of a child.
+    Child {
+        /// The app of the child.
+        app: String,
+        /// Its id.
+        id: String,
+    },
+    /// An external event.
+    Event {
+        /// `None`: the worker has not named it.
+        name: Option<String>,
+        /// The timeout of the wait.
+        until: Option<Timestamp>,
+    },
+    /// A timer.
+    Timer {
+        /// When it is due.
+        at: Timestamp,
+    },
+}
+
+impl InstanceDescription {
+    /// `None`: the instance does not exist.
+    ///
+    /// # Errors
+    ///
+    /// The rows are not as an instance has written them.
+    pub fn of(key: &InstanceKey, rows: &InstanceRows) -> Result<Option<Self>, DamagedInstance> {
+        let Some(execution) = Execution::load(key, rows)? else { return Ok(None) };
+        let has_ended = is_terminal(execution.status());
+        let mut waits = if has_ended { Vec::new() } else { waits_of(&execution) };
+        waits.extend(execution.history.open_tasks().filter_map(task_wait));
+        for (target, row) in InstanceOutbox::load(rows)?.pending() {
+            let reason = WaitReason::Delivery { app: target.app.clone(), id: target.id.clone() };
+            waits.push(InstanceWait { reason, since: Timestamp(row.created) });
+        }
+        if waits.is_empty() && !has_ended {
+            let reason = WaitReason::Event { name: None, until: None };
+            waits.push(InstanceWait { reason, since: Timestamp(execution.meta.updated) });
+        }
+        waits.sort();
+        let mut history = execution.history.events().to_vec();
+        for stall in &execution.meta.stalls {
+            let later = history.iter().position(|event| from_wire(event.timestamp) > from_wire(stall.timestamp));
+            history.insert(later.unwrap_or(history.len()), stall.clone());
+        }
+        let state = execution.state();
+        Ok(Some(Self { state, history, inbox: if has_ended { Vec::new() } else { execution.inbox }, waits }))
+    }
+
+    /// The waits for children to which no message is on the way, each with the key of the child.
+    pub fn awaited_children(&self, namespace: &str) -> impl Iterator<Item = (&InstanceWait, InstanceKey)> {
+        let runs = !is_terminal(self.state.workflow_status());
+        self.waits.iter().filter_map(move |wait| {
+            let WaitReason::Child { app, id } = &wait.reason else { return None };
+            let delivery = WaitReason::Delivery { app: app.clone(), id: id.clone() };
+            let has_started = self.waits.binary_search_by(|other| other.reason.cmp(&delivery)).is_err();
+            (runs && has_started).then(|| (wait, InstanceKey::new(namespace, &**app, &**id)))
+        })
+    }
+}
+
+/// The waits that are no tasks.
+fn waits_of(execution: &Execution) -> Vec<InstanceWait> {
+    let meta = &execution.meta;
+    let mut waits = Vec::new();
+    let mut add = |reason, event: Option<&HistoryEvent>| {
+        let since = event.map_or(Timestamp(meta.created), |event| from_wire(event.timestamp));
+        waits.push(InstanceWait { reason, since });
+    };
+    if let Some(event) = meta.stalls.last().filter(|_| meta.status() == OrchestrationStatus::Stalled)
+        && let Some(EventType::ExecutionStalled(stall)) = &event.event_type
+    {
+        add(WaitReason::Stalled { description: stall.description().to_owned() }, Some(event));
+    }
+    if meta.is_suspended {
+        let mut events = execution.history.events().iter().chain(&execution.inbox);
+        add(
+            WaitReason::Suspended,
+            events.rfind(|event| matches!(event.event_type, Some(EventType::ExecutionSuspended(_)))),
+        );
+    }
+    if let Some(at) = meta.starts_at {
+        add(WaitReason::ScheduledStart { at: Timestamp(at) }, None);
+    }
+    if execution.needs_turn() {
+        add(WaitReason::Turn, execution.inbox.first());
+    }
+    waits
+}
+
+fn task_wait(task: &HistoryEvent) -> Option<InstanceWait> {
+    let reason = if let Some(EventType::TaskScheduled(activity)) = &task.event_type {
+        WaitReason::Activity { name: activity.name.clone(), app: target_app(task).to_owned() }
+    } else if let Some(EventType::TimerCreated(timer)) = &task.event_type {
+        let at = from_wire(timer.fire_at);
+        let event = |name: &str| WaitReason::Event { name: Some(name.to_owned()), until: (at < NEVER).then_some(at) };
+        awaited_event(timer).map_or(WaitReason::Timer { at }, event)
+    } else {
+        child_of(task).map(|child| WaitReason::Child { app: child.app, id: child.id })?
+    };
+    Some(InstanceWait { reason, since: from_wire(task.timestamp) })
+}

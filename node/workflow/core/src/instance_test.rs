@@ -1,0 +1,368 @@
+//! The rules of one instance.
+
+use std::time::Duration;
+
+use callboard_engine::policy::workflow::WorkflowRetention;
+use callboard_proto::taskhub::history_event::EventType;
+use callboard_proto::taskhub::workflow_action::WorkflowActionType as Action;
+use callboard_proto::taskhub::{self as wire, OrchestrationStatus as Status, WorkflowAction};
+use callboard_types::Timestamp;
+
+use crate::description::WaitReason;
+use crate::events::{NEVER, event, from_wire, to_wire};
+use crate::limits::{MAX_APPS, MAX_INBOX_EVENTS, MAX_INSTANCE_BYTES, MAX_OPEN_TASKS};
+use crate::notes::ExecutionSpan;
+use crate::refusal::InstanceRefusalKind as Kind;
+use crate::requests::{Insistence, InstanceChange, InstanceOperation, InstancePrecondition, TaskResult};
+use crate::rerun;
+use crate::stage_test::*;
+
+const SOON: Timestamp = Timestamp::from_secs(2_000);
+const LATER: Timestamp = Timestamp::from_secs(3_000);
+
+#[test]
+fn a_chain_has_the_events_of_dapr_and_its_purge_leaves_nothing() {
+    let mut stage = WorkflowStage::new();
+    for id in 0..3 {
+        stage.turn("a", vec![activity(id)]);
+        assert_eq!(stage.wake_ups("a"), ["shop"]);
+        stage.finish("a", id);
+    }
+    assert_eq!(stage.ask("a", purge()).unwrap_err().kind(), Kind::NotCompleted);
+    stage.turn("a", vec![end(Status::Completed)]);
+    assert_eq!(stage.outline("a"), "WS ES TS0 WS TC0 TS1 WS TC1 TS2 WS TC2 EC |");
+    let stored = stage.stored("a");
+    let rows: Vec<_> = stored.meta.state_keys().iter().map(|key| stage.rows("a")[key].clone()).collect();
+    assert_eq!(stored.meta.state_from(&rows).unwrap().output.as_deref(), Some("7"));
+    stage.ask("a", purge()).unwrap();
+    assert!(stage.is_empty());
+    assert_eq!(stage.ask("a", raise("go")).unwrap_err().kind(), Kind::NotFound);
+}
+
+#[test]
+fn a_task_takes_one_result_and_only_from_its_target() {
+    let mut stage = WorkflowStage::after(vec![child(2, "c"), timer(1, SOON, None), activity(0)]);
+    let right = stage.result("a", 0);
+    let wrong = [
+        TaskResult { app: "other".into(), ..right.clone() },
+        TaskResult { execution_id: "former".into(), ..right.clone() },
+        TaskResult { child_id: Some("c".into()), ..right.clone() },
+        TaskResult { task_id: 2, child_id: Some("stranger".into()), ..right.clone() },
+    ];
+    for result in wrong.into_iter().chain([1, 2, 3].map(|task_id| TaskResult { task_id, ..right.clone() })) {
+        stage.ask("a", InstanceOperation::Finish(result)).unwrap();
+    }
+    assert!(stage.describe("a").inbox.is_empty());
+    stage.finish("a", 0);
+    stage.finish("a", 0);
+    stage.memory.clear();
+    stage.finish("a", 0);
+    // The worker repeats an action, as a suspended one does.
+    stage.turn("a", vec![activity(0)]);
+    stage.finish("a", 0);
+    assert_eq!(stage.outline("a"), "WS ES TS0 TC1 CWIC2 WS TC0 |");
+}
+
+#[test]
+fn a_timer_is_never_early_and_an_event_cancels_its_oldest_timeout() {
+    assert_eq!(from_wire(Some(callboard_proto::Timestamp { seconds: 0, nanos: 1 })), Timestamp(1));
+    let mut stage = WorkflowStage::after(vec![
+        timer(0, SOON, Some("Go")),
+        timer(1, LATER, Some("go")),
+        timer(2, NEVER, Some("end")),
+    ]);
+    assert!(stage.wake_ups("a").is_empty());
+    stage.with("a", |instance| instance.on_alarm(Timestamp(SOON.0 - 1)));
+    assert_eq!(stage.alarm("a"), Some(SOON));
+    stage.ask("a", raise("GO")).unwrap();
+    stage.turn("a", vec![]);
+    assert_eq!(stage.alarm("a"), Some(LATER));
+    stage.ring("a");
+    assert_eq!(stage.outline("a"), "WS ES TC0 TC1 TC2 WS ER | TF1");
+    assert_eq!(stage.alarm("a"), None);
+    let reasons: Vec<_> = stage.describe("a").waits.into_iter().map(|wait| wait.reason).collect();
+    assert_eq!(reasons, [WaitReason::Turn, WaitReason::Event { name: Some("end".into()), until: None }]);
+}
+
+#[test]
+fn an_event_does_not_begin_a_scheduled_instance() {
+    let mut stage = WorkflowStage::new();
+    stage.ask("b", start_with(|start| start.event.scheduled_start_timestamp = Some(to_wire(SOON)))).unwrap();
+    stage.ask("b", raise("go")).unwrap();
+    assert!(stage.instance("b").begin_turn(NOW).is_none());
+    assert_eq!(stage.alarm("b"), Some(SOON));
+    stage.ring("b");
+    assert_eq!(stage.wake_ups("b"), ["shop"]);
+}
+
+#[test]
+fn a_termination_needs_no_worker_and_outruns_its_answer() {
+    let mut stage = WorkflowStage::after(vec![activity(0), timer(1, SOON, None)]);
+    stage.ask("a", raise("go")).unwrap();
+    stage.instance("a").begin_turn(NOW).unwrap();
+    stage.ask("a", terminate()).unwrap();
+    let late = wire::WorkflowResponse { actions: vec![end(Status::ContinuedAsNew)], ..Default::default() };
+    stage.with("a", |instance| instance.finish_turn(late, NOW));
+    stage.ask("a", terminate()).unwrap();
+    assert_eq!(stage.outline("a"), "WS ES TS0 TC1 WS ER ET EC |");
+    assert_eq!(stage.stored("a").state().output.as_deref(), Some("stop"));
+    assert_eq!(stage.tables.reminder_rows().count(), 0);
+}
+
+#[test]
+fn an_activity_that_completed_code_has_not_awaited_runs_until_its_result() {
+    let mut stage = WorkflowStage::after(vec![activity(0), end(Status::Completed)]);
+    assert_eq!(stage.wake_ups("a"), ["shop"]);
+    stage.finish("a", 0);
+    assert!(stage.wake_ups("a").is_empty() && !stage.stored("a").is_open(0));
+    assert_eq!(stage.outline("a"), "WS ES TS0 EC |");
+}
+
+#[test]
+fn a_continue_as_new_keeps_events_and_suspension_and_drops_tasks() {
+    let mut stage = WorkflowStage::after(vec![activity(0), activity(1), timer(2, SOON, None)]);
+    let former_result = stage.result("a", 0);
+    stage.ask("a", InstanceOperation::Resume(Default::default())).unwrap();
+    assert!(stage.describe("a").inbox.is_empty());
+    stage.ask("a", InstanceOperation::Suspend(Default::default())).unwrap();
+    stage.instance("a").begin_turn(NOW).unwrap();
+    stage.ask("a", raise("unseen")).unwrap();
+    stage.finish("a", 1);
+    let carried = EventType::EventRaised(wire::EventRaisedEvent { name: "carried".into(), input: None });
+    let carryover_events = vec![event(NOW, carried), event(NOW, EventType::TaskCompleted(Default::default()))];
+    let next = wire::CompleteWorkflowAction {
+        workflow_status: Status::ContinuedAsNew.into(),
+        carryover_events,
+        ..Default::default()
+    };
+    let actions = vec![child(3, "c"), action(4, Action::CompleteWorkflow(next))];
+    stage.with("a", |instance| instance.finish_turn(wire::WorkflowResponse { actions, ..Default::default() }, NOW));
+    assert_eq!(raised_names(&stage.describe("a").inbox), ["carried", "unseen"]);
+    assert_eq!(stage.stored("a").status(), Status::Suspended);
+    assert_eq!(stage.alarm("a"), None);
+    stage.turn("a", vec![activity(0)]);
+    stage.ask("a", InstanceOperation::Finish(former_result)).unwrap();
+    assert_eq!(stage.outline("a"), "WS ES ES ER ER TS0 |");
+}
+
+#[test]
+fn tasks_are_below_the_span_of_their_execution_and_the_next_one_has_its_own_trace() {
+    let mut stage = WorkflowStage::new();
+    let context = wire::TraceContext { trace_parent: format!("00-{:032x}-{:016x}-01", 5, 6), trace_state: None };
+    stage.ask("b", start_with(|start| start.event.parent_trace_context = Some(context))).unwrap();
+    stage.turn("b", vec![activity(0)]);
+    let first = ExecutionSpan::of(&stage.stored("b").start).unwrap();
+    assert_eq!(first.parent, Some(6));
+    let below = stage.stored("b").activity_request(0).unwrap().parent_trace_context.unwrap();
+    assert_eq!(below.trace_parent, format!("00-{:032x}-{:016x}-01", 5, first.span));
+    stage.finish("b", 0);
+    stage.turn("b", vec![end(Status::ContinuedAsNew)]);
+    let second = ExecutionSpan::of(&stage.stored("b").start).unwrap();
+    assert!(second.trace != 5 && second.parent.is_none());
+}
+
+fn patched(patches: &[&str], actions: Vec<WorkflowAction>) -> wire::WorkflowResponse {
+    let version =
+        wire::WorkflowVersion { name: Some("v1".into()), patches: patches.iter().map(ToString::to_string).collect() };
+    wire::WorkflowResponse { actions, version: Some(version), ..Default::default() }
+}
+
+#[test]
+fn a_request_spares_another_execution_than_its_sender_has_seen() {
+    let mut stage = WorkflowStage::new();
+    for (id, operation) in (1 << 32..).zip([raise("go"), terminate(), purge()]) {
+        let mut send = |name: &str, created| {
+            let precondition = Some(InstancePrecondition { name: name.into(), created });
+            let insistence = Insistence::Forced.into();
+            stage.send("a", InstanceChange { precondition, insistence, ..InstanceChange::new(id, operation.clone()) })
+        };
+        assert_eq!(send("other", None).unwrap_err().kind(), Kind::Replaced);
+        assert_eq!(send("order", Some(NOW.0 - 1)).unwrap_err().kind(), Kind::Replaced);
+        send("order", Some(NOW.0)).unwrap();
+    }
+    assert!(stage.is_empty());
+}
+
+#[test]
+fn another_app_replaces_only_an_ended_instance_of_the_workflow_that_it_may_start() {
+    let mut stage = WorkflowStage::new();
+    stage.send("a", InstanceChange::new(1 << 32, terminate())).unwrap();
+    let mut start_as = |name: &str| {
+        let precondition = Some(InstancePrecondition::named(name.into()));
+        let start = start_with(|start| start.event.name = name.into());
+        stage.send("a", InstanceChange { precondition, ..InstanceChange::new(1 << 33, start) })
+    };
+    assert_eq!(start_as("other").unwrap_err().kind(), Kind::AlreadyExists);
+    start_as("order").unwrap();
+}
+
+#[test]
+fn the_stall_of_an_activity_ends_when_it_fits_and_that_of_a_turn_does_not() {
+    let mut stage = WorkflowStage::after(vec![activity(0)]);
+    let status_with = |stage: &mut WorkflowStage, limit: usize| {
+        stage.with("a", |instance| instance.stall_for_size("large", NOW));
+        stage.with("a", |instance| instance.end_stall(|_, bytes| bytes <= limit));
+        stage.stored("a").status()
+    };
+    assert_eq!(status_with(&mut stage, 1), Status::Stalled);
+    assert_eq!(status_with(&mut stage, 1_000), Status::Running);
+    stage.ask("a", raise("go")).unwrap();
+    assert_eq!(status_with(&mut stage, 1_000), Status::Stalled);
+}
+
+#[test]
+fn code_that_does_not_fit_stalls_once_and_loses_nothing() {
+    let missing = action(0, Action::WorkflowVersionNotAvailable(Default::default()));
+    for (unfit, text) in [
+        (patched(&["q"], vec![activity(1)]), "Patch mismatch. History patches: [p], current patches: [q]. "),
+        (patched(&[], vec![missing]), "Version not available: v1"),
+    ] {
+        let mut stage = WorkflowStage::new();
+        stage.answer("a", patched(&["p"], vec![activity(0)]));
+        stage.finish("a", 0);
+        stage.answer("a", unfit.clone());
+        let stalled = stage.tables.clone();
+        stage.answer("a", unfit.clone());
+        for refused in [raise("go"), terminate(), purge()] {
+            assert_eq!(stage.ask("a", refused).unwrap_err().kind(), Kind::Stalled);
+        }
+        assert_eq!(stage.tables, stalled);
+        assert_eq!(stage.outline("a"), "WS ES TS0 ES | TC0");
+        assert_eq!(stage.describe("a").waits[0].reason, WaitReason::Stalled { description: text.into() });
+        assert_eq!(stage.wake_ups("a"), ["shop"]);
+        assert_eq!(stage.instance("a").begin_turn(NOW).unwrap().past_events.len(), 3);
+
+        stage.answer("a", patched(&["p", "r"], vec![activity(1)]));
+        assert_eq!(stage.stored("a").status(), Status::Running);
+        assert_eq!(stage.stored("a").history.patches(), ["p", "r"]);
+        stage.finish("a", 1);
+        stage.answer("a", unfit);
+        stage.force("a", terminate());
+        assert_eq!(stage.stored("a").status(), Status::Terminated);
+    }
+}
+
+#[test]
+fn an_answer_that_is_invalid_or_too_large_fails_the_instance_and_sends_nothing() {
+    let huge = wire::ScheduleTaskAction { input: Some("x".repeat(MAX_INSTANCE_BYTES)), ..Default::default() };
+    for (mut actions, error_type) in [
+        (vec![activity(1), timer(1, SOON, None)], "InvalidWorkflowAction"),
+        (vec![activity(-1)], "InvalidWorkflowAction"),
+        (vec![WorkflowAction { id: 1, ..Default::default() }], "InvalidWorkflowAction"),
+        (vec![action(1, Action::CreateDetachedWorkflow(Default::default()))], "InvalidWorkflowAction"),
+        (vec![end(Status::Pending)], "InvalidWorkflowAction"),
+        (vec![action(1, Action::ScheduleTask(huge))], "WorkflowLimitExceeded"),
+        ((1..=MAX_OPEN_TASKS as i32).map(activity).collect(), "WorkflowLimitExceeded"),
+        ((1..=MAX_APPS as i32).map(|id| at(&format!("app{id}"), activity(id))).collect(), "WorkflowLimitExceeded"),
+    ] {
+        actions.push(child(0, "c"));
+        let stage = WorkflowStage::after(actions);
+        assert_eq!(stage.stored("a").state().failure_details.unwrap().error_type, error_type);
+        assert_eq!(stage.outline("a"), "WS ES EC |");
+        assert_eq!(stage.tables.reminder_rows().count(), 0);
+    }
+}
+
+#[test]
+fn a_task_cannot_leave_its_namespace_or_forge_its_source() {
+    let router = wire::TaskRouter {
+        source_app_id: "bank".into(),
+        target_app_namespace: Some("other".into()),
+        target_app_id: None,
+    };
+    let mut stage = WorkflowStage::after(
+        [activity(0), child(1, "c")].map(|task| WorkflowAction { router: Some(router.clone()), ..task }).into(),
+    );
+    assert_eq!(stage.outline("a"), "WS ES TS0 CWIC1 | TF0 CWIF1");
+    assert_eq!(stage.describe("a").history[2].router.as_ref().unwrap().source_app_id, "shop");
+    assert!(stage.deliver("a").is_empty());
+}
+
+#[test]
+fn a_failure_with_very_many_causes_leaves_the_rows_readable() {
+    let wrap = |inner, _| wire::TaskFailureDetails { inner_failure: Some(Box::new(inner)), ..Default::default() };
+    let failure_details = Some((0..100).fold(Default::default(), wrap));
+    let failed =
+        wire::CompleteWorkflowAction { workflow_status: Status::Failed.into(), failure_details, ..Default::default() };
+    assert_eq!(
+        WorkflowStage::after(vec![action(0, Action::CompleteWorkflow(failed))]).stored("a").status(),
+        Status::Failed
+    );
+}
+
+#[test]
+fn the_largest_fan_out_with_a_full_inbox_takes_results_and_can_be_terminated() {
+    let mut stage = WorkflowStage::after(vec![activity(0)]);
+    stage.ask("a", raise("first")).unwrap();
+    stage.instance("a").begin_turn(NOW).unwrap();
+    for _ in 1..MAX_INBOX_EVENTS {
+        stage.ask("a", raise("go")).unwrap();
+    }
+    assert_eq!(stage.ask("a", raise("go")).unwrap_err().kind(), Kind::Busy);
+    stage.finish("a", 0);
+    assert_eq!(stage.describe("a").inbox.len(), MAX_INBOX_EVENTS + 1);
+    assert!(stage.rows("a").len() < MAX_INBOX_EVENTS / 2);
+    let actions = (1..=MAX_OPEN_TASKS as i32).map(|id| child(id, "")).collect();
+    stage.with("a", |instance| instance.finish_turn(wire::WorkflowResponse { actions, ..Default::default() }, NOW));
+    stage.ask("a", terminate()).unwrap();
+    assert_eq!(stage.describe("a").waits.len(), 2 * MAX_OPEN_TASKS);
+}
+
+#[test]
+fn an_id_is_free_after_the_end_and_a_repeated_start_is_no_second_one() {
+    let mut stage = WorkflowStage::new();
+    let first = InstanceChange::new(u64::MAX, start());
+    stage.send("b", first.clone()).unwrap();
+    assert_eq!(stage.ask("b", start()).unwrap_err().message, "an active workflow with ID 'b' already exists");
+    stage.turn("b", vec![end(Status::Completed)]);
+    stage.send("b", first.clone()).unwrap();
+    assert_eq!(stage.ask("b", start_with(|start| start.is_unique = true)).unwrap_err().kind(), Kind::AlreadyExists);
+    stage.ask("b", start()).unwrap();
+    stage.send("b", first).unwrap();
+    assert_eq!(stage.outline("b"), "| ES");
+}
+
+#[test]
+fn retention_purges_by_the_status_and_spares_the_next_instance_of_the_id() {
+    let retention = WorkflowRetention { completed: Some(Duration::from_secs(60)), ..Default::default() };
+    let mut stage = WorkflowStage::new();
+    for (status, due) in [(Status::Failed, None), (Status::Completed, Some(1_060))] {
+        stage.instance("a").set_retention(retention.into());
+        stage.turn("a", vec![end(status)]);
+        assert_eq!(stage.alarm("a").map(Timestamp::as_secs), due);
+        stage.ask("a", start()).unwrap();
+        stage.with("a", |instance| instance.on_alarm(LATER));
+    }
+    stage.instance("a").set_retention(retention.into());
+    stage.turn("a", vec![end(Status::Completed)]);
+    stage.ring("a");
+    assert!(stage.is_empty());
+}
+
+#[test]
+fn a_rerun_repeats_its_task_and_those_that_were_open() {
+    let mut stage = WorkflowStage::after(vec![activity(0), child(1, "c"), timer(2, SOON, None)]);
+    let copy = |stage: &WorkflowStage, event_id| {
+        let request = wire::RerunWorkflowFromEventRequest {
+            event_id,
+            new_instance_id: Some("b".into()),
+            input: Some("other".into()),
+            overwrite_input: true,
+            ..Default::default()
+        };
+        rerun::copy(&stage.stored("a"), &request).map_err(|refusal| refusal.kind())
+    };
+    stage.finish("a", 0);
+    stage.turn("a", vec![activity(3), activity(4)]);
+    assert_eq!(copy(&stage, 3), Err(Kind::Invalid));
+    stage.ask("a", terminate()).unwrap();
+    assert_eq!(copy(&stage, 2), Err(Kind::Invalid));
+    assert_eq!(copy(&stage, u32::MAX), Err(Kind::NoSuchEvent));
+    stage.ask("b", copy(&stage, 3).unwrap()).unwrap();
+    assert_eq!(stage.ask("b", copy(&stage, 3).unwrap()).unwrap_err().kind(), Kind::AlreadyExists);
+    assert_eq!(stage.outline("b"), "WS ES TS0 CWIC1 TC2 WS TC0 TS3 |");
+    assert_eq!(stage.stored("b").activity_request(3).unwrap().input.as_deref(), Some("other"));
+    assert!(stage.stored("b").needs_turn());
+    assert_eq!(stage.deliver("b")[0].target.id, "b:0001");
+    assert_eq!(stage.alarm("b"), Some(SOON));
+}

@@ -1,0 +1,48 @@
+//! What a workflow decides: its history, its next steps, and its rows. This crate has no clock, task or I/O.
+//!
+//! A worker replays the history of an instance with the events of its inbox, and answers with actions. That is a turn.
+//! The events, the actions and the wake-ups for them are one commit, so no crash can separate them.
+//!
+//! ```text
+//!   requests      what clients, workers and other instances ask of an instance; `refusal` says why not
+//!   instance      one id: takes requests, and says what to commit and when to wake it
+//!   execution     one run, from its start to its end: inbox, results, stalls
+//!   turn          gives the inbox to a worker, and takes its answer
+//!   actions       the event and the message for each action of a worker
+//!   history       the events of past turns, and the tasks that have no result yet
+//!   outbox        messages to other instances, in order and at least once
+//!   family        tells a child from a stranger that has its id, and terminates children
+//!   rows, stored  the bytes on disk, and the operations that bring them up to date
+//!   keys, index   where the rows, the wake-ups and the entries for a search are
+//!   rerun         the history of a copy that repeats a task
+//!   description   what an instance waits for
+//!   notes         what becomes a span or a metric
+//!   workers       which worker gets which work
+//! ```
+
+mod actions;
+pub mod description;
+pub mod events;
+pub mod execution;
+pub mod family;
+mod history;
+pub mod index;
+pub mod instance;
+pub mod keys;
+pub mod limits;
+pub mod notes;
+pub mod outbox;
+pub mod refusal;
+pub mod requests;
+pub mod rerun;
+pub mod rows;
+pub mod stored;
+mod turn;
+pub mod workers;
+
+#[cfg(test)]
+mod family_test;
+#[cfg(test)]
+mod instance_test;
+#[cfg(test)]
+mod stage_test;

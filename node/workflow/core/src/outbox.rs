@@ -1,0 +1,180 @@
+//! Messages to other instances. A message is stored with the step that sends it, and deleted when its target has it.
+//!
+//! Each target gets its messages one after another, so a termination never overtakes the start of a child. Targets do
+//! not wait for each other. A message may arrive twice, and the target recognises it.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use callboard_engine::policy::workflow::WorkflowOperation;
+use callboard_machine::partition::ActorOp;
+use callboard_types::Timestamp;
+use prost::Message;
+
+use crate::refusal::InstanceRefusal;
+use crate::requests::{InstanceChange, InstanceOperation};
+use crate::rows::{DamagedInstance, InstanceAddress, InstanceRows, OUTBOX, OutboxRow, decode, numbered, row_key};
+
+/// A message is sent again when it is twice as old, within these bounds.
+const SHORTEST_PAUSE: Duration = Duration::from_secs(1);
+const LONGEST_PAUSE: Duration = Duration::from_secs(30);
+
+/// One attempt to bring a message to one target.
+#[derive(Debug, Clone)]
+pub struct InstanceMessage {
+    /// In the namespace of the sender.
+    pub target: InstanceAddress,
+    /// The request to the target.
+    pub change: InstanceChange,
+}
+
+/// How such an attempt has ended.
+#[derive(Debug, Clone)]
+pub enum MessageOutcome {
+    /// The target has committed the message.
+    Delivered,
+    /// The target will never take it.
+    Refused(InstanceRefusal),
+    /// No node of the target's app runs, so its access policy is not known. The app's wake-up sends it again.
+    AppAbsent,
+    /// The alarm sends it again.
+    Failed,
+}
+
+/// What the policy of another app must allow for this message. As in Dapr, a parent has no more rights than its app.
+pub fn needed_permission(change: &InstanceChange) -> Option<WorkflowOperation> {
+    match change.operation.as_ref().filter(|_| !change.is_from_operator)? {
+        InstanceOperation::Start(_) => Some(WorkflowOperation::Schedule),
+        InstanceOperation::Rerun(_) => Some(WorkflowOperation::Rerun),
+        InstanceOperation::Raise(_) => Some(WorkflowOperation::Raise),
+        InstanceOperation::Suspend(_) => Some(WorkflowOperation::Pause),
+        InstanceOperation::Resume(_) => Some(WorkflowOperation::Resume),
+        InstanceOperation::Terminate(_) => Some(WorkflowOperation::Terminate),
+        InstanceOperation::Purge(_) => Some(WorkflowOperation::Purge),
+        InstanceOperation::Finish(_) => None,
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct InstanceOutbox {
+    /// By number, each with the count of targets that lack it.
+    rows: BTreeMap<u64, (OutboxRow, usize)>,
+    next_number: u64,
+    bytes: usize,
+    /// No queue is empty.
+    queues: BTreeMap<InstanceAddress, VecDeque<u64>>,
+    /// Targets whose first message can be sent.
+    ready: BTreeSet<InstanceAddress>,
+    /// Targets whose first message waits for [`Self::resume`].
+    paused: BTreeSet<InstanceAddress>,
+    /// The rows that the next commit writes or deletes.
+    changed: BTreeSet<u64>,
+}
+
+impl InstanceOutbox {
+    pub fn load(rows: &InstanceRows) -> Result<Self, DamagedInstance> {
+        let mut outbox = Self::default();
+        for (number, row) in numbered(rows, OUTBOX) {
+            outbox.next_number = number;
+            outbox.push(decode(row)?);
+        }
+        outbox.changed.clear();
+        Ok(outbox)
+    }
+
+    pub fn count(&self) -> usize {
+        self.rows.len()
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub fn push(&mut self, row: OutboxRow) {
+        let number = self.next_number;
+        let lacking = row.targets.len();
+        if lacking == 0 {
+            return;
+        }
+        for target in &row.targets {
+            if !self.queues.contains_key(target) {
+                self.ready.insert(target.clone());
+            }
+            self.queues.entry(target.clone()).or_default().push_back(number);
+        }
+        self.next_number = number.wrapping_add(1);
+        self.bytes += row.encoded_len();
+        self.changed.insert(number);
+        self.rows.insert(number, (row, lacking));
+    }
+
+    /// All messages, once for each target that lacks them.
+    pub fn pending(&self) -> impl Iterator<Item = (&InstanceAddress, &OutboxRow)> {
+        let queued = self.queues.iter().flat_map(|(target, queue)| queue.iter().map(move |number| (target, number)));
+        queued.filter_map(|(target, number)| Some((target, &self.rows.get(number)?.0)))
+    }
+
+    pub fn first_for(&self, target: &InstanceAddress) -> Option<&InstanceChange> {
+        Some(&self.rows.get(self.queues.get(target)?.front()?)?.0.change)
+    }
+
+    pub fn take_ready(&mut self) -> Option<InstanceMessage> {
+        let target = self.ready.pop_first()?;
+        Some(InstanceMessage { change: self.first_for(&target)?.clone(), target })
+    }
+
+    pub fn remove_first(&mut self, target: &InstanceAddress) {
+        let Some(queue) = self.queues.get_mut(target) else { return };
+        let Some(number) = queue.pop_front() else { return };
+        self.paused.remove(target);
+        if queue.is_empty() {
+            self.queues.remove(target);
+            self.ready.remove(target);
+        } else {
+            self.ready.insert(target.clone());
+        }
+        let Some((row, lacking)) = self.rows.get_mut(&number) else { return };
+        *lacking -= 1;
+        if *lacking == 0 {
+            self.bytes -= row.encoded_len();
+            self.rows.remove(&number);
+            self.changed.insert(number);
+        }
+    }
+
+    pub fn pause(&mut self, target: InstanceAddress) {
+        self.paused.insert(target);
+    }
+
+    pub fn resume(&mut self) {
+        self.ready.append(&mut self.paused);
+    }
+
+    /// When to try again, by the age of the latest message.
+    pub fn retry_time(&self, now: Timestamp) -> Option<Timestamp> {
+        let (_, (latest, _)) = self.rows.last_key_value()?;
+        Some(now.saturating_add(now.saturating_since(Timestamp(latest.created)).clamp(SHORTEST_PAUSE, LONGEST_PAUSE)))
+    }
+
+    pub fn write(&mut self, ops: &mut Vec<ActorOp>) {
+        for number in std::mem::take(&mut self.changed) {
+            let key = row_key(OUTBOX, number);
+            ops.push(match self.rows.get(&number) {
+                Some((row, _)) => ActorOp::Upsert { key, value: row.encode_to_vec().into(), expires_at: None },
+                None => ActorOp::Delete { key },
+            });
+        }
+    }
+}
+
+/// The other app whose node must run before this message can leave an instance of `own_app`. A row for several apps
+/// awaits none of them: the alarm sends it again.
+pub(crate) fn awaited_app<'a>(own_app: &str, target: &'a InstanceAddress, row: &OutboxRow) -> Option<&'a str> {
+    let has_one_app = row.targets.first()?.app == row.targets.last()?.app;
+    (has_one_app && target.app != own_app && needed_permission(&row.change).is_some()).then_some(target.app.as_str())
+}
+
+/// Whether the alarm must send this message again. A wake-up fires only for a worker, and a termination needs none.
+pub(crate) fn needs_alarm(own_app: &str, target: &InstanceAddress, row: &OutboxRow) -> bool {
+    awaited_app(own_app, target, row).is_none() || matches!(row.change.operation, Some(InstanceOperation::Terminate(_)))
+}

@@ -1,0 +1,95 @@
+//! Why an instance refuses a request. The texts are Dapr's, because its SDKs compare them.
+
+use std::fmt::Display;
+
+use callboard_proto::taskhub::{OrchestrationStatus, TaskFailureDetails};
+use callboard_types::ErrorClass;
+
+use crate::events::{access_denied, failure, is_terminal};
+
+/// The request has changed nothing.
+#[derive(Clone, PartialEq, Eq, prost::Message, thiserror::Error)]
+#[error("{message}")]
+pub struct InstanceRefusal {
+    /// Selects the status code.
+    #[prost(enumeration = "InstanceRefusalKind", tag = "1")]
+    pub kind: i32,
+    /// For the user.
+    #[prost(string, tag = "2")]
+    pub message: String,
+}
+
+/// The kinds of an [`InstanceRefusal`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, prost::Enumeration)]
+pub enum InstanceRefusalKind {
+    /// The request makes no sense, or is too large.
+    Invalid = 0,
+    /// No instance has the id.
+    NotFound = 1,
+    /// The history has no task with the id that a rerun names.
+    NoSuchEvent = 2,
+    /// The id is in use.
+    AlreadyExists = 3,
+    /// The instance has not ended.
+    NotCompleted = 4,
+    /// A stalled instance takes only forced requests.
+    Stalled = 5,
+    /// The inbox or the owner's memory is full. The caller may try again.
+    Busy = 6,
+    /// An access policy forbids the request.
+    Denied = 7,
+    /// The id belongs to another execution than the sender has seen.
+    Replaced = 8,
+}
+
+impl InstanceRefusalKind {
+    /// A refusal of this kind.
+    pub fn because(self, message: impl Display) -> InstanceRefusal {
+        InstanceRefusal { kind: self.into(), message: message.to_string() }
+    }
+}
+
+impl InstanceRefusal {
+    /// No instance has the id.
+    pub fn not_found() -> Self {
+        InstanceRefusalKind::NotFound.because("no such instance exists")
+    }
+
+    /// An id cannot be used again while a descendant of its instance runs.
+    pub fn child_runs(id: &str, child: &str) -> Self {
+        let why = format!("child workflow '{child}': orchestration has not yet completed");
+        InstanceRefusalKind::AlreadyExists.because(format!("cannot recreate workflow with ID '{id}': {why}"))
+    }
+
+    pub(crate) fn stalled() -> Self {
+        InstanceRefusalKind::Stalled.because("workflow is stalled")
+    }
+
+    /// Checks the status for a purge that is not forced.
+    ///
+    /// # Errors
+    ///
+    /// The instance has not ended.
+    pub fn unless_ended(status: OrchestrationStatus) -> Result<(), Self> {
+        if is_terminal(status) {
+            Ok(())
+        } else if status == OrchestrationStatus::Stalled {
+            Err(Self::stalled())
+        } else {
+            Err(InstanceRefusalKind::NotCompleted.because("orchestration has not yet completed"))
+        }
+    }
+
+    /// What a parent gets if this refuses the start of its child.
+    pub(crate) fn into_child_failure(self) -> TaskFailureDetails {
+        if self.kind() == InstanceRefusalKind::Denied {
+            return access_denied();
+        }
+        TaskFailureDetails { is_non_retriable: false, ..failure("ChildWorkflowNotStarted", self) }
+    }
+
+    /// Whether the caller may try again.
+    pub fn class(&self) -> ErrorClass {
+        if self.kind() == InstanceRefusalKind::Busy { ErrorClass::Busy } else { ErrorClass::Rejected }
+    }
+}

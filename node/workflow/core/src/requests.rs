@@ -1,0 +1,228 @@
+//! What clients, workers and other instances ask of an instance. The outbox stores these messages, so a number never
+//! changes its meaning.
+
+use std::time::Duration;
+
+use callboard_engine::policy::workflow::WorkflowRetention;
+use callboard_proto::taskhub::{
+    EventRaisedEvent, ExecutionResumedEvent, ExecutionStartedEvent, ExecutionSuspendedEvent, ExecutionTerminatedEvent,
+    HistoryEvent, OrchestrationStatus, PropagatedHistory, TaskFailureDetails,
+};
+
+use crate::events::is_terminal;
+
+/// A request that changes an instance.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct InstanceChange {
+    /// Random, and the same in each repetition of the request.
+    #[prost(fixed64, tag = "1")]
+    pub id: u64,
+    /// Whether the status of the instance may refuse the request.
+    #[prost(enumeration = "Insistence", tag = "2")]
+    pub insistence: i32,
+    /// The request is only for a child of this execution. Another instance may have taken the child's id.
+    #[prost(string, optional, tag = "3")]
+    pub parent_execution: Option<String>,
+    /// The setting of the instance's app, if a node of that app sends the request.
+    #[prost(message, optional, tag = "4")]
+    pub retention: Option<RetentionTimes>,
+    /// What happens.
+    #[prost(oneof = "InstanceOperation", tags = "5, 6, 7, 8, 9, 10, 11, 12")]
+    pub operation: Option<InstanceOperation>,
+    /// What the sender has seen of the instance. A start and a result ignore it.
+    #[prost(message, optional, tag = "13")]
+    pub precondition: Option<InstancePrecondition>,
+    /// No access policy restricts the request, or the terminations that follow from it.
+    #[prost(bool, tag = "14")]
+    pub is_from_operator: bool,
+}
+
+/// What a search or an access policy has chosen an instance by. Another instance may have taken the id since then.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct InstancePrecondition {
+    /// The name of the workflow.
+    #[prost(string, tag = "1")]
+    pub name: String,
+    /// When the execution was accepted, in microseconds since 1970. `None`: at any time.
+    #[prost(int64, optional, tag = "2")]
+    pub created: Option<i64>,
+}
+
+impl InstancePrecondition {
+    /// Any execution of this workflow meets it.
+    pub fn named(name: String) -> Self {
+        Self { name, created: None }
+    }
+}
+
+impl InstanceChange {
+    /// A request that is not forced, for any instance that has the id.
+    pub fn new(id: u64, operation: InstanceOperation) -> Self {
+        Self { id, operation: Some(operation), ..Self::default() }
+    }
+
+    /// The id of the task in the parent's history, and the parent's execution, if this starts a child.
+    pub(crate) fn child_task(&self) -> Option<(i32, &str)> {
+        let Some(InstanceOperation::Start(start)) = &self.operation else { return None };
+        let parent = start.event.parent_instance.as_ref()?;
+        Some((parent.task_scheduled_id, parent.workflow_instance.as_ref()?.execution_id.as_deref()?))
+    }
+}
+
+/// The kinds of an [`InstanceChange`].
+#[derive(Clone, PartialEq, prost::Oneof)]
+pub enum InstanceOperation {
+    /// Creates the instance, or replaces one that has ended.
+    #[prost(message, tag = "5")]
+    Start(Box<InstanceStart>),
+    /// Creates the instance with the beginning of another one's history.
+    #[prost(message, tag = "6")]
+    Rerun(InstanceRerun),
+    /// Adds an external event.
+    #[prost(message, tag = "7")]
+    Raise(EventRaisedEvent),
+    /// Tells the worker to take no further step.
+    #[prost(message, tag = "8")]
+    Suspend(ExecutionSuspendedEvent),
+    /// Ends a suspension.
+    #[prost(message, tag = "9")]
+    Resume(ExecutionResumedEvent),
+    /// Ends the instance without a worker.
+    #[prost(message, tag = "10")]
+    Terminate(ExecutionTerminatedEvent),
+    /// Deletes the instance. If it runs and the reach is recursive, its children are terminated.
+    #[prost(enumeration = "TreeReach", tag = "11")]
+    Purge(i32),
+    /// Gives an activity or a child its result.
+    #[prost(message, tag = "12")]
+    Finish(TaskResult),
+}
+
+/// How a rerun begins.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct InstanceRerun {
+    /// The history up to the task that runs again.
+    #[prost(message, repeated, tag = "1")]
+    pub events: Vec<HistoryEvent>,
+    /// The turn of that task had more actions, which a worker must give again.
+    #[prost(bool, tag = "2")]
+    pub needs_turn: bool,
+}
+
+/// How an instance begins.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct InstanceStart {
+    /// The instance adds the ids of its execution and its span.
+    #[prost(message, required, tag = "1")]
+    pub event: ExecutionStartedEvent,
+    /// What the parent shows of its history.
+    #[prost(message, optional, tag = "2")]
+    pub propagated: Option<PropagatedHistory>,
+    /// An instance that has ended is not replaced.
+    #[prost(bool, tag = "3")]
+    pub is_unique: bool,
+    /// An outbox sends the request, so it may come again much later.
+    #[prost(bool, tag = "4")]
+    pub is_from_workflow: bool,
+    /// The sender has seen that no descendant of this execution runs.
+    #[prost(string, tag = "5")]
+    pub checked_execution: String,
+}
+
+/// The result of an activity or a child.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct TaskResult {
+    /// The execution that has the task.
+    #[prost(string, tag = "1")]
+    pub execution_id: String,
+    /// The id of its action.
+    #[prost(int32, tag = "2")]
+    pub task_id: i32,
+    /// The app that has run the task.
+    #[prost(string, tag = "3")]
+    pub app: String,
+    /// `None`: the task is an activity.
+    #[prost(string, optional, tag = "4")]
+    pub child_id: Option<String>,
+    /// Ignored if there is a failure.
+    #[prost(string, optional, tag = "5")]
+    pub output: Option<String>,
+    /// `None`: the task has succeeded.
+    #[prost(message, optional, tag = "6")]
+    pub failure: Option<TaskFailureDetails>,
+}
+
+/// For how many milliseconds an app keeps instances after their end. `None`: for ever.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct RetentionTimes {
+    #[prost(uint64, optional, tag = "1")]
+    completed: Option<u64>,
+    #[prost(uint64, optional, tag = "2")]
+    failed: Option<u64>,
+    #[prost(uint64, optional, tag = "3")]
+    terminated: Option<u64>,
+}
+
+impl RetentionTimes {
+    pub(crate) fn of(self, status: OrchestrationStatus) -> Option<Duration> {
+        let times = [
+            (OrchestrationStatus::Completed, self.completed),
+            (OrchestrationStatus::Failed, self.failed),
+            (OrchestrationStatus::Terminated, self.terminated),
+        ];
+        times.into_iter().find(|(end, _)| *end == status)?.1.map(Duration::from_millis)
+    }
+}
+
+impl From<WorkflowRetention> for RetentionTimes {
+    fn from(WorkflowRetention { completed, failed, terminated }: WorkflowRetention) -> Self {
+        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        Self { completed: completed.map(millis), failed: failed.map(millis), terminated: terminated.map(millis) }
+    }
+}
+
+/// Whether the state of an instance comes with input, output and custom status.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, prost::Enumeration)]
+pub enum Payloads {
+    /// They are left out.
+    Without = 0,
+    /// They are included.
+    With = 1,
+}
+
+/// What a client waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, prost::Enumeration)]
+pub enum AwaitedStatus {
+    /// Any status but `PENDING`.
+    Started = 0,
+    /// `COMPLETED`, `FAILED` or `TERMINATED`.
+    Ended = 1,
+}
+
+impl AwaitedStatus {
+    /// Whether the wait ends at this status.
+    pub fn is_reached(self, status: OrchestrationStatus) -> bool {
+        match self {
+            Self::Started => status != OrchestrationStatus::Pending,
+            Self::Ended => is_terminal(status),
+        }
+    }
+}
+
+/// Which instances a termination or a purge reaches.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, prost::Enumeration)]
+pub enum TreeReach {
+    /// Only the one that is named.
+    Alone = 0,
+    /// Also its children at any depth, but no detached workflow.
+    Recursive = 1,
+}
+
+/// Whether the status of an instance may refuse a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, prost::Enumeration)]
+pub enum Insistence {
+    /// A stalled instance refuses it, and one that runs refuses a purge.
+    Normal = 0,
+    /// The status does not matter.
+    Forced = 1,
+}

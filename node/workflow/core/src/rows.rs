@@ -1,0 +1,208 @@
+//! The rows of an instance. They are protocol buffers, and a test holds their bytes.
+//!
+//! ```text
+//!   meta           InstanceMeta. The instance exists as long as this row does
+//!   history-<n>    EventList: the events that one commit has added
+//!   inbox-<n>      EventList: accepted events that no turn has taken
+//!   propagated     what the parent shows of its history
+//!   outbox-<n>     OutboxRow. It outlives a purge, until it is delivered
+//!   receipts       RequestReceipts. It outlives the purge of an instance whose start may come again
+//! ```
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use callboard_proto::taskhub::history_event::EventType;
+use callboard_proto::taskhub::{ExecutionStartedEvent, HistoryEvent, OrchestrationStatus, WorkflowState};
+use callboard_types::Timestamp;
+use prost::Message;
+
+use crate::events::{is_terminal, start_of, to_wire};
+use crate::index::IndexEntry;
+use crate::limits::MAX_RECEIPTS;
+use crate::requests::{InstanceChange, RetentionTimes};
+
+/// The key of the [`InstanceMeta`].
+pub const META_KEY: &str = "meta";
+pub(crate) const PROPAGATED_KEY: &str = "propagated";
+pub(crate) const RECEIPTS_KEY: &str = "receipts";
+pub(crate) const HISTORY: &str = "history-";
+pub(crate) const INBOX: &str = "inbox-";
+pub(crate) const OUTBOX: &str = "outbox-";
+
+/// All rows of an instance at one moment, by key.
+pub type InstanceRows = BTreeMap<String, Bytes>;
+
+/// The rows of an instance cannot be decoded, or do not fit together.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("the rows of the workflow are damaged or incomplete")]
+pub struct DamagedInstance;
+
+/// What each step writes, and what a search reads. Times are microseconds since 1970.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct InstanceMeta {
+    /// The name of the workflow.
+    #[prost(string, tag = "1")]
+    pub name: String,
+    /// As clients see it.
+    #[prost(enumeration = "OrchestrationStatus", tag = "2")]
+    pub status: i32,
+    /// When this execution was accepted.
+    #[prost(int64, tag = "3")]
+    pub created: i64,
+    /// The time of its latest event.
+    #[prost(int64, tag = "4")]
+    pub updated: i64,
+    /// Another one after each start and each continue-as-new.
+    #[prost(string, tag = "5")]
+    pub execution_id: String,
+    /// When a worker began the execution.
+    #[prost(int64, optional, tag = "6")]
+    pub first_turn: Option<i64>,
+    /// The scheduled start, until it is due.
+    #[prost(int64, optional, tag = "7")]
+    pub starts_at: Option<i64>,
+    /// From the latest turn.
+    #[prost(string, optional, tag = "8")]
+    pub custom_status: Option<String>,
+    /// It may be stalled at the same time.
+    #[prost(bool, tag = "9")]
+    pub is_suspended: bool,
+    /// A turn is due even if the inbox is empty.
+    #[prost(bool, tag = "10")]
+    pub needs_turn: bool,
+    /// The latest stalls. They are not in the history, because older workers fail on them.
+    #[prost(message, repeated, tag = "11")]
+    pub stalls: Vec<HistoryEvent>,
+    /// The latest setting of the app that the instance has heard of.
+    #[prost(message, optional, tag = "12")]
+    pub retention: Option<RetentionTimes>,
+    /// The id of the request that has created the instance.
+    #[prost(fixed64, tag = "13")]
+    pub start_request: u64,
+    /// An outbox has sent that request.
+    #[prost(bool, tag = "14")]
+    pub is_from_workflow: bool,
+    /// How many rows the history has.
+    #[prost(uint64, tag = "15")]
+    pub history_rows: u64,
+}
+
+impl InstanceMeta {
+    /// What a search finds the instance by.
+    pub fn index_entry(&self) -> IndexEntry {
+        IndexEntry { status: self.status, name: self.name.clone(), created: Timestamp(self.created) }
+    }
+
+    /// The rows for [`Self::state_from`], in the order in which to read them.
+    pub fn state_keys(&self) -> Vec<String> {
+        let end = is_terminal(self.status()).then(|| row_key(HISTORY, self.history_rows.saturating_sub(1)));
+        let start = row_key(if self.history_rows == 0 { INBOX } else { HISTORY }, 0);
+        end.into_iter().chain([start]).collect()
+    }
+
+    /// What clients see. `None`: a commit has replaced the rows since this one was read.
+    pub fn state_from(&self, rows: &[Bytes]) -> Option<WorkflowState> {
+        let lists: Vec<EventList> = rows.iter().map(|row| decode(row).ok()).collect::<Option<_>>()?;
+        let start = lists.last()?.events.iter().find_map(start_of)?;
+        let state = self.state(start, lists.first()?.events.last());
+        (state.execution_id.as_ref() == Some(&self.execution_id)).then_some(state)
+    }
+
+    pub(crate) fn state(&self, start: &ExecutionStartedEvent, last: Option<&HistoryEvent>) -> WorkflowState {
+        let last = last.filter(|_| is_terminal(self.status())).and_then(|event| event.event_type.as_ref());
+        let end = if let Some(EventType::ExecutionCompleted(end)) = last { Some(end) } else { None };
+        let instance = start.workflow_instance.clone().unwrap_or_default();
+        let parent = start.parent_instance.clone().unwrap_or_default();
+        let time = |micros| to_wire(Timestamp(micros));
+        WorkflowState {
+            instance_id: instance.instance_id,
+            execution_id: instance.execution_id,
+            name: self.name.clone(),
+            version: start.version.clone(),
+            workflow_status: self.status,
+            scheduled_start_timestamp: start.scheduled_start_timestamp,
+            created_timestamp: Some(time(self.created)),
+            started_at: self.first_turn.map(time),
+            last_updated_timestamp: Some(time(self.updated)),
+            completed_timestamp: end.map(|_| time(self.updated)),
+            input: start.input.clone(),
+            output: end.and_then(|end| end.result.clone()),
+            custom_status: self.custom_status.clone(),
+            failure_details: end.and_then(|end| end.failure_details.clone()),
+            parent_instance_id: parent.workflow_instance.map(|parent| parent.instance_id),
+            parent_app_id: parent.app_id,
+            tags: start.tags.clone(),
+        }
+    }
+}
+
+/// A part of a history or an inbox.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct EventList {
+    /// The oldest one is the first.
+    #[prost(message, repeated, tag = "1")]
+    pub events: Vec<HistoryEvent>,
+}
+
+/// One request for one or more other instances.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct OutboxRow {
+    /// Only a termination of children has several.
+    #[prost(message, repeated, tag = "1")]
+    pub targets: Vec<InstanceAddress>,
+    /// Each target gets the same one.
+    #[prost(message, required, tag = "2")]
+    pub change: InstanceChange,
+    /// Microseconds since 1970.
+    #[prost(int64, tag = "3")]
+    pub created: i64,
+}
+
+/// Another instance. It has no namespace, so no message can leave that of its sender.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, prost::Message)]
+pub struct InstanceAddress {
+    /// The app whose workers run it.
+    #[prost(string, tag = "1")]
+    pub app: String,
+    /// Unique within that app.
+    #[prost(string, tag = "2")]
+    pub id: String,
+}
+
+/// The ids of the latest requests that must not take effect twice.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct RequestReceipts {
+    /// The oldest one is the first.
+    #[prost(fixed64, repeated, tag = "1")]
+    pub ids: Vec<u64>,
+}
+
+impl RequestReceipts {
+    pub fn add(&mut self, id: u64) {
+        self.ids.push(id);
+        self.ids.drain(..self.ids.len().saturating_sub(MAX_RECEIPTS));
+    }
+}
+
+pub(crate) fn row_key(prefix: &str, number: u64) -> String {
+    format!("{prefix}{number:012}")
+}
+
+pub(crate) fn decode<M: Message + Default>(row: &Bytes) -> Result<M, DamagedInstance> {
+    M::decode(row.clone()).map_err(|_| DamagedInstance)
+}
+
+/// The rows that have a prefix, with their numbers.
+pub(crate) fn numbered<'a>(rows: &'a InstanceRows, prefix: &'a str) -> impl Iterator<Item = (u64, &'a Bytes)> {
+    rows.iter().filter_map(move |(key, row)| Some((key.strip_prefix(prefix)?.parse().ok()?, row)))
+}
+
+/// The events of the history or the inbox.
+pub(crate) fn events_of(rows: &InstanceRows, prefix: &str) -> Result<Vec<HistoryEvent>, DamagedInstance> {
+    let mut events = Vec::new();
+    for (_, row) in numbered(rows, prefix) {
+        events.extend(decode::<EventList>(row)?.events);
+    }
+    Ok(events)
+}

@@ -1,0 +1,172 @@
+//! What the store has of an instance, and the operations that bring it up to date.
+//!
+//! A commit is the difference between the instance in memory and what is stored. No rule writes a row or sets a reminder
+//! by itself, so no rule can forget one.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use callboard_machine::partition::ActorOp;
+use callboard_proto::taskhub::HistoryEvent;
+use callboard_types::{ActorKey, Timestamp};
+use prost::Message;
+
+use crate::execution::Execution;
+use crate::index::{self, IndexEntry};
+use crate::keys::{InstanceKey, put_reminder};
+use crate::notes::ExecutionNote;
+use crate::rows::{
+    EventList, HISTORY, INBOX, InstanceRows, META_KEY, PROPAGATED_KEY, RECEIPTS_KEY, RequestReceipts, numbered, row_key,
+};
+
+/// The name of the one reminder of an instance.
+const ALARM: &str = "alarm";
+/// Most work ends within this time, and its wake-up never fires.
+const WAKE_UP_DELAY: Duration = Duration::from_millis(500);
+/// So many rows of a history or an inbox become one. A purge can then name all rows in one command.
+const MAX_EVENT_ROWS: u64 = 768;
+
+/// One step of an instance, which is one entry of the log.
+#[derive(Debug, Default)]
+pub struct InstanceCommit {
+    /// For the key of the instance.
+    pub ops: Vec<ActorOp>,
+    /// Its entries in the index, and its wake-ups.
+    pub companions: Vec<(ActorKey, ActorOp)>,
+    /// They are true when the entry is applied.
+    pub notes: Vec<ExecutionNote>,
+}
+
+/// What is known of the stored alarm.
+#[derive(Debug, Default, PartialEq)]
+pub(crate) enum StoredAlarm {
+    Known(Option<Timestamp>),
+    /// The next commit replaces or deletes it.
+    #[default]
+    Unknown,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct StoredInstance {
+    /// `None`: there is no meta row.
+    index: Option<IndexEntry>,
+    history_rows: u64,
+    inbox_rows: u64,
+    /// The execution whose propagated history is stored.
+    propagated_of: Option<String>,
+    receipts: RequestReceipts,
+    receipts_may_expire: bool,
+    pub wake_ups: BTreeSet<String>,
+    pub alarm: StoredAlarm,
+}
+
+impl StoredInstance {
+    pub fn of(rows: &InstanceRows, execution: Option<&Execution>, receipts: RequestReceipts) -> Self {
+        Self {
+            index: execution.map(|execution| execution.meta.index_entry()),
+            history_rows: numbered(rows, HISTORY).count() as u64,
+            inbox_rows: numbered(rows, INBOX).count() as u64,
+            propagated_of: execution.filter(|_| rows.contains_key(PROPAGATED_KEY)).map(|one| one.id().to_owned()),
+            receipts,
+            receipts_may_expire: execution.is_none(),
+            ..Self::default()
+        }
+    }
+
+    pub fn write_execution(
+        &mut self,
+        key: &InstanceKey,
+        execution: Option<&mut Execution>,
+        commit: &mut InstanceCommit,
+    ) {
+        let ops = &mut commit.ops;
+        let inherited = execution.as_ref().and_then(|one| Some((one.id(), one.history.inherited()?)));
+        if inherited.map(|(id, _)| id) != self.propagated_of.as_deref() {
+            ops.push(inherited.map_or_else(|| delete(PROPAGATED_KEY), |(_, row)| upsert(PROPAGATED_KEY, row, None)));
+            self.propagated_of = inherited.map(|(id, _)| id.to_owned());
+        }
+        let entry = execution.as_ref().map(|execution| execution.meta.index_entry());
+        if let Some(execution) = execution {
+            write_events(
+                HISTORY,
+                execution.history.events(),
+                &mut execution.stored_history,
+                &mut self.history_rows,
+                ops,
+            );
+            write_events(INBOX, &execution.inbox, &mut execution.stored_inbox, &mut self.inbox_rows, ops);
+            execution.meta.history_rows = self.history_rows;
+            ops.push(upsert(META_KEY, &execution.meta, None));
+        } else {
+            write_events(HISTORY, &[], &mut 0, &mut self.history_rows, ops);
+            write_events(INBOX, &[], &mut 0, &mut self.inbox_rows, ops);
+            ops.push(delete(META_KEY));
+        }
+        commit.companions.extend(index::changes(key, self.index.as_ref(), entry.as_ref()));
+        self.index = entry;
+    }
+
+    pub fn write_receipts(
+        &mut self,
+        receipts: &RequestReceipts,
+        expires_at: Option<Timestamp>,
+        ops: &mut Vec<ActorOp>,
+    ) {
+        let has_other_end = !receipts.ids.is_empty() && (expires_at.is_some() || self.receipts_may_expire);
+        if *receipts != self.receipts || has_other_end {
+            ops.push(if receipts.ids.is_empty() {
+                delete(RECEIPTS_KEY)
+            } else {
+                upsert(RECEIPTS_KEY, receipts, expires_at)
+            });
+            self.receipts.clone_from(receipts);
+            self.receipts_may_expire = expires_at.is_some();
+        }
+    }
+
+    pub fn write_wake_ups(
+        &mut self,
+        key: &InstanceKey,
+        apps: BTreeSet<String>,
+        now: Timestamp,
+        commit: &mut InstanceCommit,
+    ) {
+        let due = now.saturating_add(WAKE_UP_DELAY);
+        commit.companions.extend(apps.difference(&self.wake_ups).map(|app| key.put_wake_up(app, due)));
+        commit.companions.extend(self.wake_ups.difference(&apps).map(|app| key.delete_wake_up(app)));
+        self.wake_ups = apps;
+    }
+
+    pub fn write_alarm(&mut self, due: Option<Timestamp>, ops: &mut Vec<ActorOp>) {
+        if self.alarm != StoredAlarm::Known(due) {
+            self.alarm = StoredAlarm::Known(due);
+            ops.push(match due {
+                Some(due) => put_reminder(ALARM, due),
+                None => ActorOp::DeleteReminder { name: ALARM.to_owned() },
+            });
+        }
+    }
+}
+
+/// Adds one row with the events after the `stored` ones. If none is stored, that row replaces all `rows`.
+fn write_events(prefix: &str, events: &[HistoryEvent], stored: &mut usize, rows: &mut u64, ops: &mut Vec<ActorOp>) {
+    let former_rows = *rows;
+    if *stored == 0 || (*rows >= MAX_EVENT_ROWS && *stored < events.len()) {
+        *stored = 0;
+        *rows = 0;
+    }
+    if *stored < events.len() {
+        ops.push(upsert(row_key(prefix, *rows), &EventList { events: events[*stored..].to_vec() }, None));
+        *stored = events.len();
+        *rows += 1;
+    }
+    ops.extend((*rows..former_rows).map(|number| delete(row_key(prefix, number))));
+}
+
+fn upsert(key: impl Into<String>, row: &impl Message, expires_at: Option<Timestamp>) -> ActorOp {
+    ActorOp::Upsert { key: key.into(), value: row.encode_to_vec().into(), expires_at }
+}
+
+fn delete(key: impl Into<String>) -> ActorOp {
+    ActorOp::Delete { key: key.into() }
+}

@@ -1,0 +1,105 @@
+//! The limits of an app for concurrent turns and activities, kept by Lamport's bakery algorithm.
+//!
+//! An item draws a ticket at the node of its worker. It may begin when fewer items than the limit run, or wait with an
+//! earlier ticket, at all nodes of the app together. A node that has counted for a ticket draws only later ones. So of
+//! all items that run, the one with the latest ticket has counted all others.
+//!
+//! The counts are where the work runs. No owner has any, so a move or a crash of an owner changes nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use callboard_engine::policy::workflow::WorkflowSettings;
+use callboard_types::NodeId;
+use serde::{Deserialize, Serialize};
+
+use super::identity::WorkKind;
+
+/// The items that one limit counts.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct LimitClass(pub WorkKind, pub LimitScope);
+
+/// Which items of a kind a limit counts.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum LimitScope {
+    /// Those with this name, at all nodes.
+    Name(String),
+    /// Those of one node.
+    Node,
+    /// Those of all nodes.
+    App,
+}
+
+impl LimitClass {
+    /// The limits of an item. The narrowest comes first, so that an item that waits takes no place from other ones.
+    pub fn of(settings: &WorkflowSettings, kind: WorkKind, name: &str) -> Vec<(Self, usize)> {
+        let limits = kind.limits(settings);
+        let named = limits.by_name.get(name).map(|limit| (LimitScope::Name(name.to_owned()), *limit));
+        let of_node = limits.per_node.map(|limit| (LimitScope::Node, limit));
+        let of_app = limits.global.map(|limit| (LimitScope::App, limit));
+        [named, of_node, of_app]
+            .into_iter()
+            .flatten()
+            .map(|(scope, limit)| (Self(kind, scope), limit as usize))
+            .collect()
+    }
+}
+
+/// A place in the order of all items of an app.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct LimitTicket {
+    number: u64,
+    node: u64,
+}
+
+impl LimitTicket {
+    /// The node that has drawn it.
+    pub const fn node(self) -> NodeId {
+        NodeId(self.node)
+    }
+}
+
+/// The items of one node that run or wait under a limit.
+#[derive(Debug, Default)]
+pub struct ConcurrencyLedger {
+    latest: u64,
+    classes: BTreeMap<LimitClass, ClassTickets>,
+}
+
+#[derive(Debug, Default)]
+struct ClassTickets {
+    running: usize,
+    waiting: BTreeSet<LimitTicket>,
+}
+
+impl ConcurrencyLedger {
+    /// Adds a waiting item of this node.
+    pub fn draw(&mut self, class: &LimitClass, node: NodeId) -> LimitTicket {
+        self.latest += 1;
+        let ticket = LimitTicket { number: self.latest, node: node.0 };
+        self.classes.entry(class.clone()).or_default().waiting.insert(ticket);
+        ticket
+    }
+
+    /// How many items of this node come before a ticket of any node.
+    pub fn ahead_of(&mut self, class: &LimitClass, ticket: LimitTicket) -> usize {
+        // No number from outside makes the next ones overflow.
+        self.latest = self.latest.max(ticket.number.min(u64::MAX / 2));
+        self.classes.get(class).map_or(0, |tickets| tickets.running + tickets.waiting.range(..ticket).count())
+    }
+
+    /// Lets a waiting item run.
+    pub fn begin(&mut self, class: &LimitClass, ticket: LimitTicket) {
+        if let Some(tickets) = self.classes.get_mut(class) {
+            tickets.running += usize::from(tickets.waiting.remove(&ticket));
+        }
+    }
+
+    /// Removes an item that runs or waits.
+    pub fn leave(&mut self, class: &LimitClass, ticket: LimitTicket) {
+        let Some(tickets) = self.classes.get_mut(class) else { return };
+        tickets.running -= usize::from(!tickets.waiting.remove(&ticket));
+        if tickets.running == 0 && tickets.waiting.is_empty() {
+            self.classes.remove(class);
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! Which nodes have workers of which app. It is a hint: a node refuses work that it cannot take.
+
+use std::collections::BTreeMap;
+
+use callboard_engine::policy::workflow::{WorkflowRetention, WorkflowSettings};
+use callboard_types::{NodeId, Timestamp};
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::keys::WorkflowApp;
+
+/// With more apps, those without workers are forgotten.
+const MAX_APPS: usize = 4_096;
+
+/// What a node tells the owners of instances about its workers. The settings are those of its app.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WorkerOffer {
+    /// The namespace of the app.
+    pub namespace: String,
+    /// The app id.
+    pub app: String,
+    /// The streams that take work, and whether each of them keeps histories.
+    pub streams: BTreeMap<u64, bool>,
+    /// Rises when the node has given up activities. Their owners then ask which ones still run.
+    pub losses: u64,
+    /// The largest work item.
+    pub max_bytes: usize,
+    /// Limits and retention.
+    pub settings: WorkflowSettings,
+}
+
+/// A stream of any node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct WorkerAddress {
+    /// The node.
+    pub node: NodeId,
+    /// The number of the node's start. Each start counts its streams from 1.
+    pub node_start: u64,
+    /// The number of the stream.
+    pub stream: u64,
+}
+
+/// Changes whenever the workers of one app or their offers change, and never comes back while the app has workers.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct WorkersVersion(u64);
+
+/// The workers of the cluster at one moment.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct WorkerDirectory {
+    offers: BTreeMap<NodeId, (u64, WorkerOffer)>,
+    apps: BTreeMap<WorkflowApp, AppWorkers>,
+    changes: u64,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+struct AppWorkers {
+    streams: Vec<WorkerAddress>,
+    absent_since: Option<Timestamp>,
+    version: WorkersVersion,
+}
+
+impl WorkerDirectory {
+    /// The directory that follows this one. Each offer comes with the number of its node's start.
+    #[must_use]
+    pub fn next(&self, offers: BTreeMap<NodeId, (u64, WorkerOffer)>, now: Timestamp) -> Self {
+        let remembered = self.apps.keys().filter(|_| self.apps.len() <= MAX_APPS);
+        let mut apps: BTreeMap<_, _> = remembered.map(|app| (app.clone(), AppWorkers::default())).collect();
+        for (&node, &(node_start, ref offer)) in &offers {
+            let workers = apps.entry(WorkflowApp::new(&*offer.namespace, &*offer.app)).or_default();
+            workers.streams.extend(offer.streams.keys().map(|&stream| WorkerAddress { node, node_start, stream }));
+        }
+        for (app, workers) in apps.iter_mut().filter(|(_, workers)| workers.streams.is_empty()) {
+            workers.absent_since = self.apps.get(app).and_then(|before| before.absent_since).or(Some(now));
+        }
+        let changes = self.changes + u64::from(offers != self.offers);
+        let has_same_offer = |worker: &WorkerAddress| offers.get(&worker.node) == self.offers.get(&worker.node);
+        for (app, workers) in &mut apps {
+            let same = self
+                .apps
+                .get(app)
+                .filter(|before| before.streams == workers.streams && before.streams.iter().all(has_same_offer));
+            workers.version = same.map_or(WorkersVersion(changes), |before| before.version);
+        }
+        Self { offers, apps, changes }
+    }
+
+    /// Work that the app's workers cannot do is worth another attempt when this has changed.
+    pub fn version(&self, namespace: &str, app: &str) -> WorkersVersion {
+        self.of(namespace, app).map(|workers| workers.version).unwrap_or_default()
+    }
+
+    /// Whether a stream of the app takes work.
+    pub fn has_workers(&self, namespace: &str, app: &str) -> bool {
+        !self.streams(namespace, app).is_empty()
+    }
+
+    /// When the app's last worker has left. `None`: it has one, or this node has never seen one.
+    pub fn absent_since(&self, namespace: &str, app: &str) -> Option<Timestamp> {
+        self.of(namespace, app)?.absent_since
+    }
+
+    /// The retention of an app with workers.
+    pub fn retention(&self, namespace: &str, app: &str) -> Option<WorkflowRetention> {
+        self.workers(namespace, app).next().map(|(_, offer)| offer.settings.retention)
+    }
+
+    /// The streams of an app, each with the offer of its node.
+    pub fn workers<'a>(
+        &'a self,
+        namespace: &str,
+        app: &str,
+    ) -> impl Iterator<Item = (WorkerAddress, &'a WorkerOffer)> + use<'a> {
+        self.streams(namespace, app).iter().filter_map(|worker| Some((*worker, &self.offers.get(&worker.node)?.1)))
+    }
+
+    /// Changes when activities that ran at the node may have ended without a result.
+    pub fn loss_mark(&self, node: NodeId) -> Option<(u64, u64)> {
+        self.offers.get(&node).map(|(node_start, offer)| (*node_start, offer.losses))
+    }
+
+    fn streams(&self, namespace: &str, app: &str) -> &[WorkerAddress] {
+        self.of(namespace, app).map_or(&[], |workers| &workers.streams)
+    }
+
+    fn of(&self, namespace: &str, app: &str) -> Option<&AppWorkers> {
+        self.apps.get(&WorkflowApp::new(namespace, app))
+    }
+}
+
+impl WorkerAddress {
+    /// The rendezvous hash: the stream with the lowest rank gets the turns of an instance, and so keeps its history.
+    pub fn rank(self, instance: &str) -> u64 {
+        xxh3_64_with_seed(instance.as_bytes(), xxh3_64_with_seed(&self.stream.to_le_bytes(), self.node.0))
+    }
+}

@@ -1,0 +1,72 @@
+//! Which stream has how many past events of an instance. The owner leaves those out, so they cross no link either.
+//!
+//! A worker that has dropped a history asks for it. But it cannot notice a history that was replaced by another one of
+//! the same length, so the owner compares the execution and the last event that it has sent.
+
+use std::collections::BTreeMap;
+
+use callboard_proto::Timestamp;
+use callboard_proto::taskhub::{CachedHistory, WorkflowRequest};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use super::directory::WorkerAddress;
+
+/// So many instances are remembered at least, and twice as many at most.
+const REMEMBERED: usize = 8_192;
+
+/// The past events that streams have got with the latest turns, by a digest of instance and execution.
+#[derive(Debug, Default)]
+pub struct WarmHistories {
+    recent: BTreeMap<u64, SentHistory>,
+    older: BTreeMap<u64, SentHistory>,
+}
+
+#[derive(Debug, PartialEq)]
+struct SentHistory {
+    worker: WorkerAddress,
+    events: usize,
+    last_time: Option<Timestamp>,
+}
+
+impl WarmHistories {
+    /// How many past events of the request the worker has.
+    pub fn known(&self, worker: WorkerAddress, request: &WorkflowRequest) -> usize {
+        let digest = digest(request);
+        let sent = self.recent.get(&digest).or_else(|| self.older.get(&digest));
+        sent.filter(|sent| SentHistory::of(worker, request, sent.events).as_ref() == Some(*sent))
+            .map_or(0, |sent| sent.events)
+    }
+
+    /// Records that the worker has answered the request.
+    pub fn record(&mut self, worker: WorkerAddress, request: &WorkflowRequest) {
+        if self.recent.len() >= REMEMBERED {
+            self.older = std::mem::take(&mut self.recent);
+        }
+        self.recent
+            .extend(SentHistory::of(worker, request, request.past_events.len()).map(|sent| (digest(request), sent)));
+    }
+
+    /// The request without its first `known` events.
+    pub fn delta(request: &WorkflowRequest, known: usize) -> WorkflowRequest {
+        WorkflowRequest {
+            instance_id: request.instance_id.clone(),
+            execution_id: request.execution_id.clone(),
+            past_events: request.past_events.iter().skip(known).cloned().collect(),
+            new_events: request.new_events.clone(),
+            router: request.router.clone(),
+            propagated_history: request.propagated_history.clone(),
+            cached_history: (known > 0).then_some(CachedHistory { event_count: known as i32 }),
+        }
+    }
+}
+
+impl SentHistory {
+    fn of(worker: WorkerAddress, request: &WorkflowRequest, events: usize) -> Option<Self> {
+        Some(Self { worker, events, last_time: request.past_events.get(..events)?.last()?.timestamp })
+    }
+}
+
+fn digest(request: &WorkflowRequest) -> u64 {
+    let execution = request.execution_id.as_deref().unwrap_or_default();
+    xxh3_64_with_seed(request.instance_id.as_bytes(), xxh3_64(execution.as_bytes()))
+}

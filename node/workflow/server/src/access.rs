@@ -1,0 +1,104 @@
+//! Decides whether an app may use the instances of another app of its namespace.
+//!
+//! Only the nodes of the target app have its policies, so one of them answers. If none does, nothing is allowed. No
+//! answer is kept: a changed policy counts from the next call. The node of a worker checks activities by itself.
+
+use std::sync::Arc;
+
+use callboard_config::Config;
+use callboard_engine::human::shortened;
+use callboard_engine::policy::workflow::{ACCESS_DENIED, WorkflowOperation};
+use callboard_network::questions::{NodeQuestion, NodeQuestions, QuestionHandlers};
+use callboard_resources::LiveResources;
+use callboard_workflow_core::keys::InstanceKey;
+use serde::{Deserialize, Serialize};
+
+/// How many characters of a name the log shows.
+const LOGGED_NAME: usize = 200;
+
+/// Asks the nodes of other apps. Clones share it.
+#[derive(Clone)]
+pub struct WorkflowAccess {
+    questions: NodeQuestions,
+}
+
+/// Why an app may not use an instance.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum AccessRefusal {
+    /// The target app has policies, and none allows it.
+    #[error("{ACCESS_DENIED}")]
+    Denied,
+    /// The caller may ask again later.
+    #[error("no node of the app '{app}' answers in this namespace, so its workflow access policy is not known")]
+    NoNode {
+        /// The target app.
+        app: String,
+    },
+}
+
+/// The nodes of other apps answer `None`.
+#[derive(Serialize, Deserialize)]
+struct WorkflowAccessQuestion {
+    namespace: String,
+    app: String,
+    caller: String,
+    operation: WorkflowOperation,
+    name: String,
+}
+
+impl NodeQuestion for WorkflowAccessQuestion {
+    const NAME: &'static str = "workflow-access";
+    type Answer = Option<bool>;
+}
+
+impl WorkflowAccess {
+    /// The asked nodes must have the handler of [`answer`].
+    pub fn new(questions: NodeQuestions) -> Self {
+        Self { questions }
+    }
+
+    /// Checks a call of `source_app`. That is the app of a node or of an instance, never what a client says.
+    ///
+    /// # Errors
+    ///
+    /// The policies of the target app do not allow the call, or no node of that app answers.
+    pub async fn check(
+        &self,
+        source_app: &str,
+        target: &InstanceKey,
+        operation: WorkflowOperation,
+        workflow_name: &str,
+    ) -> Result<(), AccessRefusal> {
+        if *source_app == *target.app {
+            return Ok(());
+        }
+        let question = WorkflowAccessQuestion {
+            namespace: target.namespace.to_string(),
+            app: target.app.to_string(),
+            caller: source_app.to_owned(),
+            operation,
+            name: workflow_name.to_owned(),
+        };
+        for node in self.questions.nodes_of(&target.namespace, &target.app) {
+            if let Some(is_allowed) = self.questions.ask(node, &question).await.flatten() {
+                return if is_allowed { Ok(()) } else { Err(AccessRefusal::Denied) };
+            }
+        }
+        Err(AccessRefusal::NoNode { app: question.app })
+    }
+}
+
+/// Lets this node answer for its app.
+pub fn answer(handlers: QuestionHandlers, config: Arc<Config>, resources: Arc<LiveResources>) -> QuestionHandlers {
+    handlers.on(move |question: WorkflowAccessQuestion| {
+        let WorkflowAccessQuestion { namespace, app, caller, operation, name } = question;
+        if namespace != config.namespace || app != config.app_id {
+            return None;
+        }
+        let is_allowed = resources.now().workflow_access.allows(&caller, operation, &name);
+        if !is_allowed {
+            tracing::warn!(caller, ?operation, workflow = shortened(&name, LOGGED_NAME), "{ACCESS_DENIED}");
+        }
+        Some(is_allowed)
+    })
+}

@@ -1,0 +1,339 @@
+//! The handle of a node's workflows. It trusts the keys that it gets: the API checks namespace and access policy.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use callboard_actors::Actors;
+use callboard_base::tasks::Tasks;
+use callboard_network::questions::NodeQuestions;
+use callboard_proto::taskhub::{self as wire, HistoryEvent, WorkflowState};
+use callboard_resources::LiveResources;
+use callboard_telemetry::metrics::Metrics;
+use callboard_types::ErrorClass;
+use callboard_workflow_core::description::InstanceDescription;
+use callboard_workflow_core::events::{uuid, with_few_causes};
+use callboard_workflow_core::execution::Execution;
+use callboard_workflow_core::keys::InstanceKey;
+use callboard_workflow_core::refusal::InstanceRefusalKind;
+use callboard_workflow_core::requests::{
+    AwaitedStatus, Insistence, InstanceChange, InstanceOperation, InstancePrecondition, InstanceStart, Payloads,
+    TaskResult, TreeReach,
+};
+use callboard_workflow_core::rerun;
+
+use crate::access::WorkflowAccess;
+use crate::client::InstanceClient;
+use crate::error::Error;
+use crate::owner::WorkflowContext;
+use crate::protocol::{SERVICE, WorkflowStateRead};
+use crate::search::InstanceSearch;
+use crate::telemetry::{InstanceTelemetry, NoteForwarder};
+use crate::workers::{ActivityResult, Workers};
+
+/// The pause of a wait that finds no owner.
+const ASK_AGAIN: Duration = Duration::from_millis(250);
+
+/// What workflows need of their node.
+pub struct WorkflowParts {
+    /// Routes requests, and runs the owners.
+    pub actors: Actors,
+    /// The workers of the cluster.
+    pub workers: Workers,
+    /// Reaches the nodes of other apps.
+    pub questions: NodeQuestions,
+    /// Has the retention of this node's app.
+    pub live: Arc<LiveResources>,
+    /// Records the instances of this node's app.
+    pub telemetry: Arc<InstanceTelemetry>,
+    /// Runs the instances that are in memory.
+    pub tasks: Tasks,
+}
+
+/// The workflows of one node. Clones share them. A change is durable when its method returns.
+///
+/// Besides the errors that a method names, each one fails if the owner cannot be reached, or cannot read or commit.
+#[derive(Clone)]
+pub struct Workflows {
+    context: Arc<WorkflowContext>,
+    search: InstanceSearch,
+    live: Arc<LiveResources>,
+    precondition: Option<InstancePrecondition>,
+    is_operator: bool,
+}
+
+impl Workflows {
+    /// Runs the instances of all partitions that this node owns, from now on.
+    pub fn new(WorkflowParts { actors, workers, questions, live, telemetry, tasks }: WorkflowParts) -> Self {
+        let room = Arc::default();
+        let search = InstanceSearch::new(actors.clone(), workers.clone(), Arc::clone(&room), tasks.problems().clone());
+        let context = Arc::new(WorkflowContext {
+            client: InstanceClient(actors.clone()),
+            workers,
+            access: WorkflowAccess::new(questions.clone()),
+            notes: NoteForwarder::new(telemetry.clone(), questions, tasks.clone()),
+            telemetry,
+            message_lanes: Default::default(),
+            room,
+            commits: AtomicU64::new(0),
+            tasks,
+        });
+        actors.add_service(SERVICE, &context);
+        Self { context, search, live, precondition: None, is_operator: false }
+    }
+
+    /// A handle that changes or copies an instance only if it meets the precondition.
+    #[must_use]
+    pub fn expecting(&self, precondition: Option<InstancePrecondition>) -> Self {
+        Self { precondition, ..self.clone() }
+    }
+
+    /// A handle whose terminations and purges reach the children in other apps, whatever their policies say.
+    #[must_use]
+    pub fn for_operator(&self) -> Self {
+        Self { is_operator: true, ..self.clone() }
+    }
+
+    /// The workers of the cluster, and the streams of this node.
+    pub fn workers(&self) -> &Workers {
+        &self.context.workers
+    }
+
+    /// Adds the metrics of the instances and activities of this node's app to the page.
+    pub fn register_metrics(&self, metrics: &Metrics) {
+        self.context.telemetry.register(metrics);
+        self.context.workers.register_metrics(metrics);
+    }
+
+    /// The number of steps that the owners of this node have committed.
+    pub fn commits(&self) -> u64 {
+        self.context.commits.load(Ordering::Relaxed)
+    }
+
+    /// The access policies of other apps.
+    pub fn access(&self) -> &WorkflowAccess {
+        &self.context.access
+    }
+
+    /// Finds and lists instances.
+    pub fn search(&self) -> &InstanceSearch {
+        &self.search
+    }
+
+    /// Creates an instance, or replaces one that has ended. It needs no worker.
+    ///
+    /// # Errors
+    ///
+    /// The id is in use or invalid, or the request is too large.
+    pub async fn start(&self, key: &InstanceKey, request: wire::CreateInstanceRequest) -> Result<(), Error> {
+        let event = wire::ExecutionStartedEvent {
+            name: request.name,
+            version: request.version,
+            input: request.input,
+            scheduled_start_timestamp: request.scheduled_start_timestamp,
+            parent_trace_context: request.parent_trace_context,
+            tags: request.tags,
+            ..Default::default()
+        };
+        let start = InstanceStart { event, is_unique: request.enforce_unique_instance_id, ..Default::default() };
+        self.change(key, InstanceOperation::Start(Box::new(start)), Insistence::Normal).await
+    }
+
+    /// The state of an instance. `None`: it does not exist.
+    ///
+    /// # Errors
+    ///
+    /// The id is invalid.
+    pub async fn get(&self, key: &InstanceKey, payloads: Payloads) -> Result<Option<WorkflowState>, Error> {
+        self.context.client.state(key, WorkflowStateRead { payloads: payloads.into(), ..Default::default() }).await
+    }
+
+    /// Waits until the instance exists and has the status, also while its partition has no owner.
+    ///
+    /// # Errors
+    ///
+    /// The instance is purged meanwhile, or this node stops.
+    pub async fn wait(
+        &self,
+        key: &InstanceKey,
+        awaited: AwaitedStatus,
+        payloads: Payloads,
+    ) -> Result<WorkflowState, Error> {
+        self.poll(
+            key,
+            WorkflowStateRead { payloads: payloads.into(), awaited: Some(awaited.into()), has_existed: false },
+        )
+        .await
+    }
+
+    /// After [`Self::start`], waits until the instance is not pending any more. It may be purged by then.
+    ///
+    /// # Errors
+    ///
+    /// This node stops.
+    pub async fn wait_for_first_turn(&self, key: &InstanceKey) -> Result<(), Error> {
+        let awaited = Some(AwaitedStatus::Started.into());
+        match self.poll(key, WorkflowStateRead { awaited, has_existed: true, ..Default::default() }).await {
+            Err(Error::Refused(refusal)) if refusal.kind() == InstanceRefusalKind::NotFound => Ok(()),
+            outcome => outcome.map(drop),
+        }
+    }
+
+    /// Adds an external event. An instance that has ended drops it.
+    ///
+    /// # Errors
+    ///
+    /// The instance does not exist or is stalled, or its inbox is full.
+    pub async fn raise(&self, key: &InstanceKey, name: String, input: Option<String>) -> Result<(), Error> {
+        self.change(key, InstanceOperation::Raise(wire::EventRaisedEvent { name, input }), Insistence::Normal).await
+    }
+
+    /// Suspends an instance. Its activities and timers go on, and their results wait.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::raise`].
+    pub async fn suspend(&self, key: &InstanceKey, reason: Option<String>) -> Result<(), Error> {
+        let suspended = wire::ExecutionSuspendedEvent { input: reason };
+        self.change(key, InstanceOperation::Suspend(suspended), Insistence::Normal).await
+    }
+
+    /// Ends a suspension.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::raise`].
+    pub async fn resume(&self, key: &InstanceKey, reason: Option<String>) -> Result<(), Error> {
+        let resumed = wire::ExecutionResumedEvent { input: reason };
+        self.change(key, InstanceOperation::Resume(resumed), Insistence::Normal).await
+    }
+
+    /// Ends an instance without a worker. Its descendants follow a moment later.
+    ///
+    /// # Errors
+    ///
+    /// The instance does not exist, or it is stalled and the request is not forced.
+    pub async fn terminate(
+        &self,
+        key: &InstanceKey,
+        output: Option<String>,
+        reach: TreeReach,
+        insistence: Insistence,
+    ) -> Result<(), Error> {
+        let terminated = wire::ExecutionTerminatedEvent { input: output, recurse: reach == TreeReach::Recursive };
+        self.change(key, InstanceOperation::Terminate(terminated), insistence).await
+    }
+
+    /// Deletes instances, and counts them. A parent that waits for one of them gets a failure. A child in another app
+    /// stays unless the policy of that app allows the purge.
+    ///
+    /// # Errors
+    ///
+    /// The instance does not exist, one of them has not ended and the request is not forced, or no node of such an app
+    /// answers.
+    pub async fn purge(&self, key: &InstanceKey, reach: TreeReach, insistence: Insistence) -> Result<u32, Error> {
+        let purge = self.request(InstanceOperation::Purge(reach.into()), insistence);
+        match reach {
+            TreeReach::Alone => self.context.client.change(key, purge).await.map(|()| 1),
+            TreeReach::Recursive => self.context.client.purge_tree(key, &purge, self.access()).await,
+        }
+    }
+
+    /// Starts a copy of an ended instance at one of its tasks. Returns the id of the copy.
+    ///
+    /// # Errors
+    ///
+    /// The source or the task does not exist or cannot run again, or the new id is in use.
+    pub async fn rerun(
+        &self,
+        source: &InstanceKey,
+        mut request: wire::RerunWorkflowFromEventRequest,
+    ) -> Result<String, Error> {
+        let id = request.new_instance_id.take().filter(|id| !id.is_empty()).unwrap_or_else(|| uuid(rand::random()));
+        if *id == *source.id {
+            let why = "rerun workflow instance ID must be different from the original instance ID";
+            return Err(InstanceRefusalKind::Invalid.because(why).into());
+        }
+        request.source_instance_id = source.id.to_string();
+        request.new_instance_id = Some(id.clone());
+        let missing = || {
+            InstanceRefusalKind::NotFound.because(format!("workflow instance does not exist with ID '{}'", source.id))
+        };
+        let rows = self.context.client.rows(source).await?;
+        let execution = Execution::load(source, &rows)?.ok_or_else(missing)?;
+        execution.meets(self.precondition.as_ref())?;
+        let copy = rerun::copy(&execution, &request)?;
+        self.change(&source.workflow_app().instance(id.as_str()), copy, Insistence::Normal).await?;
+        Ok(id)
+    }
+
+    /// The events of the past turns.
+    ///
+    /// # Errors
+    ///
+    /// The instance does not exist.
+    pub async fn history(&self, key: &InstanceKey) -> Result<Vec<HistoryEvent>, Error> {
+        Ok(self.context.client.describe_alone(key).await?.history)
+    }
+
+    /// What an instance has done, and what it waits for.
+    ///
+    /// # Errors
+    ///
+    /// The instance does not exist.
+    pub async fn describe(&self, key: &InstanceKey) -> Result<InstanceDescription, Error> {
+        self.context.client.describe(key).await
+    }
+
+    /// Stores the result of an activity. One that no task waits for is dropped.
+    pub(crate) async fn store_result(&self, result: ActivityResult) -> Result<(), Error> {
+        let ActivityResult { key, execution_id, sender_app: app, response } = result;
+        let failure = response.failure_details.map(with_few_causes);
+        let result = TaskResult {
+            execution_id,
+            task_id: response.task_id,
+            app,
+            child_id: None,
+            output: response.result,
+            failure,
+        };
+        self.change(&key, InstanceOperation::Finish(result), Insistence::Normal).await
+    }
+
+    async fn change(
+        &self,
+        key: &InstanceKey,
+        operation: InstanceOperation,
+        insistence: Insistence,
+    ) -> Result<(), Error> {
+        let mut change = self.request(operation, insistence);
+        let is_own = key.workflow_app() == *self.context.telemetry.app();
+        change.retention = is_own.then(|| self.live.now().configuration.workflow.retention.into());
+        self.context.client.change(key, change).await
+    }
+
+    fn request(&self, operation: InstanceOperation, insistence: Insistence) -> InstanceChange {
+        InstanceChange {
+            insistence: insistence.into(),
+            precondition: self.precondition.clone(),
+            is_from_operator: self.is_operator,
+            ..InstanceChange::new(rand::random(), operation)
+        }
+    }
+
+    async fn poll(&self, key: &InstanceKey, mut read: WorkflowStateRead) -> Result<WorkflowState, Error> {
+        loop {
+            match self.context.client.state(key, read).await {
+                Ok(Some(state)) if read.awaited().is_reached(state.workflow_status()) => return Ok(state),
+                Ok(state) => read.has_existed |= state.is_some(),
+                Err(error) => {
+                    let is_closed = matches!(error, Error::Actors(callboard_actors::Error::Closed));
+                    if is_closed || matches!(error.class(), ErrorClass::Rejected | ErrorClass::Fatal) {
+                        return Err(error);
+                    }
+                    tokio::time::sleep(ASK_AGAIN).await;
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! A queue for each key, so that a flood with one key waits behind itself.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+
+/// A lane has `WIDTH` permits, and exists while somebody uses it.
+pub(crate) struct KeyedLanes<K, const WIDTH: usize>(Mutex<BTreeMap<K, Weak<Semaphore>>>);
+
+impl<K, const WIDTH: usize> Default for KeyedLanes<K, WIDTH> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
+
+impl<K: Ord, const WIDTH: usize> KeyedLanes<K, WIDTH> {
+    pub fn of(&self, key: K) -> Arc<Semaphore> {
+        let mut lanes = self.0.lock();
+        lanes.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let lane = Arc::new(Semaphore::new(WIDTH));
+            lanes.retain(|_, lane| lane.strong_count() > 0);
+            lanes.insert(key, Arc::downgrade(&lane));
+            lane
+        })
+    }
+
+    /// Runs `work` with one permit. After `longest`, it goes on without that, so work that hangs cannot close the lane.
+    pub async fn pass<F: Future>(&self, key: K, longest: Duration, work: impl FnOnce() -> F) -> F::Output {
+        let permit = self.of(key).acquire_owned().await;
+        let mut work = pin!(work());
+        let early = tokio::time::timeout(longest, &mut work).await;
+        drop(permit);
+        match early {
+            Ok(output) => output,
+            Err(_) => work.await,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::future::join_all;
+    use tokio::time::{Instant, sleep};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn work_waits_only_behind_its_own_key_and_not_long_behind_work_that_hangs() {
+        let lanes = KeyedLanes::<&str, 1>::default();
+        let start = Instant::now();
+        let ends = [("busy", 1), ("busy", 60), ("busy", 1), ("other", 1)].map(|(key, seconds)| {
+            lanes.pass(key, Duration::from_secs(5), move || async move {
+                sleep(Duration::from_secs(seconds)).await;
+                start.elapsed().as_secs()
+            })
+        });
+        assert_eq!(join_all(ends).await, [1, 61, 7, 1]);
+    }
+}

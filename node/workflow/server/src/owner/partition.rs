@@ -1,0 +1,325 @@
+//! The instances of one partition in one epoch.
+//!
+//! A wake-up stays due for as long as its work is open. While the instance is in memory, the wake-up is held. An instance
+//! leaves memory with open work for two reasons, and each fires the wake-ups again when it ends: the workers cannot do
+//! the work, or the work is postponed for lack of room or after an error.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use callboard_actors::owner::{EpochService, Error, FiringOutcome, OwnedEpoch, OwnerService, ServiceFiring};
+use callboard_base::clock;
+use callboard_base::held::HeldAnswer;
+use callboard_base::tasks::TaskKind;
+use callboard_machine::partition::{ActorOp, PartitionEffect};
+use callboard_proto::taskhub::WorkflowState;
+use callboard_telemetry::traces::repeated::RepeatedLine;
+use callboard_types::{ActorKey, Timestamp};
+use callboard_workflow_core::instance::WorkflowInstance;
+use callboard_workflow_core::keys::{InstanceKey, WorkflowApp};
+use callboard_workflow_core::limits::{MAX_INBOX_EVENTS, MAX_OPEN_TASKS};
+use callboard_workflow_core::refusal::{InstanceRefusal, InstanceRefusalKind};
+use callboard_workflow_core::requests::{Insistence, InstanceChange, InstanceOperation, Payloads};
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use prost::Message;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio_util::sync::CancellationToken;
+
+use super::context::WorkflowContext;
+use super::room::{RoomCharge, RoomPurpose};
+use super::runner::{EpochInstances, InstanceMail, InstanceRunner, copy_of, unknown_outcome};
+use super::stalls::KnownStalls;
+use super::store::InstanceStore;
+use super::waiters::StatusWaiters;
+use crate::protocol::{InstanceAsk, InstanceCall, InstanceReply, WorkflowStateRead};
+
+/// Requests that wait for the task of one instance.
+const MAILBOX: usize = MAX_OPEN_TASKS + MAX_INBOX_EVENTS;
+/// After this time a waiter gets the state as it is, and asks again.
+const LONG_POLL: Duration = Duration::from_secs(20);
+/// How long postponed work waits at least.
+const POSTPONED_FOR: Duration = Duration::from_secs(1);
+
+struct PartitionWorkflows {
+    /// Weak, because it holds the actor runtime, which holds this.
+    context: Weak<WorkflowContext>,
+    shared: EpochInstances,
+    residents: Mutex<BTreeMap<InstanceKey, ResidentInstance>>,
+    stalls: Mutex<KnownStalls>,
+    ended: CancellationToken,
+    failures: RepeatedLine,
+    shortages: RepeatedLine,
+}
+
+/// An instance that has a task.
+struct ResidentInstance {
+    mailbox: mpsc::Sender<InstanceMail>,
+    evicted: CancellationToken,
+}
+
+impl OwnerService for WorkflowContext {
+    fn begin(self: Arc<Self>, epoch: OwnedEpoch) -> Arc<dyn EpochService> {
+        let store = InstanceStore::new(epoch);
+        Arc::new(PartitionWorkflows {
+            context: Arc::downgrade(&self),
+            shared: EpochInstances { store, waiters: StatusWaiters::new(), postponed: watch::Sender::default() },
+            residents: Mutex::default(),
+            stalls: Mutex::default(),
+            ended: self.tasks.stop_token(),
+            failures: RepeatedLine::new(),
+            shortages: RepeatedLine::new(),
+        })
+    }
+}
+
+impl EpochService for PartitionWorkflows {
+    fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        let ends = self.ended.clone().drop_guard();
+        let workers = self.context.upgrade().map(|context| context.workers.directory());
+        Box::pin(async move {
+            let _ends = ends;
+            let Some(mut workers) = workers else { return };
+            loop {
+                let directory = workers.borrow_and_update().clone();
+                let has_workers = |app: WorkflowApp| directory.has_workers(&app.namespace, &app.app);
+                self.shared
+                    .store
+                    .epoch
+                    .refire(|actor_type| WorkflowApp::of_wake_type(actor_type).is_some_and(has_workers));
+                tokio::select! {
+                    biased;
+                    Ok(()) = workers.changed() => {}
+                    () = self.room_for_postponed() => {}
+                }
+            }
+        })
+    }
+
+    fn applied(&self, _: &[PartitionEffect]) {}
+
+    fn answer(self: Arc<Self>, body: Bytes) -> BoxFuture<'static, Result<Bytes, Error>> {
+        Box::pin(async move {
+            let InstanceCall { namespace, app, id, ask } = InstanceCall::decode(body).unwrap_or_default();
+            let key = InstanceKey::new(namespace, app, id);
+            let reply = match ask.filter(|_| self.shared.store.epoch.range().contains(&key.actor())) {
+                Some(InstanceAsk::Change(change)) => self.change(key, change).await?,
+                Some(InstanceAsk::State(read)) => self.state(&key, read).await?,
+                Some(InstanceAsk::Rows(())) => {
+                    InstanceReply { rows: self.shared.store.rows(&key.actor()).await?.0, ..Default::default() }
+                }
+                None => InstanceRefusalKind::Invalid.because("the owner cannot read the request").into(),
+            };
+            Ok(HeldAnswer::within_limit(reply.encode_to_vec().into()).unwrap_or_else(|_| busy().encode_to_vec().into()))
+        })
+    }
+
+    fn fire(self: Arc<Self>, firing: &ServiceFiring) -> Option<BoxFuture<'static, FiringOutcome>> {
+        let key = InstanceKey::at(&firing.actor)?;
+        Some(match WorkflowApp::of_wake_type(&firing.actor.actor_type) {
+            Some(worker_app) => Box::pin(self.wake(key, worker_app)),
+            None => Box::pin(self.ring(key, firing.due)),
+        })
+    }
+
+    fn imported(&self, actor: &ActorKey) {
+        let Some(key) = InstanceKey::at(actor) else { return };
+        let residents = self.residents.lock();
+        self.stalls.lock().forget(&key);
+        if let Some(resident) = residents.get(&key) {
+            resident.evicted.cancel();
+        }
+    }
+}
+
+impl PartitionWorkflows {
+    async fn change(self: Arc<Self>, key: InstanceKey, change: Box<InstanceChange>) -> Result<InstanceReply, Error> {
+        // A nearly full disk takes no new work, but lets instances end.
+        if let Some(InstanceOperation::Start(_) | InstanceOperation::Rerun(_) | InstanceOperation::Raise(_)) =
+            change.operation
+        {
+            self.shared.store.epoch.check_room()?;
+        }
+        let is_purge = matches!(change.operation, Some(InstanceOperation::Purge(_)));
+        if is_purge && change.insistence() == Insistence::Forced && Box::pin(self.delete_if_damaged(&key)).await? {
+            return Ok(InstanceReply::default());
+        }
+        let (sender, reply) = oneshot::channel();
+        if !self.post(key, InstanceMail::Change(change, sender)) {
+            return Ok(busy());
+        }
+        reply.await.map_err(|_| unknown_outcome())?
+    }
+
+    /// Deletes rows that no task can load. Searches and firings then delete their companions.
+    async fn delete_if_damaged(&self, key: &InstanceKey) -> Result<bool, Error> {
+        let (rows, revision) = self.shared.store.rows(&key.actor()).await?;
+        let is_damaged = WorkflowInstance::load(key.clone(), &rows, 0).is_err();
+        if is_damaged {
+            self.shared.store.commit(&key.actor(), revision, vec![ActorOp::DeleteActor], Vec::new()).await?;
+            self.shared.waiters.announce(key, || None);
+        }
+        Ok(is_damaged)
+    }
+
+    async fn state(&self, key: &InstanceKey, mut read: WorkflowStateRead) -> Result<InstanceReply, Error> {
+        let waiter = read.awaited.map(|_| self.shared.waiters.join(key));
+        let mut state = self.shared.store.state(&key.actor()).await?.map(Box::new);
+        if let Some(mut waiter) = waiter {
+            let deadline = clock::runtime() + LONG_POLL;
+            while !state.as_ref().is_some_and(|state| read.awaited().is_reached(state.workflow_status())) {
+                if state.is_none() && read.has_existed {
+                    return Ok(InstanceRefusal::not_found().into());
+                }
+                read.has_existed = true;
+                // The caller needs only the status of a state that does not end its wait.
+                state.as_deref_mut().into_iter().for_each(drop_payloads);
+                let Some(waiter) = &mut waiter else { return Ok(busy()) };
+                tokio::select! {
+                    biased;
+                    () = self.ended.cancelled() => return Err(self.shared.store.try_again()),
+                    next = waiter.next() => state = next,
+                    () = tokio::time::sleep_until(deadline) => break,
+                }
+            }
+        }
+        if let Some(state) = state.as_mut().filter(|_| read.payloads() == Payloads::Without) {
+            drop_payloads(state);
+        }
+        Ok(InstanceReply { state, ..InstanceReply::default() })
+    }
+
+    async fn ring(self: Arc<Self>, key: InstanceKey, due: Timestamp) -> FiringOutcome {
+        let (sender, reply) = oneshot::channel();
+        let is_committed = self.post(key, InstanceMail::Alarm(due, sender)) && matches!(reply.await, Ok(Ok(_)));
+        if is_committed { FiringOutcome::Done } else { FiringOutcome::Again }
+    }
+
+    async fn wake(self: Arc<Self>, key: InstanceKey, worker_app: WorkflowApp) -> FiringOutcome {
+        let context = self.context.upgrade();
+        let Some(context) = context.filter(|node| node.workers.has_workers(&worker_app.namespace, &worker_app.app))
+        else {
+            return FiringOutcome::NoHost;
+        };
+        let app = key.workflow_app();
+        let workers = context.workers.directory().borrow().version(&app.namespace, &app.app);
+        if app == worker_app && self.stalls.lock().has_tried(&key, workers) {
+            return FiringOutcome::Held;
+        }
+        let has_room = self.residents.lock().contains_key(&key) || context.room.allows(&app, RoomPurpose::BeginWork);
+        if !has_room && let Some(left_out) = self.shortages.note() {
+            tracing::warn!(app = &*app.app, left_out, "workflows wait until others of their app have left memory");
+        }
+        // An app without room must not park the wake-ups of another one.
+        let parks = !has_room && app == worker_app;
+        let (sender, outcome) = oneshot::channel();
+        if has_room
+            && self.post(key, InstanceMail::WakeUp(worker_app.app, sender))
+            && let Ok(outcome) = outcome.await
+        {
+            return outcome;
+        }
+        self.shared.postpone(app);
+        if parks { FiringOutcome::NoHost } else { FiringOutcome::Held }
+    }
+
+    /// Waits until an app with postponed work has room.
+    async fn room_for_postponed(&self) {
+        let has_room = |app: &WorkflowApp| {
+            self.context.upgrade().is_some_and(|node| node.room.allows(app, RoomPurpose::BeginWork))
+        };
+        let mut postponed = self.shared.postponed.subscribe();
+        while postponed.wait_for(|apps| !apps.is_empty()).await.is_ok() {
+            tokio::time::sleep(POSTPONED_FOR).await;
+            if self.shared.postponed.send_if_modified(|apps| apps.extract_if(.., has_room).count() > 0) {
+                return;
+            }
+        }
+    }
+
+    /// Gives mail to the task of an instance, and starts that if needed. Returns whether there is room for both.
+    fn post(self: &Arc<Self>, key: InstanceKey, mail: InstanceMail) -> bool {
+        match self.residents.lock().entry(key) {
+            Entry::Occupied(resident) if !resident.get().mailbox.is_closed() => {
+                resident.get().mailbox.try_send(mail).is_ok()
+            }
+            entry @ (Entry::Occupied(_) | Entry::Vacant(_)) => {
+                let Some(context) = self.context.upgrade() else { return false };
+                let Some(charge) = context.room.enter(entry.key().workflow_app()) else { return false };
+                let (mailbox, mails) = mpsc::channel(MAILBOX);
+                let is_sent = mailbox.try_send(mail).is_ok();
+                let evicted = self.ended.child_token();
+                let task = self.clone().reside(entry.key().clone(), mails, charge, evicted.clone());
+                context.tasks.spawn(TaskKind::Work, "workflow", task);
+                entry.insert_entry(ResidentInstance { mailbox, evicted });
+                is_sent
+            }
+        }
+    }
+
+    async fn reside(
+        self: Arc<Self>,
+        key: InstanceKey,
+        mut mails: mpsc::Receiver<InstanceMail>,
+        charge: RoomCharge,
+        evicted: CancellationToken,
+    ) {
+        let store = &self.shared.store;
+        let error = match evicted.run_until_cancelled(Box::pin(self.run_until_idle(&key, &mut mails, charge))).await {
+            Some(Ok(())) => return,
+            None | Some(Err(Error::Unknown(_))) => {
+                self.ended.run_until_cancelled(Box::pin(store.settle(&key.actor()))).await;
+                store.try_again()
+            }
+            Some(Err(error)) => error,
+        };
+        if !matches!(error, Error::NotServing(_))
+            && let Some(left_out) = self.failures.note()
+        {
+            tracing::warn!(app = &*key.app, id = &*key.id, %error, left_out, "a workflow cannot take its next step");
+        }
+        self.residents.lock().remove(&key);
+        self.shared.postpone(key.workflow_app());
+        while let Ok(mail) = mails.try_recv() {
+            if let InstanceMail::Change(_, sender) = mail {
+                let _ = sender.send(Err(copy_of(&error)));
+            }
+        }
+    }
+
+    async fn run_until_idle(
+        &self,
+        key: &InstanceKey,
+        mails: &mut mpsc::Receiver<InstanceMail>,
+        charge: RoomCharge,
+    ) -> Result<(), Error> {
+        let context = self.context.upgrade().ok_or_else(|| self.shared.store.try_again())?;
+        self.stalls.lock().forget(key);
+        let mut runner = InstanceRunner::load(context, &self.shared, key.clone(), charge).await?;
+        loop {
+            runner.work(mails).await?;
+            // Mail is posted under this lock, so none is lost.
+            let mut residents = self.residents.lock();
+            if mails.is_empty() {
+                let is_current = residents.remove(key).is_some_and(|resident| !resident.evicted.is_cancelled());
+                if let Some(tried) = runner.stalled_with().filter(|_| is_current) {
+                    self.stalls.lock().remember(key, tried);
+                }
+                return Ok(());
+            }
+        }
+    }
+}
+
+fn busy() -> InstanceReply {
+    InstanceRefusalKind::Busy.because("the owner of the workflow has too many requests in memory").into()
+}
+
+fn drop_payloads(state: &mut WorkflowState) {
+    state.input = None;
+    state.output = None;
+    state.custom_status = None;
+}

@@ -1,0 +1,274 @@
+//! The task of one instance, for as long as it has work in flight.
+//!
+//! A start, a result or an event is not stored first. A worker replays with it at once, and one commit has the event and
+//! all that follows from it. If the replay is slow, the event is stored alone: a worker that waits for our answer to
+//! its result may have no slot for the replay.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use callboard_actors::owner::{Error, FiringOutcome};
+use callboard_base::clock;
+use callboard_proto::taskhub::OrchestrationStatus;
+use callboard_types::{ActorKey, Timestamp};
+use callboard_workflow_core::execution::Execution;
+use callboard_workflow_core::instance::{ChangeAnswer, Uncommitted, WorkflowInstance};
+use callboard_workflow_core::keys::{InstanceKey, WorkflowApp};
+use callboard_workflow_core::requests::InstanceChange;
+use callboard_workflow_core::stored::InstanceCommit;
+use callboard_workflow_core::workers::{WorkerDirectory, WorkersVersion};
+use futures_util::future::OptionFuture;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::Instant;
+
+use super::context::WorkflowContext;
+use super::flights::{FlightEnd, InstanceFlights};
+use super::room::{RoomCharge, RoomPurpose};
+use super::store::InstanceStore;
+use super::waiters::StatusWaiters;
+use crate::error::damaged;
+use crate::protocol::InstanceReply;
+
+/// How long a change waits for a turn with which it can share its commit.
+const FOLD_WITHIN: Duration = Duration::from_millis(50);
+
+/// What the instances of one epoch share.
+pub(super) struct EpochInstances {
+    pub store: InstanceStore,
+    pub waiters: StatusWaiters,
+    /// Apps with instances that have left their work undone. Their wake-ups fire again when the app has room.
+    pub postponed: watch::Sender<BTreeSet<WorkflowApp>>,
+}
+
+impl EpochInstances {
+    pub fn postpone(&self, app: WorkflowApp) {
+        self.postponed.send_if_modified(|apps| apps.insert(app));
+    }
+}
+
+/// Takes the answer to a change or an alarm. If it is dropped, the outcome is not known.
+pub(super) type ReplySender = oneshot::Sender<Result<InstanceReply, Error>>;
+
+pub(super) enum InstanceMail {
+    Change(Box<InstanceChange>, ReplySender),
+    Alarm(Timestamp, ReplySender),
+    /// For the workers of this app.
+    WakeUp(Arc<str>, oneshot::Sender<FiringOutcome>),
+}
+
+pub(super) struct InstanceRunner<'a> {
+    context: Arc<WorkflowContext>,
+    shared: &'a EpochInstances,
+    workers: watch::Receiver<Arc<WorkerDirectory>>,
+    key: InstanceKey,
+    actor: ActorKey,
+    instance: WorkflowInstance,
+    flights: InstanceFlights,
+    charge: RoomCharge,
+    /// Whether the instance has room to send work to workers.
+    is_admitted: bool,
+    /// The workers of its own app, when it last sent work.
+    tried: WorkersVersion,
+    /// Of the committed meta row.
+    revision: Option<u64>,
+    committed_status: Option<OrchestrationStatus>,
+    /// The answers that wait for the next commit.
+    replies: Vec<(ReplySender, InstanceReply)>,
+    commit_by: Option<Instant>,
+}
+
+impl<'a> InstanceRunner<'a> {
+    pub async fn load(
+        context: Arc<WorkflowContext>,
+        shared: &'a EpochInstances,
+        key: InstanceKey,
+        charge: RoomCharge,
+    ) -> Result<Self, Error> {
+        let actor = key.actor();
+        let (rows, revision) = shared.store.rows(&actor).await?;
+        let instance = WorkflowInstance::load(key.clone(), &rows, rand::random()).map_err(|_| damaged(&actor))?;
+        Ok(Self {
+            workers: context.workers.directory(),
+            flights: InstanceFlights::new(context.clone(), key.clone(), instance.execution()),
+            committed_status: instance.execution().map(Execution::status),
+            context,
+            shared,
+            key,
+            actor,
+            instance,
+            charge,
+            is_admitted: false,
+            tried: WorkersVersion::default(),
+            revision,
+            replies: Vec::new(),
+            commit_by: None,
+        })
+    }
+
+    /// Works until all is committed and nothing is in flight. After an error, the runner must be dropped.
+    pub async fn work(&mut self, mailbox: &mut mpsc::Receiver<InstanceMail>) -> Result<(), Error> {
+        loop {
+            let waiting = mailbox.len();
+            std::iter::from_fn(|| mailbox.try_recv().ok()).take(waiting).for_each(|mail| self.on_mail(mail));
+            self.end_stall();
+            self.act()?;
+            if self.is_commit_due() {
+                self.commit().await?;
+                self.act()?;
+            }
+            if self.commit_by.is_none() && self.flights.is_empty() {
+                return Ok(());
+            }
+            tokio::select! {
+                biased;
+                end = self.flights.next() => self.on_flight_end(end).await?,
+                Some(()) = OptionFuture::from(self.commit_by.map(tokio::time::sleep_until)) => {}
+                Some(mail) = mailbox.recv() => self.on_mail(mail),
+            }
+        }
+    }
+
+    /// After [`Self::work`]: the workers of its own app that the instance has tried in vain, if it is stalled.
+    pub fn stalled_with(&self) -> Option<WorkersVersion> {
+        (self.is_admitted && self.committed_status == Some(OrchestrationStatus::Stalled)).then_some(self.tried)
+    }
+
+    fn on_mail(&mut self, mail: InstanceMail) {
+        match mail {
+            InstanceMail::Change(change, sender) => {
+                self.refresh_retention();
+                let reply = match self.instance.change(*change, clock::wall()) {
+                    Ok(answer) => {
+                        InstanceReply { check_children: answer == ChangeAnswer::CheckChildren, ..Default::default() }
+                    }
+                    Err(refusal) => refusal.into(),
+                };
+                self.replies.push((sender, reply));
+            }
+            InstanceMail::Alarm(due, sender) => {
+                self.instance.on_alarm(self.shared.store.epoch.trusted_time().map_or(due, |now| now.max(due)));
+                self.replies.push((sender, InstanceReply::default()));
+            }
+            InstanceMail::WakeUp(app, sender) => {
+                let _ =
+                    sender.send(if self.instance.on_wake_up(&app) { FiringOutcome::Held } else { FiringOutcome::Done });
+            }
+        }
+    }
+
+    async fn on_flight_end(&mut self, end: FlightEnd) -> Result<(), Error> {
+        let is_turn = matches!(end, FlightEnd::Turn(..));
+        self.refresh_retention();
+        self.flights.apply(end, &mut self.instance);
+        // Workers keep the past events of a turn, so these must be durable. After a continue-as-new there are none.
+        if is_turn
+            && self.instance.uncommitted() == Uncommitted::Step
+            && self.instance.execution().is_some_and(Execution::has_past)
+        {
+            self.commit().await?;
+            self.act()?;
+        }
+        Ok(())
+    }
+
+    fn end_stall(&mut self) {
+        let workers = self.workers.borrow().clone();
+        let namespace = &self.key.namespace;
+        self.instance
+            .end_stall(|app, bytes| workers.workers(namespace, app).any(|(_, offer)| bytes <= offer.max_bytes));
+    }
+
+    fn refresh_retention(&mut self) {
+        if let Some(retention) = self.workers.borrow().retention(&self.key.namespace, &self.key.app) {
+            self.instance.set_retention(retention.into());
+        }
+    }
+
+    /// Sends what the instance has to send. The rule "act only after the commit" stands here: before it, only a replay
+    /// may begin.
+    fn act(&mut self) -> Result<(), Error> {
+        self.shared.store.epoch.check()?;
+        self.flights.follow(self.instance.execution());
+        self.check_room();
+        let workers = self.workers.borrow().clone();
+        if self.is_admitted {
+            self.tried = workers.version(&self.key.namespace, &self.key.app);
+            self.flights.send_turn(&mut self.instance, &workers);
+        }
+        if self.instance.uncommitted() == Uncommitted::Step {
+            return Ok(());
+        }
+        if let Some(execution) = self.instance.execution().filter(|_| self.is_admitted) {
+            self.flights.send_activities(execution, &workers);
+            self.check_room();
+        }
+        self.flights.send_messages(&mut self.instance);
+        for (sender, reply) in self.replies.drain(..) {
+            let _ = sender.send(Ok(reply));
+        }
+        Ok(())
+    }
+
+    fn check_room(&mut self) {
+        let may_begin = self.is_admitted || self.context.room.allows(&self.key.workflow_app(), RoomPurpose::BeginWork);
+        self.is_admitted = self.charge.resize(self.instance.memory() + self.flights.memory()) && may_begin;
+        if !self.is_admitted {
+            self.flights.drop_work();
+            self.shared.postpone(self.key.workflow_app());
+        }
+    }
+
+    fn is_commit_due(&mut self) -> bool {
+        let may_wait = match self.instance.uncommitted() {
+            Uncommitted::Nothing => return false,
+            Uncommitted::Deliveries => true,
+            Uncommitted::Step => self.flights.has_turn(),
+        };
+        let now = clock::runtime();
+        !may_wait || *self.commit_by.get_or_insert(now + FOLD_WITHIN) <= now
+    }
+
+    async fn commit(&mut self) -> Result<(), Error> {
+        let EpochInstances { store, waiters, .. } = self.shared;
+        let InstanceCommit { ops, companions, notes } = self.instance.commit(clock::wall());
+        self.commit_by = None;
+        if let Err(error) = Box::pin(store.commit(&self.actor, self.revision, ops, companions)).await {
+            for (sender, _) in self.replies.drain(..) {
+                let _ = sender.send(Err(copy_of(&error)));
+            }
+            return Err(error);
+        }
+        self.context.commits.fetch_add(1, Ordering::Relaxed);
+        self.context.notes.report(self.key.workflow_app(), notes);
+        let execution = self.instance.execution();
+        let status = execution.map(Execution::status);
+        if std::mem::replace(&mut self.committed_status, status) != status {
+            waiters.announce(&self.key, || execution.map(Execution::state));
+        }
+        self.revision = store.revision(&self.actor).await?;
+        Ok(())
+    }
+}
+
+/// The error of a read or a commit, for one more of the requests that it has failed.
+pub(super) fn copy_of(error: &Error) -> Error {
+    if let Error::NotServing(partition) = error {
+        Error::NotServing(*partition)
+    } else if let Error::Rejected(rejection) = error {
+        Error::Rejected(rejection.clone())
+    } else if let Error::Storage(why) = error {
+        Error::Storage(why.clone())
+    } else if let Error::TooLarge(why) = error {
+        Error::TooLarge(why.clone())
+    } else if let Error::DiskFull = error {
+        Error::DiskFull
+    } else {
+        unknown_outcome()
+    }
+}
+
+pub(super) fn unknown_outcome() -> Error {
+    Error::Unknown("the owner of the workflow has not seen the end of its commit".into())
+}

@@ -1,0 +1,67 @@
+//! Stalled instances that have left memory, each with the workers that it has tried. Only others are worth a replay.
+
+use std::collections::BTreeMap;
+
+use callboard_workflow_core::keys::InstanceKey;
+use callboard_workflow_core::workers::WorkersVersion;
+use xxhash_rust::xxh3::xxh3_128;
+
+/// Further stalled instances of a partition are replayed whenever their wake-ups fire.
+const MAX_STALLS: usize = 16_384;
+
+/// It keeps digests, because keys may be long.
+#[derive(Default)]
+pub(super) struct KnownStalls(BTreeMap<u128, WorkersVersion>);
+
+impl KnownStalls {
+    pub fn remember(&mut self, key: &InstanceKey, tried: WorkersVersion) {
+        if self.0.len() < MAX_STALLS {
+            self.0.insert(digest(key), tried);
+        }
+    }
+
+    /// Call it whenever the rows of the instance may change.
+    pub fn forget(&mut self, key: &InstanceKey) {
+        self.0.remove(&digest(key));
+    }
+
+    pub fn has_tried(&self, key: &InstanceKey, workers: WorkersVersion) -> bool {
+        self.0.get(&digest(key)) == Some(&workers)
+    }
+}
+
+fn digest(InstanceKey { namespace, app, id }: &InstanceKey) -> u128 {
+    xxh3_128(format!("{namespace}\0{app}\0{id}").as_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use callboard_types::{NodeId, Timestamp};
+    use callboard_workflow_core::workers::{WorkerDirectory, WorkerOffer};
+
+    use super::*;
+
+    #[test]
+    fn a_stall_counts_until_the_instance_or_the_workers_of_its_own_app_change() {
+        let offer = |app: &str, stream| {
+            let streams = [(stream, true)].into();
+            (1, WorkerOffer { namespace: "default".into(), app: app.into(), streams, ..WorkerOffer::default() })
+        };
+        let mut directory = WorkerDirectory::default();
+        let mut with_streams = |shop, bank| {
+            let offers = [(NodeId(1), offer("shop", shop)), (NodeId(2), offer("bank", bank))];
+            directory = directory.next(offers.into(), Timestamp(0));
+            directory.version("default", "shop")
+        };
+        let [key, other] = ["a", "b"].map(|id| InstanceKey::new("default", "shop", id));
+        let mut stalls = KnownStalls::default();
+        let first = with_streams(1, 1);
+        stalls.remember(&key, first);
+        assert!(!stalls.has_tried(&other, first));
+        assert!(stalls.has_tried(&key, with_streams(1, 2)));
+        assert!(!stalls.has_tried(&key, with_streams(2, 2)));
+        assert!(!stalls.has_tried(&key, with_streams(1, 2)), "a worker that was cut off may not have been asked");
+        stalls.forget(&key);
+        assert!(!stalls.has_tried(&key, first));
+    }
+}

@@ -1,0 +1,65 @@
+//! What a node asks the owner of an instance, and the answer.
+
+use callboard_proto::taskhub::WorkflowState;
+use callboard_workflow_core::refusal::InstanceRefusal;
+use callboard_workflow_core::requests::{AwaitedStatus, InstanceChange, Payloads};
+use callboard_workflow_core::rows::InstanceRows;
+
+/// The name of the owners' service.
+pub(crate) const SERVICE: &str = "workflows";
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct InstanceCall {
+    #[prost(string, tag = "1")]
+    pub namespace: String,
+    #[prost(string, tag = "2")]
+    pub app: String,
+    #[prost(string, tag = "3")]
+    pub id: String,
+    #[prost(oneof = "InstanceAsk", tags = "4, 5, 6")]
+    pub ask: Option<InstanceAsk>,
+}
+
+#[derive(Clone, PartialEq, prost::Oneof)]
+pub(crate) enum InstanceAsk {
+    /// Answered after its commit.
+    #[prost(message, tag = "4")]
+    Change(Box<InstanceChange>),
+    /// Reads a few rows.
+    #[prost(message, tag = "5")]
+    State(WorkflowStateRead),
+    /// Reads all rows. The caller decodes them.
+    #[prost(message, tag = "6")]
+    Rows(()),
+}
+
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(crate) struct WorkflowStateRead {
+    #[prost(enumeration = "Payloads", tag = "1")]
+    pub payloads: i32,
+    /// The owner waits for this status, but only for a while.
+    #[prost(enumeration = "AwaitedStatus", optional, tag = "2")]
+    pub awaited: Option<i32>,
+    /// A missing instance is purged, and ends the wait with a refusal.
+    #[prost(bool, tag = "3")]
+    pub has_existed: bool,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct InstanceReply {
+    #[prost(message, optional, tag = "1")]
+    pub refusal: Option<InstanceRefusal>,
+    /// See [`ChangeAnswer::CheckChildren`](callboard_workflow_core::instance::ChangeAnswer::CheckChildren).
+    #[prost(bool, tag = "2")]
+    pub check_children: bool,
+    #[prost(message, optional, boxed, tag = "3")]
+    pub state: Option<Box<WorkflowState>>,
+    #[prost(btree_map = "string, bytes", tag = "4")]
+    pub rows: InstanceRows,
+}
+
+impl From<InstanceRefusal> for InstanceReply {
+    fn from(refusal: InstanceRefusal) -> Self {
+        Self { refusal: Some(refusal), ..Self::default() }
+    }
+}

@@ -1,0 +1,205 @@
+//! Finds instances in all partitions.
+//!
+//! Each owner answers with the first matches of its partition, and the node that asks merges them. A cursor is a position
+//! in an order that all partitions share, so it stays valid when they move or split.
+
+mod problems;
+mod scan;
+mod service;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::Bytes;
+use callboard_actors::Actors;
+use callboard_actors::owner::Error as OwnerError;
+use callboard_actors::protocol::ServiceRequest;
+use callboard_base::problems::NodeProblems;
+use callboard_proto::calls::workflow_search::Listing;
+use callboard_proto::calls::{WorkflowMatch, WorkflowMatches, WorkflowSearch};
+use callboard_types::Timestamp;
+use callboard_workflow_core::index::position_at;
+use callboard_workflow_core::keys::{InstanceKey, WorkflowApp};
+use callboard_workflow_core::requests::InstancePrecondition;
+use prost::Message;
+
+use self::problems::WorkflowProblems;
+use self::scan::MAX_PAGE;
+use self::service::SearchService;
+use crate::owner::InstanceRoom;
+use crate::workers::Workers;
+
+const SERVICE: &str = "workflow-search";
+
+/// Which instances are wanted. A field that is not set matches all.
+#[derive(Debug, Default, Clone)]
+pub struct InstanceQuery {
+    /// The namespace of their app.
+    pub namespace: Option<String>,
+    /// The id of their app.
+    pub app: Option<String>,
+    /// The name of their workflow.
+    pub name: Option<String>,
+    /// Numbers of `OrchestrationStatus`.
+    pub statuses: Vec<i32>,
+    /// How their ids begin.
+    pub id_prefix: String,
+    /// Inclusive.
+    pub created_from: Option<Timestamp>,
+    /// Exclusive.
+    pub created_before: Option<Timestamp>,
+    /// The size of the page, from 1 to 1,024. Another number counts as the nearest of these.
+    pub limit: usize,
+    /// [`SearchPage::next`] of the page before.
+    pub cursor: Option<String>,
+}
+
+/// An instance that matches a query.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FoundInstance {
+    /// Which instance it is.
+    pub key: InstanceKey,
+    /// The name of its workflow.
+    pub name: String,
+    /// The number of an `OrchestrationStatus`.
+    pub status: i32,
+    /// When it was accepted.
+    pub created: Timestamp,
+    /// When it has last changed.
+    pub updated: Timestamp,
+}
+
+impl FoundInstance {
+    /// No later execution with this id meets it.
+    pub fn precondition(&self) -> InstancePrecondition {
+        InstancePrecondition { name: self.name.clone(), created: Some(self.created.as_micros()) }
+    }
+}
+
+/// A part of a list.
+#[derive(Debug)]
+pub struct SearchPage<T> {
+    /// In the order of the list.
+    pub items: Vec<T>,
+    /// The cursor of the next page, which a URL need not escape. `None`: this is the last one.
+    pub next: Option<String>,
+}
+
+/// Why there is no page.
+#[derive(Debug, thiserror::Error)]
+pub enum SearchError {
+    /// No page has given this cursor.
+    #[error("the continuation token is invalid")]
+    InvalidCursor,
+    /// An owner has not answered. A list without its partition would look complete.
+    #[error(transparent)]
+    Actors(#[from] callboard_actors::Error),
+}
+
+/// The search of one node. Clones share it.
+#[derive(Clone)]
+pub struct InstanceSearch {
+    actors: Actors,
+    /// The owners hold it only weakly.
+    _service: Arc<SearchService>,
+}
+
+impl InstanceSearch {
+    /// From now on, the owners of this node answer searches, and list the instances that cannot go on as problems.
+    pub(crate) fn new(actors: Actors, workers: Workers, room: Arc<InstanceRoom>, problems: NodeProblems) -> Self {
+        let service = Arc::new(SearchService(Arc::new(WorkflowProblems::new(workers, room, problems))));
+        actors.add_service(SERVICE, &service);
+        Self { actors, _service: service }
+    }
+
+    /// One page of the matching instances, the newest first.
+    ///
+    /// # Errors
+    ///
+    /// The cursor is not valid, or an owner does not answer.
+    pub async fn find(&self, query: &InstanceQuery) -> Result<SearchPage<FoundInstance>, SearchError> {
+        let InstanceQuery { namespace, app, name, statuses, id_prefix, created_from, created_before, limit, cursor } =
+            query.clone();
+        let earlier_than = |at: Timestamp| position_at(Timestamp::from_micros(at.as_micros().saturating_sub(1)));
+        let from = created_before.map(earlier_than).unwrap_or_default();
+        let until = created_from.map(earlier_than);
+        let search = WorkflowSearch { namespace, app, name, statuses, id_prefix, from, until, ..Default::default() };
+        let found = |found: WorkflowMatch| FoundInstance {
+            key: InstanceKey::new(found.namespace, found.app, found.id),
+            name: found.name,
+            status: found.status,
+            created: Timestamp::from_micros(found.created),
+            updated: Timestamp::from_micros(found.updated),
+        };
+        self.page(search, cursor.as_deref(), limit, found).await
+    }
+
+    /// One page of the ids of an app that begin with `prefix`, in the order of their bytes.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::find`].
+    pub async fn ids(
+        &self,
+        app: &WorkflowApp,
+        prefix: &str,
+        token: Option<&str>,
+        limit: usize,
+    ) -> Result<SearchPage<String>, SearchError> {
+        let search = WorkflowSearch {
+            listing: Listing::Ids.into(),
+            namespace: Some(app.namespace.to_string()),
+            app: Some(app.app.to_string()),
+            id_prefix: prefix.to_owned(),
+            ..Default::default()
+        };
+        self.page(search, token, limit, |found| found.position).await
+    }
+
+    /// The apps that have instances, in order.
+    ///
+    /// # Errors
+    ///
+    /// An owner does not answer.
+    pub async fn apps(&self) -> Result<Vec<WorkflowApp>, SearchError> {
+        let found = self
+            .ask(&WorkflowSearch { listing: Listing::Apps.into(), limit: MAX_PAGE as u32, ..Default::default() })
+            .await?;
+        let apps: BTreeSet<_> = found.into_iter().map(|found| WorkflowApp::new(found.namespace, found.app)).collect();
+        Ok(apps.into_iter().collect())
+    }
+
+    async fn page<T>(
+        &self,
+        mut search: WorkflowSearch,
+        cursor: Option<&str>,
+        limit: usize,
+        item: impl Fn(WorkflowMatch) -> T,
+    ) -> Result<SearchPage<T>, SearchError> {
+        let from =
+            URL_SAFE_NO_PAD.decode(cursor.unwrap_or_default()).ok().and_then(|text| String::from_utf8(text).ok());
+        search.from = search.from.max(from.ok_or(SearchError::InvalidCursor)?);
+        let limit = limit.clamp(1, MAX_PAGE);
+        // One more match says where the next page begins.
+        search.limit = limit as u32 + 1;
+        let mut found = self.ask(&search).await?;
+        found.sort_by(|a, b| a.position.cmp(&b.position));
+        let next = found.get(limit).map(|first| URL_SAFE_NO_PAD.encode(&first.position));
+        Ok(SearchPage { items: found.into_iter().take(limit).map(item).collect(), next })
+    }
+
+    async fn ask(&self, search: &WorkflowSearch) -> Result<Vec<WorkflowMatch>, callboard_actors::Error> {
+        let body = Bytes::from(search.encode_to_vec());
+        let request =
+            |range| ServiceRequest { service: SERVICE.into(), range, body: body.clone(), is_idempotent: true };
+        let mut found = Vec::new();
+        for answer in self.actors.ask_services(|_| true, request).await? {
+            found.extend(
+                WorkflowMatches::decode(answer).map_err(|error| OwnerError::Storage(error.to_string()))?.matches,
+            );
+        }
+        Ok(found)
+    }
+}

@@ -1,0 +1,109 @@
+//! Lists stalled instances, and work without a worker or without memory, as problems.
+//!
+//! The first two are read from the rows, so they outlive a restart and follow their partition. A partition without open
+//! work is read once in its epoch.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use callboard_actors::owner::OwnedEpoch;
+use callboard_base::clock;
+use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
+use callboard_types::{Epoch, PartitionId, Timestamp};
+use callboard_workflow_core::keys::WorkflowApp;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::scan::scan;
+use crate::owner::InstanceRoom;
+use crate::workers::Workers;
+
+const CHECK_EVERY: Duration = Duration::from_secs(3);
+/// A worker that reconnects within this time was no problem.
+const ABSENT_FOR: Duration = Duration::from_secs(5);
+
+/// The problems of all partitions that this node owns.
+pub struct WorkflowProblems {
+    workers: Workers,
+    room: Arc<InstanceRoom>,
+    list: NodeProblems,
+    found: Mutex<BTreeMap<(PartitionId, Epoch), Vec<Problem>>>,
+}
+
+/// Removes the problems of an epoch when it ends.
+struct WatchedEpoch<'a>(&'a WorkflowProblems, &'a OwnedEpoch);
+
+impl Drop for WatchedEpoch<'_> {
+    fn drop(&mut self) {
+        self.0.report(self.1, Vec::new());
+    }
+}
+
+impl WorkflowProblems {
+    pub fn new(workers: Workers, room: Arc<InstanceRoom>, list: NodeProblems) -> Self {
+        Self { workers, room, list, found: Mutex::default() }
+    }
+
+    /// Keeps the problems of a partition current, until it is dropped.
+    pub async fn watch(&self, epoch: &OwnedEpoch, new_work: &Notify) {
+        let _watched = WatchedEpoch(self, epoch);
+        loop {
+            clock::next_beat(CHECK_EVERY).await;
+            let Ok((stalled, awaited)) = scan(epoch, |scan| Ok((scan.stalled()?, scan.awaited()?))).await else {
+                continue;
+            };
+            let absent = awaited.iter().filter_map(|(app, since)| self.without_worker(app, *since));
+            let stalls = stalled.iter().map(|(app, since)| stall(app).since(*since));
+            let full = if awaited.is_empty() { Vec::new() } else { self.room.full_apps() };
+            self.report(epoch, stalls.chain(absent).chain(full.iter().map(without_memory)).collect());
+            if stalled.is_empty() && awaited.is_empty() {
+                new_work.notified().await;
+            }
+        }
+    }
+
+    fn without_worker(&self, WorkflowApp { namespace, app }: &WorkflowApp, work_since: Timestamp) -> Option<Problem> {
+        let directory = self.workers.directory().borrow().clone();
+        let since = work_since.max(directory.absent_since(namespace, app).unwrap_or_default());
+        if directory.has_workers(namespace, app) || clock::wall().saturating_since(since) < ABSENT_FOR {
+            return None;
+        }
+        let what = format!("workflows wait for a worker of the app {app} in the namespace {namespace}");
+        let advice =
+            "start the app with its workflow runtime, or terminate or purge them; `callboard workflows` lists them";
+        Some(
+            Problem::new(ProblemKind::WorkflowsWithoutWorker, what, advice)
+                .about(format!("{namespace}/{app}"))
+                .since(since),
+        )
+    }
+
+    fn report(&self, epoch: &OwnedEpoch, problems: Vec<Problem>) {
+        let mut found = self.found.lock();
+        found.insert((epoch.partition(), epoch.epoch()), problems);
+        found.retain(|_, problems| !problems.is_empty());
+        for kind in
+            [ProblemKind::WorkflowsStalled, ProblemKind::WorkflowsWithoutMemory, ProblemKind::WorkflowsWithoutWorker]
+        {
+            let mut all: Vec<_> = found.values().flatten().filter(|problem| problem.kind == kind).collect();
+            all.sort_by_key(|problem| (&problem.subject, problem.since));
+            all.dedup_by_key(|problem| &problem.subject);
+            self.list.set(kind, all.into_iter().cloned());
+        }
+    }
+}
+
+fn stall(WorkflowApp { namespace, app }: &WorkflowApp) -> Problem {
+    let what = format!("workflows of the app {app} in the namespace {namespace} are stalled");
+    let advice =
+        "`callboard workflows list --filter-status STALLED` lists them, and `callboard workflows show` says why";
+    Problem::new(ProblemKind::WorkflowsStalled, what, advice).about(format!("{namespace}/{app}"))
+}
+
+fn without_memory(WorkflowApp { namespace, app }: &WorkflowApp) -> Problem {
+    let what = format!("workflows of the app {app} in the namespace {namespace} fill its memory, so further ones wait");
+    let advice =
+        "add workers or raise the app's concurrency limits: a workflow that waits for a limit keeps its memory";
+    Problem::new(ProblemKind::WorkflowsWithoutMemory, what, advice).about(format!("{namespace}/{app}"))
+}

@@ -1,0 +1,295 @@
+//! The owner's side: finds a worker for an item, and another one if the item is lost.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use callboard_network::node_client::LinkError;
+use callboard_proto::calls::work_outcome::Code;
+use callboard_proto::calls::{AssignWork, WorkOutcome};
+use callboard_proto::taskhub::work_item::Request;
+use callboard_proto::taskhub::{ActivityRequest, TaskFailureDetails, WorkItem, WorkflowRequest, WorkflowResponse};
+use callboard_types::NodeId;
+use callboard_workflow_core::events::access_denied;
+use callboard_workflow_core::keys::{InstanceKey, WorkflowApp};
+use callboard_workflow_core::workers::{
+    TURN_TIMEOUT, WarmHistories, WorkId, WorkKind, WorkerAddress, WorkerDirectory, WorkerOffer,
+};
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use prost::Message;
+use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::time::{sleep, timeout};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::claims::{ActivityPresence, FindActivity};
+use super::intake::{WorkIntake, outcome};
+use crate::lanes::KeyedLanes;
+
+/// The bytes of the calls that one lane has under way. Each call counts as a 128th of this at least.
+const LANE_BYTES: usize = 8 << 20;
+const LANE_CALLS: usize = 128;
+/// So many workers are asked for room before the item waits at the first of them.
+const PROBED: usize = 3;
+/// The shortest time of a round without room. A node that is gone refuses at once.
+const ROUND: Duration = Duration::from_millis(100);
+/// The pause after the loss of an item doubles up to this, since the item may be what ends its workers.
+const LONGEST_PAUSE: Duration = Duration::from_secs(10);
+/// How often the owner asks for a running activity, in case gossip does not tell of its loss.
+const CHECK_EVERY: Duration = Duration::from_secs(30);
+const CALL_LIMIT: Duration = TURN_TIMEOUT.saturating_add(Duration::from_secs(10));
+
+/// What the owner knows of an activity without a result.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ActivityStart {
+    /// It has just been scheduled.
+    Fresh,
+    /// A worker may have it already.
+    MayRun,
+}
+
+/// Why an item must wait until a worker connects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum DispatchError {
+    /// The app has no worker.
+    #[error("the app has no worker")]
+    NoWorker,
+    /// The item, or the answer to a turn, is larger than the nodes of the app allow.
+    #[error(
+        "payload size {bytes} bytes exceeds the limit of {limit} bytes; increase daprd --max-body-size and restart to resume"
+    )]
+    TooLarge {
+        /// Its size.
+        bytes: usize,
+        /// The largest work item.
+        limit: usize,
+    },
+}
+
+pub struct WorkDispatcher {
+    intake: Arc<WorkIntake>,
+    pub directory: watch::Sender<Arc<WorkerDirectory>>,
+    histories: Mutex<WarmHistories>,
+    lanes: KeyedLanes<WorkLane, LANE_BYTES>,
+}
+
+/// Items that wait for the same room. A name has a lane of its own if it has a limit of its own.
+type WorkLane = (WorkflowApp, WorkKind, Option<String>);
+
+/// An item on its way to a worker of `app`.
+struct PendingItem<'a> {
+    key: &'a InstanceKey,
+    app: &'a str,
+    name: &'a str,
+    kind: WorkKind,
+    bytes: usize,
+}
+
+type WorkerChoice<'a> = (WorkerAddress, &'a WorkerOffer);
+
+impl WorkDispatcher {
+    pub fn new(intake: Arc<WorkIntake>) -> Arc<Self> {
+        Arc::new(Self {
+            intake,
+            directory: watch::Sender::default(),
+            histories: Mutex::default(),
+            lanes: KeyedLanes::default(),
+        })
+    }
+
+    pub async fn run_turn(
+        &self,
+        key: &InstanceKey,
+        name: &str,
+        request: &WorkflowRequest,
+        fits: impl Fn(&WorkflowResponse) -> bool,
+    ) -> Result<WorkflowResponse, DispatchError> {
+        let item = PendingItem { key, app: &key.app, name, kind: WorkKind::Turn, bytes: request.encoded_len() };
+        let mut unfit = Vec::new();
+        let mut unfit_answer = None;
+        let mut losses = 0;
+        loop {
+            let lane = self.enter_lane(&item).await;
+            let directory = self.directory.borrow().clone();
+            let mut workers = item.workers(&directory)?;
+            workers.retain(|(worker, _)| !unfit.contains(worker));
+            if workers.is_empty() {
+                return unfit_answer.ok_or(DispatchError::NoWorker);
+            }
+            workers.sort_by_key(|(worker, _)| worker.rank(&key.id));
+            let delta = |worker| {
+                let known = self.histories.lock().known(worker, request);
+                Request::WorkflowRequest(WarmHistories::delta(request, known))
+            };
+            let ((worker, offer), answer) = self.place(&item, &workers, losses, delta).await;
+            drop(lane);
+            match (answer.code(), WorkflowResponse::decode(answer.response)) {
+                (Code::Taken, Ok(response)) if !fits(&response) => {
+                    unfit.push(worker);
+                    unfit_answer = Some(response);
+                }
+                (Code::Taken, Ok(response)) => {
+                    if offer.streams.get(&worker.stream) == Some(&true) {
+                        self.histories.lock().record(worker, request);
+                    }
+                    return Ok(response);
+                }
+                (Code::TooLarge, _) => {
+                    return Err(DispatchError::TooLarge {
+                        bytes: answer.refused_bytes as usize,
+                        limit: offer.max_bytes,
+                    });
+                }
+                (Code::Busy, _) => {}
+                (Code::Lost | Code::Denied, _) | (Code::Taken, Err(_)) => pause_after_loss(&mut losses).await,
+            }
+        }
+    }
+
+    pub async fn run_activity(
+        &self,
+        key: &InstanceKey,
+        app: &str,
+        request: &ActivityRequest,
+        start: ActivityStart,
+    ) -> Result<TaskFailureDetails, DispatchError> {
+        let item =
+            PendingItem { key, app, name: &request.name, kind: WorkKind::Activity, bytes: request.encoded_len() };
+        let question = FindActivity(WorkId::of_activity(&key.app, request));
+        if start == ActivityStart::MayRun {
+            item.workers(&self.directory.borrow())?;
+            let nodes = self.nodes_of(&item).await;
+            self.until_absent(&item, &question, nodes).await;
+        }
+        // The tasks of one instance go to the workers in turn.
+        let mut first = usize::from((xxh3_64(key.id.as_bytes()) as u16).wrapping_add(request.task_id as u16));
+        let mut losses = 0;
+        loop {
+            let lane = self.enter_lane(&item).await;
+            let directory = self.directory.borrow().clone();
+            let workers = item.workers(&directory)?;
+            let whole = |_| Request::ActivityRequest(request.clone());
+            let ((worker, _), answer) = Box::pin(self.place(&item, &workers, first, whole)).await;
+            drop(lane);
+            match answer.code() {
+                Code::Busy => {
+                    first += PROBED;
+                    continue;
+                }
+                Code::Denied => return Ok(access_denied()),
+                Code::Taken => self.until_doubt(worker.node, &directory).await,
+                Code::Lost | Code::TooLarge => {}
+            }
+            self.until_absent(&item, &question, [worker.node].into()).await;
+            pause_after_loss(&mut losses).await;
+        }
+    }
+
+    /// One round: offers the item to a few workers from the `first` one on, and then waits at that one.
+    async fn place<'a>(
+        &self,
+        item: &PendingItem<'_>,
+        workers: &[WorkerChoice<'a>],
+        first: usize,
+        request_for: impl Fn(WorkerAddress) -> Request,
+    ) -> (WorkerChoice<'a>, WorkOutcome) {
+        let round = sleep(ROUND);
+        let nth = |offset: usize| workers[(first + offset) % workers.len()];
+        let probed = if workers.len() == 1 { 0 } else { workers.len().min(PROBED) };
+        for attempt in 0..=probed {
+            let waits = attempt == probed;
+            let choice @ (worker, _) = nth(if waits { 0 } else { attempt });
+            let work = AssignWork {
+                namespace: item.key.namespace.to_string(),
+                source_app: item.key.app.to_string(),
+                target_app: item.app.to_owned(),
+                name: item.name.to_owned(),
+                item: WorkItem { request: Some(request_for(worker)), ..WorkItem::default() }.encode_to_vec().into(),
+                stream: worker.stream,
+                waits,
+                full_bytes: item.bytes as u64,
+            };
+            let answer = self.send(worker.node, &work).await;
+            if answer.code() != Code::Busy {
+                return (choice, answer);
+            }
+        }
+        round.await;
+        (nth(0), outcome(Code::Busy))
+    }
+
+    async fn send(&self, node: NodeId, work: &AssignWork) -> WorkOutcome {
+        if node == self.intake.context.node {
+            return self.intake.take(work).await;
+        }
+        self.intake.context.links.ask(node, work, CALL_LIMIT).await.unwrap_or_else(|error| match error {
+            LinkError::NotSent(_) => outcome(Code::Busy),
+            LinkError::Lost(_) | LinkError::Refused { .. } => outcome(Code::Lost),
+        })
+    }
+
+    /// Waits until each of the nodes has said that it does not have the activity, or is down.
+    async fn until_absent(&self, item: &PendingItem<'_>, question: &FindActivity, mut nodes: BTreeSet<NodeId>) {
+        let questions = self.intake.context.questions.wait().await;
+        loop {
+            let lane = self.enter_lane(item).await;
+            let directory = self.directory.borrow().clone();
+            let answers = join_all(nodes.iter().map(|node| questions.ask(*node, question))).await;
+            drop(lane);
+            let alive = self.nodes_of(item).await;
+            let mut runner = None;
+            for (node, answer) in nodes.clone().into_iter().zip(answers) {
+                match answer {
+                    Some(ActivityPresence::Running) => runner = Some(node),
+                    Some(ActivityPresence::Waiting) => {}
+                    None if alive.contains(&node) => {}
+                    Some(ActivityPresence::Absent) | None => nodes.retain(|other| *other != node),
+                }
+            }
+            match runner {
+                Some(node) => self.until_doubt(node, &directory).await,
+                None if nodes.is_empty() => return,
+                None => sleep(ROUND).await,
+            }
+        }
+    }
+
+    /// Waits until the node may have lost an activity that it had after the directory `before`.
+    async fn until_doubt(&self, node: NodeId, before: &WorkerDirectory) {
+        let mut directory = self.directory.subscribe();
+        let _ = timeout(CHECK_EVERY, directory.wait_for(|now| now.loss_mark(node) != before.loss_mark(node))).await;
+    }
+
+    /// All nodes that may have workers of the item's app, also those whose offers have not arrived yet.
+    async fn nodes_of(&self, item: &PendingItem<'_>) -> BTreeSet<NodeId> {
+        self.intake.context.questions.wait().await.nodes_of(&item.key.namespace, item.app)
+    }
+
+    async fn enter_lane(&self, item: &PendingItem<'_>) -> Option<OwnedSemaphorePermit> {
+        let has_limit =
+            |(_, offer): WorkerChoice<'_>| item.kind.limits(&offer.settings).by_name.contains_key(item.name);
+        let name =
+            self.directory.borrow().workers(&item.key.namespace, item.app).any(has_limit).then(|| item.name.to_owned());
+        let lane = self.lanes.of((WorkflowApp::new(item.key.namespace.clone(), item.app), item.kind, name));
+        // No single item takes the whole lane.
+        lane.acquire_many_owned(item.bytes.clamp(LANE_BYTES / LANE_CALLS, LANE_BYTES / 4) as u32).await.ok()
+    }
+}
+
+impl PendingItem<'_> {
+    /// The workers whose nodes take an item of this size; at least one.
+    fn workers<'a>(&self, directory: &'a WorkerDirectory) -> Result<Vec<WorkerChoice<'a>>, DispatchError> {
+        let all = || directory.workers(&self.key.namespace, self.app);
+        let limit = all().map(|(_, offer)| offer.max_bytes).max().ok_or(DispatchError::NoWorker)?;
+        if self.bytes > limit {
+            return Err(DispatchError::TooLarge { bytes: self.bytes, limit });
+        }
+        Ok(all().filter(|(_, offer)| self.bytes <= offer.max_bytes).collect())
+    }
+}
+
+/// Counts a loss. After the first one, the item is given out again at once.
+async fn pause_after_loss(losses: &mut usize) {
+    sleep(LONGEST_PAUSE.min(ROUND * ((1 << (*losses).min(8)) - 1))).await;
+    *losses += 1;
+}

@@ -1,0 +1,262 @@
+//! What owners, the API and the start of the node use of this module.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use callboard_base::tasks::TaskKind;
+use callboard_network::gossip::GossipHandle;
+use callboard_network::peer::PeerHandlers;
+use callboard_network::questions::{NodeQuestions, QuestionHandlers};
+use callboard_proto::calls::work_outcome::Code;
+use callboard_proto::calls::{AssignWork, WorkOutcome};
+use callboard_proto::taskhub::{
+    ActivityRequest, ActivityResponse, GetWorkItemsRequest, TaskFailureDetails, WorkflowRequest, WorkflowResponse,
+};
+use callboard_telemetry::metrics::Metrics;
+use callboard_workflow_core::keys::InstanceKey;
+use callboard_workflow_core::workers::{AnswerKey, AnswerMatch, WorkId, WorkKind, WorkerDirectory, WorkerTraits};
+use prost::Message;
+use tokio::sync::watch;
+
+use super::claims::FindActivity;
+use super::context::WorkersContext;
+use super::dispatch::{ActivityStart, DispatchError, WorkDispatcher};
+use super::intake::{WorkIntake, outcome};
+use super::limits::CountAhead;
+use super::offers::{self, WorkersQuestion};
+use super::streams::{AnswerWaiter, OpenWork, TooManyWorkers, WorkItems, WorkerStreams};
+
+/// The workers of this node, and the way to those of all nodes. Clones share it.
+#[derive(Clone)]
+pub struct Workers {
+    pub(super) intake: Arc<WorkIntake>,
+    pub(super) dispatcher: Arc<WorkDispatcher>,
+}
+
+/// The result of an activity, on its way to the owner of its instance.
+#[derive(Debug, Clone)]
+pub struct ActivityResult {
+    /// The instance.
+    pub key: InstanceKey,
+    /// The execution that has scheduled the activity.
+    pub execution_id: String,
+    /// The app of the worker. A worker can make up a token, so the owner checks that the task was meant for this app.
+    pub sender_app: String,
+    /// What the worker has sent.
+    pub response: ActivityResponse,
+}
+
+impl Workers {
+    /// It knows no worker until [`start`](Self::start).
+    pub fn new(context: WorkersContext) -> Self {
+        let intake = WorkIntake::new(context);
+        Self { dispatcher: WorkDispatcher::new(intake.clone()), intake }
+    }
+
+    /// Adds the handler for the work that other owners send.
+    pub fn answer_peers(&self, handlers: PeerHandlers) -> PeerHandlers {
+        handlers.serve(
+            &self.intake,
+            |intake: Arc<WorkIntake>, work: AssignWork| async move { Ok(intake.take(&work).await) },
+        )
+    }
+
+    /// Adds the questions about this node's workers.
+    pub fn answer_questions(&self, handlers: QuestionHandlers) -> QuestionHandlers {
+        let intake = self.intake.clone();
+        let claims = intake.claims.clone();
+        let limiter = intake.limiter.clone();
+        handlers
+            .on(move |_: WorkersQuestion| offers::own(&intake))
+            .on(move |FindActivity(id): FindActivity| claims.find(&id))
+            .on(move |question: CountAhead| limiter.answer(&question))
+    }
+
+    /// Follows the workers of the cluster until the node's tasks stop.
+    pub fn start(&self, gossip: GossipHandle, questions: NodeQuestions) {
+        let Self { intake, dispatcher } = self.clone();
+        let _ = intake.context.questions.set(questions);
+        self.intake.context.tasks.spawn(TaskKind::Service, "workers", async move {
+            tokio::select! {
+                biased;
+                () = intake.context.tasks.stopping() => {}
+                () = intake.streams.watch() => {}
+                () = offers::follow(&intake, &gossip, &dispatcher.directory) => {}
+            }
+        });
+    }
+
+    /// Adds the metrics of activities to the page.
+    pub fn register_metrics(&self, metrics: &Metrics) {
+        self.intake.metrics.register(metrics);
+    }
+
+    /// Gives this node's workers nothing more, and waits at most for `grace` until they have answered.
+    pub async fn drain(&self, grace: Duration) {
+        if tokio::time::timeout(grace, self.intake.streams.drain()).await.is_err() {
+            tracing::warn!("workers are still at work; what they do not finish will run again");
+        }
+    }
+
+    /// Ends all streams of this node.
+    pub fn close(&self) {
+        self.intake.streams.close_all();
+    }
+
+    /// The workers of the cluster. Each change makes a new value.
+    pub fn directory(&self) -> watch::Receiver<Arc<WorkerDirectory>> {
+        self.dispatcher.directory.subscribe()
+    }
+
+    /// Whether the app has a worker at any node.
+    pub fn has_workers(&self, namespace: &str, app: &str) -> bool {
+        self.dispatcher.directory.borrow().has_workers(namespace, app)
+    }
+
+    /// Lets a worker of the instance's app answer a turn. `request` has the whole history.
+    ///
+    /// Workers may run different versions of the app. An answer that `fits` refuses is returned only if no worker has
+    /// a better one.
+    ///
+    /// # Errors
+    ///
+    /// No worker can take the turn.
+    pub async fn run_turn(
+        &self,
+        key: &InstanceKey,
+        workflow_name: &str,
+        request: &WorkflowRequest,
+        fits: impl Fn(&WorkflowResponse) -> bool,
+    ) -> Result<WorkflowResponse, DispatchError> {
+        self.dispatcher.run_turn(key, workflow_name, request, fits).await
+    }
+
+    /// Keeps an activity running at one worker of `target_app`. Returns a failure if the access policy refuses it.
+    ///
+    /// The result takes another way. The owner drops this future before it acknowledges the result.
+    ///
+    /// # Errors
+    ///
+    /// No worker can take the activity.
+    pub async fn run_activity(
+        &self,
+        key: &InstanceKey,
+        target_app: &str,
+        request: &ActivityRequest,
+        start: ActivityStart,
+    ) -> Result<TaskFailureDetails, DispatchError> {
+        self.dispatcher.run_activity(key, target_app, request, start).await
+    }
+
+    /// Opens the stream of a worker. `client` is the remote address of its connection.
+    ///
+    /// # Errors
+    ///
+    /// The node has too many streams.
+    pub fn open(
+        &self,
+        request: &GetWorkItemsRequest,
+        user_agent: &str,
+        client: Option<SocketAddr>,
+    ) -> Result<WorkItems, TooManyWorkers> {
+        self.intake.streams.open(WorkerTraits::new(request, user_agent, client))
+    }
+
+    /// Ends the streams of a connection, so that their items are given out again. For an answer that was lost unread.
+    pub fn disconnect(&self, client: Option<SocketAddr>) {
+        self.intake.streams.disconnect(client);
+    }
+
+    /// The number of open streams at this node.
+    pub fn streams(&self) -> usize {
+        self.intake.streams.count()
+    }
+
+    /// Takes the answer to a turn. One that belongs to no open turn is ignored.
+    pub fn complete_turn(&self, response: WorkflowResponse, client: Option<SocketAddr>) {
+        let answer = WorkOutcome { response: response.encode_to_vec().into(), ..outcome(Code::Taken) };
+        self.end_turn(response.instance_id, &response.completion_token, client, answer);
+    }
+
+    /// Takes the result of an activity, and lets `store` bring it to the instance. If that fails or is cut off, the
+    /// activity runs again.
+    pub(crate) async fn complete_activity<E, F: Future<Output = Result<(), E>>>(
+        &self,
+        response: ActivityResponse,
+        client: Option<SocketAddr>,
+        store: impl FnOnce(ActivityResult) -> F,
+    ) -> Result<(), E> {
+        let streams = &*self.intake.streams;
+        let key = AnswerKey { task: Some(response.task_id), instance: response.instance_id.clone() };
+        let (id, stream, work) = match streams.answer(key, &response.completion_token, client) {
+            AnswerMatch::Open(id, stream, work) => (id, stream, work),
+            AnswerMatch::Late(id) => return store(self.result(id, response)).await,
+            AnswerMatch::Ignored => return Ok(()),
+        };
+        // It is declared before the claim, and so dropped after it.
+        let mut place = AnsweredActivity { streams, stream, is_stored: false };
+        drop(work.permits);
+        let AnswerWaiter::Activity(_claim, mut meter) = work.waiter else { return Ok(()) };
+        meter.answered(response.failure_details.as_ref());
+        let stored = store(self.result(id, response)).await;
+        meter.stored(&stored);
+        place.is_stored = stored.is_ok();
+        stored
+    }
+
+    /// Takes the `head` of an answer that is over the limit. A turn stalls. For an activity, returns its failure.
+    pub(crate) fn refuse_answer(
+        &self,
+        kind: WorkKind,
+        head: &[u8],
+        bytes: usize,
+        client: Option<SocketAddr>,
+    ) -> Option<ActivityResponse> {
+        let what = format!("has sent an answer of {bytes} bytes, which is over the limit");
+        self.intake.context.report(&what, "raise --max-body-size, or pass references instead of large values");
+        let AnswerKey { task, instance } = AnswerKey::of_head(kind, head)?;
+        let Some(task_id) = task else {
+            self.end_turn(instance, "", client, WorkOutcome { refused_bytes: bytes as u64, ..outcome(Code::TooLarge) });
+            return None;
+        };
+        let failure_details = Some(TaskFailureDetails {
+            error_type: "ActivityResultRefused".to_owned(),
+            error_message: format!("the result of {bytes} bytes exceeds --max-body-size"),
+            is_non_retriable: true,
+            ..TaskFailureDetails::default()
+        });
+        Some(ActivityResponse { instance_id: instance, task_id, failure_details, ..ActivityResponse::default() })
+    }
+
+    fn end_turn(&self, instance: String, token: &str, client: Option<SocketAddr>, answer: WorkOutcome) {
+        let found = self.intake.streams.answer(AnswerKey { task: None, instance }, token, client);
+        if let AnswerMatch::Open(_, stream, OpenWork { waiter: AnswerWaiter::Turn(reply), .. }) = found {
+            self.intake.streams.release(stream, WorkKind::Turn);
+            // The owner may have left.
+            let _ = reply.send(answer);
+        }
+    }
+
+    fn result(&self, id: WorkId, response: ActivityResponse) -> ActivityResult {
+        let config = &self.intake.context.config;
+        let key = InstanceKey::new(&*config.namespace, id.app, id.key.instance);
+        ActivityResult { key, execution_id: id.execution, sender_app: config.app_id.clone(), response }
+    }
+}
+
+/// Keeps the place of an activity in its stream until the worker has got the answer to its result.
+struct AnsweredActivity<'a> {
+    streams: &'a WorkerStreams,
+    stream: u64,
+    is_stored: bool,
+}
+
+impl Drop for AnsweredActivity<'_> {
+    fn drop(&mut self) {
+        self.streams.release(self.stream, WorkKind::Activity);
+        if !self.is_stored {
+            self.streams.announce_loss();
+        }
+    }
+}

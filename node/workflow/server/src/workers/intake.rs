@@ -1,0 +1,105 @@
+//! Takes the work that owners send to this node.
+//!
+//! An item waits for room only within its owner's call. So the node has no backlog: a worker that joins elsewhere gets
+//! its share, and the items of a terminated instance never begin.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use callboard_base::clock;
+use callboard_engine::policy::workflow::WorkflowOperation;
+use callboard_proto::calls::work_outcome::Code;
+use callboard_proto::calls::{AssignWork, WorkOutcome};
+use callboard_proto::taskhub::work_item::Request;
+use callboard_proto::taskhub::{ActivityRequest, WorkItem, WorkflowRequest};
+use callboard_workflow_core::workers::{WorkId, WorkKind};
+use prost::Message;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::claims::ActivityClaims;
+use super::context::WorkersContext;
+use super::limits::ConcurrencyLimiter;
+use super::metrics::WorkerMetrics;
+use super::streams::{AnswerWaiter, OpenWork, WorkerStreams};
+
+/// After this time without room, the owner looks at the other workers again.
+const ROOM_WAIT: Duration = Duration::from_secs(1);
+
+pub struct WorkIntake {
+    pub context: WorkersContext,
+    pub claims: ActivityClaims,
+    pub limiter: Arc<ConcurrencyLimiter>,
+    pub metrics: Arc<WorkerMetrics>,
+    pub streams: Arc<WorkerStreams>,
+}
+
+impl WorkIntake {
+    pub fn new(context: WorkersContext) -> Arc<Self> {
+        Arc::new(Self {
+            claims: ActivityClaims::default(),
+            limiter: ConcurrencyLimiter::new(context.clone()),
+            metrics: WorkerMetrics::new(context.config.clone()),
+            streams: WorkerStreams::new(context.clone()),
+            context,
+        })
+    }
+
+    /// Answers when a worker has answered the turn, or has got the activity.
+    pub async fn take(&self, work: &AssignWork) -> WorkOutcome {
+        let config = &self.context.config;
+        // The node may have restarted as that of another app.
+        if work.namespace != config.namespace || work.target_app != config.app_id {
+            return outcome(Code::Busy);
+        }
+        let deadline = clock::runtime() + if work.waits { ROOM_WAIT } else { Duration::ZERO };
+        let taken = match WorkItem::decode(work.item.clone()).map(|item| item.request) {
+            Ok(Some(Request::WorkflowRequest(request))) => self.run_turn(work, request, deadline).await,
+            Ok(Some(Request::ActivityRequest(request))) => {
+                self.begin_activity(work, request, deadline).await.map(outcome)
+            }
+            Ok(Some(Request::HealthPing(_)) | None) | Err(_) => {
+                self.context
+                    .report(&format!("cannot get an unreadable item of `{}`", work.name), "terminate its instance");
+                Some(outcome(Code::Lost))
+            }
+        };
+        taken.unwrap_or_else(|| outcome(Code::Busy))
+    }
+
+    async fn run_turn(&self, work: &AssignWork, request: WorkflowRequest, deadline: Instant) -> Option<WorkOutcome> {
+        let id = WorkId::of_turn(&work.source_app, &request);
+        let permits = self.limiter.acquire(WorkKind::Turn, &work.name, deadline).await?;
+        let (reply, answer) = oneshot::channel();
+        let open = OpenWork { permits, bytes: work.item.len(), waiter: AnswerWaiter::Turn(reply) };
+        self.streams.hand_out(id, Some(work.stream), deadline, || (Request::WorkflowRequest(request), open)).await?;
+        self.metrics.record_size(WorkKind::Turn, &work.name, work.full_bytes);
+        Some(answer.await.unwrap_or_else(|_| outcome(Code::Lost)))
+    }
+
+    async fn begin_activity(&self, work: &AssignWork, mut request: ActivityRequest, deadline: Instant) -> Option<Code> {
+        if !self.context.resources.now().workflow_access.allows(
+            &work.source_app,
+            WorkflowOperation::Activity,
+            &request.name,
+        ) {
+            tracing::warn!(caller = work.source_app, activity = request.name, "the access policy denies an activity");
+            return Some(Code::Denied);
+        }
+        let id = WorkId::of_activity(&work.source_app, &request);
+        let Some(claim) = self.claims.claim(&id) else { return Some(Code::Lost) };
+        let permits = self.limiter.acquire(WorkKind::Activity, &work.name, deadline).await?;
+        let begin = || {
+            claim.begin();
+            let waiter = AnswerWaiter::Activity(claim, self.metrics.begin(&mut request));
+            (Request::ActivityRequest(request), OpenWork { permits, bytes: work.item.len(), waiter })
+        };
+        self.streams.hand_out(id, None, deadline, begin).await?;
+        self.metrics.record_size(WorkKind::Activity, &work.name, work.full_bytes);
+        Some(Code::Taken)
+    }
+}
+
+pub fn outcome(code: Code) -> WorkOutcome {
+    WorkOutcome { code: code.into(), ..WorkOutcome::default() }
+}

@@ -1,0 +1,131 @@
+//! Waits until the app's limits let an item begin. [`ConcurrencyLedger`] has the rule.
+//!
+//! The node asks every other node of the app. While one of them is silent and not yet known to be down, nothing begins.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use callboard_base::clock;
+use callboard_network::questions::{NodeQuestion, NodeQuestions};
+use callboard_types::NodeId;
+use callboard_workflow_core::workers::{ConcurrencyLedger, LimitClass, LimitScope, LimitTicket, WorkKind};
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout_at};
+
+use super::context::WorkersContext;
+
+/// How often an item that waits for other nodes asks them.
+const ASK_EVERY: Duration = Duration::from_millis(50);
+
+/// Asks a node how many of its items come before a ticket.
+#[derive(Serialize, Deserialize)]
+pub struct CountAhead {
+    namespace: String,
+    app: String,
+    class: LimitClass,
+    ticket: LimitTicket,
+}
+
+impl NodeQuestion for CountAhead {
+    const NAME: &'static str = "workflow-limit";
+    /// `None`: the node does not know the asking one yet, and so would not count that one's items.
+    type Answer = Option<usize>;
+}
+
+pub struct ConcurrencyLimiter {
+    context: WorkersContext,
+    ledger: Mutex<ConcurrencyLedger>,
+    freed: Notify,
+}
+
+/// The place of an item under one limit. It is free again when this is dropped.
+pub struct LimitPermit {
+    limiter: Arc<ConcurrencyLimiter>,
+    class: LimitClass,
+    ticket: LimitTicket,
+}
+
+impl ConcurrencyLimiter {
+    pub fn new(context: WorkersContext) -> Arc<Self> {
+        Arc::new(Self { context, ledger: Mutex::default(), freed: Notify::new() })
+    }
+
+    /// The permits of all limits of an item. `None`: there was no room by the deadline.
+    pub async fn acquire(self: &Arc<Self>, kind: WorkKind, name: &str, deadline: Instant) -> Option<Vec<LimitPermit>> {
+        let limits = LimitClass::of(&self.context.resources.now().configuration.workflow, kind, name);
+        let mut permits = Vec::new();
+        for (class, limit) in limits {
+            let ticket = self.ledger.lock().draw(&class, self.context.node);
+            let permit = LimitPermit { limiter: self.clone(), class, ticket };
+            self.wait_for_room(&permit, limit, deadline).await?;
+            permits.push(permit);
+        }
+        Some(permits)
+    }
+
+    pub fn answer(&self, question: &CountAhead) -> Option<usize> {
+        let config = &self.context.config;
+        if question.namespace != config.namespace || question.app != config.app_id {
+            return Some(0);
+        }
+        let is_known = self.other_nodes(&question.class).contains(&question.ticket.node());
+        is_known.then(|| self.ledger.lock().ahead_of(&question.class, question.ticket))
+    }
+
+    async fn wait_for_room(&self, permit: &LimitPermit, limit: usize, deadline: Instant) -> Option<()> {
+        loop {
+            let freed = self.freed.notified();
+            let room = limit.saturating_sub(self.ledger.lock().ahead_of(&permit.class, permit.ticket));
+            if room > 0 && self.try_begin(permit, room).await {
+                return Some(());
+            }
+            let now = clock::runtime();
+            if now >= deadline {
+                return None;
+            }
+            let _ = timeout_at(if room > 0 { now + ASK_EVERY } else { deadline }, freed).await;
+        }
+    }
+
+    /// Lets the item run if the other nodes have fewer than `room` items before it.
+    async fn try_begin(&self, permit: &LimitPermit, room: usize) -> bool {
+        let config = &self.context.config;
+        let questions = self.context.questions.wait().await;
+        let question = CountAhead {
+            namespace: config.namespace.clone(),
+            app: config.app_id.clone(),
+            class: permit.class.clone(),
+            ticket: permit.ticket,
+        };
+        let asked = self.other_nodes(&permit.class);
+        let counts = join_all(asked.iter().map(|node| questions.ask(*node, &question))).await;
+        let ahead = counts.into_iter().map(|count| count.flatten().unwrap_or(room)).fold(0, usize::saturating_add);
+        let mut ledger = self.ledger.lock();
+        // A node that has joined meanwhile may have drawn an earlier ticket.
+        let may_begin = ahead < room && self.other_nodes(&permit.class).is_subset(&asked);
+        if may_begin {
+            ledger.begin(&permit.class, permit.ticket);
+        }
+        may_begin
+    }
+
+    /// The other nodes whose items count for a limit.
+    fn other_nodes(&self, LimitClass(_, scope): &LimitClass) -> BTreeSet<NodeId> {
+        let WorkersContext { node, config, questions, .. } = &self.context;
+        let of_app = |questions: &NodeQuestions| questions.nodes_of(&config.namespace, &config.app_id);
+        let mut nodes = questions.get().filter(|_| *scope != LimitScope::Node).map(of_app).unwrap_or_default();
+        nodes.remove(node);
+        nodes
+    }
+}
+
+impl Drop for LimitPermit {
+    fn drop(&mut self) {
+        self.limiter.ledger.lock().leave(&self.class, self.ticket);
+        self.limiter.freed.notify_waiters();
+    }
+}

@@ -1,0 +1,130 @@
+//! Metrics and spans of the work that this node's workers get. Names and labels are those of Dapr.
+
+use std::sync::Arc;
+
+use callboard_base::clock;
+use callboard_config::Config;
+use callboard_engine::Instant;
+use callboard_engine::human::shortened;
+use callboard_http::trace_context::TRACEPARENT;
+use callboard_proto::taskhub::{ActivityRequest, TaskFailureDetails};
+use callboard_telemetry::metrics::calls::{latencies, milliseconds, register_counts};
+use callboard_telemetry::metrics::{BoundedLabel, LabelEvidence, Metrics};
+use callboard_telemetry::traces::span::{Span, SpanKind};
+use callboard_workflow_core::workers::WorkKind;
+use http::{HeaderMap, HeaderValue};
+use prometheus::{HistogramOpts, HistogramVec};
+
+const RATIOS: [f64; 8] = [0.1, 0.25, 0.5, 0.75, 0.9, 0.95, 0.99, 1.0];
+/// How much of an error a span has. Thousands of spans may wait for the collector.
+const ERROR_CHARS: usize = 1_024;
+
+pub struct WorkerMetrics {
+    config: Arc<Config>,
+    workflow_names: BoundedLabel,
+    activity_names: BoundedLabel,
+    /// Until the worker has answered.
+    executions: HistogramVec,
+    /// From then until the result is stored.
+    operations: HistogramVec,
+    turn_sizes: HistogramVec,
+    activity_sizes: HistogramVec,
+}
+
+/// Measures one run of an activity. If it is dropped without an answer, the run counts as `recoverable`.
+pub struct ActivityMeter {
+    metrics: Arc<WorkerMetrics>,
+    name: String,
+    began: Instant,
+    /// `None` after the answer.
+    span: Option<Span>,
+}
+
+impl WorkerMetrics {
+    pub fn new(config: Arc<Config>) -> Arc<Self> {
+        let times = |name| latencies(&config.metrics, name, &["namespace", "activity_name", "status"]);
+        let sizes = |name: &str, label| {
+            let options = HistogramOpts::new(name, "Sizes of work items, as a share of --max-body-size.");
+            HistogramVec::new(options.buckets(RATIOS.into()), &["namespace", label]).expect("the names are valid")
+        };
+        Arc::new(Self {
+            workflow_names: BoundedLabel::new(&config.metrics, "dapr_runtime_workflow", "workflow_name"),
+            activity_names: BoundedLabel::new(&config.metrics, "dapr_runtime_workflow", "activity_name"),
+            executions: times("dapr_runtime_workflow_activity_execution_latency"),
+            operations: times("dapr_runtime_workflow_activity_operation_latency"),
+            turn_sizes: sizes("dapr_runtime_workflow_payload_size_ratio", "workflow_name"),
+            activity_sizes: sizes("dapr_runtime_workflow_activity_payload_size_ratio", "activity_name"),
+            config,
+        })
+    }
+
+    pub fn register(&self, metrics: &Metrics) {
+        for histogram in [&self.executions, &self.operations, &self.turn_sizes, &self.activity_sizes] {
+            metrics.register(Ok(histogram.clone()));
+        }
+        for (latency, count, help) in [
+            (&self.executions, "dapr_runtime_workflow_activity_execution_count", "Runs of activities."),
+            (&self.operations, "dapr_runtime_workflow_activity_operation_count", "Results sent to their instances."),
+        ] {
+            register_counts(metrics, latency, &[(count, help)]);
+        }
+    }
+
+    pub fn record_size(&self, kind: WorkKind, name: &str, bytes: u64) {
+        let (sizes, name) = match kind {
+            WorkKind::Turn => (&self.turn_sizes, self.workflow_names.bound(name.into(), LabelEvidence::Unconfirmed)),
+            WorkKind::Activity => {
+                (&self.activity_sizes, self.activity_names.bound(name.into(), LabelEvidence::Confirmed))
+            }
+        };
+        let ratio = bytes as f64 / self.config.http.max_body as f64;
+        sizes.with_label_values(&[&*self.config.namespace, &name]).observe(ratio);
+    }
+
+    /// Begins the span of an activity, and names it in the request as the parent of the app's own spans.
+    pub fn begin(self: &Arc<Self>, request: &mut ActivityRequest) -> ActivityMeter {
+        let mut span = Span::none();
+        if let Some(context) = &mut request.parent_trace_context
+            && let Ok(parent) = HeaderValue::from_str(&context.trace_parent)
+        {
+            let mut headers = HeaderMap::from_iter([(TRACEPARENT, parent)]);
+            span = Span::child(&mut headers, SpanKind::Server, || format!("activity||{}", request.name));
+            context.trace_parent = String::from_utf8_lossy(headers[TRACEPARENT].as_bytes()).into_owned();
+        }
+        let instance = request.workflow_instance.as_ref().map_or("", |instance| &instance.instance_id);
+        span.set_attribute("durabletask.type", "activity");
+        span.set_attribute("durabletask.task.name", &request.name);
+        span.set_attribute("durabletask.task.task_id", request.task_id);
+        span.set_attribute("durabletask.task.instance_id", instance);
+        let name = self.activity_names.bound(request.name.as_str().into(), LabelEvidence::Confirmed).into_owned();
+        ActivityMeter { metrics: self.clone(), name, began: clock::monotonic(), span: Some(span) }
+    }
+}
+
+impl ActivityMeter {
+    pub fn answered(&mut self, failure: Option<&TaskFailureDetails>) {
+        if let Some((mut span, failure)) = self.span.take().zip(failure) {
+            span.set_error(&shortened(&failure.error_message, ERROR_CHARS));
+        }
+        self.observe(&self.metrics.executions, if failure.is_some() { "failed" } else { "success" });
+        self.began = clock::monotonic();
+    }
+
+    pub fn stored<E>(&self, outcome: &Result<(), E>) {
+        self.observe(&self.metrics.operations, if outcome.is_ok() { "success" } else { "failed" });
+    }
+
+    fn observe(&self, times: &HistogramVec, status: &str) {
+        let took = milliseconds(clock::monotonic().saturating_since(self.began));
+        times.with_label_values(&[&*self.metrics.config.namespace, &*self.name, status]).observe(took);
+    }
+}
+
+impl Drop for ActivityMeter {
+    fn drop(&mut self) {
+        if let Some(mut span) = self.span.take() {
+            span.set_error(&"the stream of the worker has ended");
+            self.observe(&self.metrics.executions, "recoverable");
+        }
+    }
+}

@@ -1,0 +1,309 @@
+//! The streams of this node's workers. [`WorkTable`] has the rules for their items.
+//!
+//! A stream always ends with the status OK, because the JavaScript SDK does not reconnect after any other. The HTTP
+//! server finds a connection that is half dead by its pings, and drops its streams.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use callboard_base::clock;
+use callboard_engine::Instant;
+use callboard_proto::calls::WorkOutcome;
+use callboard_proto::taskhub::work_item::Request;
+use callboard_proto::taskhub::{HealthPing, WorkItem};
+use callboard_workflow_core::workers::{
+    AnswerKey, AnswerMatch, WorkId, WorkKind, WorkTable, WorkerOffer, WorkerTraits,
+};
+use futures_util::stream::{self, BoxStream};
+use futures_util::task::AtomicWaker;
+use futures_util::{Stream, StreamExt};
+use parking_lot::Mutex;
+use prost::Message;
+use tokio::sync::{Notify, oneshot, watch};
+use tokio::time::{sleep, timeout_at};
+
+use super::claims::ActivityClaim;
+use super::context::WorkersContext;
+use super::limits::LimitPermit;
+use super::metrics::ActivityMeter;
+
+const MAX_STREAMS: usize = 128;
+/// A stream with more unread bytes gets no further item.
+const MAX_UNREAD_BYTES: usize = 1 << 20;
+/// A stream ends if its worker reads none of the waiting items for this long.
+const SLOW_READER: Duration = Duration::from_secs(10);
+/// A quiet stream gets a health ping, so that no proxy closes it.
+const PING_AFTER: Duration = Duration::from_secs(15);
+const SWEEP_EVERY: Duration = Duration::from_secs(1);
+/// How long a stream lasts that is opened at the very end of the node. The Java SDK reopens without a pause.
+const LAST_STREAM: Duration = Duration::from_millis(250);
+/// By default, a gRPC client cancels its stream when it gets a larger message.
+const CLIENT_LIMIT: usize = 4 << 20;
+
+/// The items for one worker. If it is dropped, all unanswered ones are given out again.
+pub type WorkItems = BoxStream<'static, WorkItem>;
+
+/// The node takes no further stream.
+#[derive(Debug, thiserror::Error)]
+#[error("a node takes at most {MAX_STREAMS} workers")]
+pub struct TooManyWorkers;
+
+/// What the node keeps with an item until its answer.
+pub struct OpenWork {
+    pub permits: Vec<LimitPermit>,
+    pub bytes: usize,
+    pub waiter: AnswerWaiter,
+}
+
+pub enum AnswerWaiter {
+    Turn(oneshot::Sender<WorkOutcome>),
+    Activity(ActivityClaim, ActivityMeter),
+}
+
+pub struct WorkerStreams {
+    context: WorkersContext,
+    state: Mutex<WorkerStreamsState>,
+    /// Notified when a stream may have got room.
+    room: Notify,
+    /// Without the settings. It is the default until the first stream.
+    offer: watch::Sender<WorkerOffer>,
+}
+
+#[derive(Default)]
+struct WorkerStreamsState {
+    table: WorkTable<OpenWork>,
+    queues: BTreeMap<u64, UnreadItems>,
+    latest: u64,
+    is_draining: bool,
+    is_closed: bool,
+}
+
+#[derive(Default)]
+struct UnreadItems {
+    items: VecDeque<(WorkItem, usize)>,
+    bytes: usize,
+    /// When the worker has last read an item, or the queue has got its first one.
+    moved: Instant,
+    takes_pings: bool,
+    reader: AtomicWaker,
+}
+
+impl WorkerStreams {
+    pub fn new(context: WorkersContext) -> Arc<Self> {
+        Arc::new(Self { context, state: Mutex::default(), room: Notify::new(), offer: watch::Sender::default() })
+    }
+
+    pub fn open(self: &Arc<Self>, traits: WorkerTraits) -> Result<WorkItems, TooManyWorkers> {
+        let mut state = self.state.lock();
+        if state.is_closed {
+            return Ok(stream::pending().take_until(sleep(LAST_STREAM)).boxed());
+        }
+        if state.queues.len() >= MAX_STREAMS {
+            return Err(TooManyWorkers);
+        }
+        state.latest += 1;
+        let stream = state.latest;
+        let queue = UnreadItems { moved: clock::monotonic(), takes_pings: traits.takes_pings, ..Default::default() };
+        state.queues.insert(stream, queue);
+        state.table.open(stream, traits);
+        if !state.is_draining {
+            self.offer.send_modify(|offer| offer.streams.extend([(stream, traits.keeps_histories)]));
+        }
+        self.room.notify_waiters();
+        tracing::info!(stream, "a worker of workflows has connected");
+        Ok(ItemReader { streams: self.clone(), stream }.boxed())
+    }
+
+    pub fn count(&self) -> usize {
+        self.state.lock().queues.len()
+    }
+
+    pub fn offer(&self) -> watch::Receiver<WorkerOffer> {
+        self.offer.subscribe()
+    }
+
+    /// Gives what `begin` makes to the `wanted` stream, or to any. `None`: there was no room by the deadline.
+    pub async fn hand_out(
+        &self,
+        id: WorkId,
+        wanted: Option<u64>,
+        deadline: tokio::time::Instant,
+        begin: impl FnOnce() -> (Request, OpenWork),
+    ) -> Option<()> {
+        loop {
+            let room = self.room.notified();
+            {
+                let state = &mut *self.state.lock();
+                let fitting = state.queues.iter().filter(|(stream, _)| wanted.is_none_or(|wanted| wanted == **stream));
+                if state.is_draining || fitting.clone().next().is_none() {
+                    return None;
+                }
+                let reading = fitting.filter(|(_, queue)| queue.bytes < MAX_UNREAD_BYTES).map(|(stream, _)| *stream);
+                if let Some(stream) = state.table.choose(&id, reading) {
+                    let (request, work) = begin();
+                    let token = id.token(rand::random());
+                    let item = WorkItem { request: Some(request), completion_token: token.clone() };
+                    state.queues.get_mut(&stream)?.push(item, work.bytes);
+                    state.table.hand_out(stream, id, token, work, clock::monotonic());
+                    return Some(());
+                }
+            }
+            timeout_at(deadline, room).await.ok()?;
+        }
+    }
+
+    /// Takes the item of an answer. The caller must [`release`](Self::release) the place of an open one.
+    pub fn answer(&self, mut key: AnswerKey, token: &str, client: Option<SocketAddr>) -> AnswerMatch<OpenWork> {
+        let mut state = self.state.lock();
+        // Older JavaScript SDKs name no instance when an activity fails.
+        if let Some(task) = key.task.filter(|_| key.instance.is_empty()) {
+            match state.table.only_instance(task, client) {
+                Some(instance) => key.instance = instance,
+                None => self.context.report(
+                    "has answered for an activity without naming its instance, which still waits",
+                    "update the SDK and restart the app",
+                ),
+            }
+        }
+        let found = state.table.answer(key, token, client);
+        if !matches!(found, AnswerMatch::Open(..)) {
+            self.room.notify_waiters();
+        }
+        found
+    }
+
+    pub fn release(&self, stream: u64, kind: WorkKind) {
+        self.state.lock().table.release(stream, kind);
+        self.room.notify_waiters();
+    }
+
+    /// Makes the owners ask which of their activities still run. The lost ones must have no claim any more.
+    pub fn announce_loss(&self) {
+        self.offer.send_modify(|offer| offer.losses += 1);
+    }
+
+    /// Takes no more items, and waits until those that the workers have are answered and stored.
+    pub async fn drain(&self) {
+        self.state.lock().is_draining = true;
+        self.offer.send_modify(|offer| offer.streams.clear());
+        self.room.notify_waiters();
+        loop {
+            let room = self.room.notified();
+            if self.state.lock().table.is_idle() {
+                return;
+            }
+            room.await;
+        }
+    }
+
+    pub fn disconnect(&self, client: Option<SocketAddr>) {
+        let mut state = self.state.lock();
+        for stream in state.table.streams_of(client) {
+            tracing::warn!(stream, "a result of a worker could not be read, so its activities run again");
+            self.close(&mut state, stream);
+        }
+    }
+
+    pub fn close_all(&self) {
+        let mut state = self.state.lock();
+        state.is_closed = true;
+        while let Some(&stream) = state.queues.keys().next() {
+            self.close(&mut state, stream);
+        }
+    }
+
+    /// Looks at the times of streams and turns for ever. Without a stream, no timer runs.
+    pub async fn watch(&self) {
+        let mut offer = self.offer();
+        while offer.wait_for(|offer| !offer.streams.is_empty()).await.is_ok() {
+            self.sweep(clock::monotonic());
+            clock::next_beat(SWEEP_EVERY).await;
+        }
+    }
+
+    pub(super) fn sweep(&self, now: Instant) {
+        let mut state = self.state.lock();
+        if !state.table.expire(now).is_empty() {
+            let advice = "see the log of the app, and move code that waits from the workflow into an activity";
+            self.context.report("has not answered a turn within a minute", advice);
+        }
+        let mut slow = Vec::new();
+        for (stream, queue) in &mut state.queues {
+            let quiet = now.saturating_since(queue.moved);
+            if !queue.items.is_empty() && quiet >= SLOW_READER {
+                slow.push(*stream);
+            } else if queue.takes_pings && quiet >= PING_AFTER {
+                let ping = WorkItem { request: Some(Request::HealthPing(HealthPing {})), ..WorkItem::default() };
+                let bytes = ping.encoded_len();
+                queue.push(ping, bytes);
+            }
+        }
+        for stream in slow {
+            self.context.report("has stopped reading, so its stream was ended", "see whether the app hangs");
+            self.close(&mut state, stream);
+        }
+        self.room.notify_waiters();
+    }
+
+    fn close(&self, state: &mut WorkerStreamsState, stream: u64) {
+        let Some(queue) = state.queues.remove(&stream) else { return };
+        queue.reader.wake();
+        let unanswered = state.table.close(stream, clock::monotonic());
+        tracing::info!(stream, unanswered = unanswered.len(), "the stream of a worker has ended");
+        if unanswered.iter().any(|work| work.bytes > CLIENT_LIMIT) {
+            let advice = "let the gRPC client of the SDK receive messages of --max-body-size";
+            self.context.report("has left without answering an item of more than 4 MiB", advice);
+        }
+        drop(unanswered);
+        self.offer.send_modify(|offer| {
+            offer.streams.remove(&stream);
+            offer.losses += 1;
+        });
+        self.room.notify_waiters();
+    }
+}
+
+impl UnreadItems {
+    fn push(&mut self, item: WorkItem, bytes: usize) {
+        if self.items.is_empty() {
+            self.moved = clock::monotonic();
+        }
+        self.items.push_back((item, bytes));
+        self.bytes += bytes;
+        self.reader.wake();
+    }
+}
+
+struct ItemReader {
+    streams: Arc<WorkerStreams>,
+    stream: u64,
+}
+
+impl Stream for ItemReader {
+    type Item = WorkItem;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<WorkItem>> {
+        let mut state = self.streams.state.lock();
+        let Some(queue) = state.queues.get_mut(&self.stream) else { return Poll::Ready(None) };
+        let Some((item, bytes)) = queue.items.pop_front() else {
+            queue.reader.register(context.waker());
+            return Poll::Pending;
+        };
+        if queue.bytes >= MAX_UNREAD_BYTES {
+            self.streams.room.notify_waiters();
+        }
+        queue.bytes -= bytes;
+        queue.moved = clock::monotonic();
+        Poll::Ready(Some(item))
+    }
+}
+
+impl Drop for ItemReader {
+    fn drop(&mut self) {
+        self.streams.close(&mut self.streams.state.lock(), self.stream);
+    }
+}
