@@ -9,6 +9,7 @@ import uvicorn
 from dapr.actor import Actor, ActorInterface, Remindable, actormethod
 from dapr.aio.clients import DaprClient
 from dapr.ext.fastapi import DaprActor, DaprApp
+from dapr.ext.workflow import DaprWorkflowClient, WorkflowRuntime, when_any
 from fastapi import FastAPI
 
 
@@ -35,12 +36,14 @@ class Cart(Actor, CartInterface, Remindable):
 
     async def checkout(self) -> dict:
         """Publishes the order, and empties the cart."""
-        order = {"customer": self.id.id, "items": await self._items()}
+        number = await self._state_manager.get_or_add_state("orders", 0) + 1
+        order = {"id": f"{self.id}-{number}", "customer": self.id.id, "items": await self._items()}
         if order["items"]:
             async with DaprClient() as client:
                 await client.publish_event("pubsub", "orders", json.dumps(order), data_content_type="application/json")
             await self.unregister_reminder("forgotten")
             await self._state_manager.set_state("items", [])
+            await self._state_manager.set_state("orders", number)
         return order
 
     async def receive_reminder(self, name, state, due_time, period, ttl=None):
@@ -51,10 +54,31 @@ class Cart(Actor, CartInterface, Remindable):
         return items if found else []
 
 
+worker = WorkflowRuntime()
+workflows = DaprWorkflowClient()
+
+
+@worker.workflow
+def fulfil(ctx, order: dict):
+    """Reserves the items, and waits a day for the payment."""
+    goods = f"{', '.join(order['items'])} for {order['customer']}"
+    yield ctx.call_activity(warehouse, input=f"reserving {goods}")
+    paid = ctx.wait_for_external_event("paid")
+    first = yield when_any([paid, ctx.create_timer(timedelta(days=1))])
+    yield ctx.call_activity(warehouse, input=f"shipping {goods}" if first is paid else f"releasing {goods}")
+
+
+@worker.activity
+def warehouse(ctx, job: str):
+    print(f"warehouse: {job}", flush=True)
+
+
 @asynccontextmanager
 async def lifespan(app: FastAPI):
     await DaprActor(app).register_actor(Cart)
+    worker.start()
     yield
+    worker.shutdown()
 
 
 app = FastAPI(lifespan=lifespan)
@@ -62,10 +86,11 @@ events = DaprApp(app)
 
 
 @events.subscribe("pubsub", "orders")
-def ship(event: dict):
-    """The warehouse gets each order at least once."""
+def accept(event: dict):
+    """Starts one workflow for each order, although an event may arrive twice."""
     order = event["data"]
-    print(f"warehouse: shipping {', '.join(order['items'])} to {order['customer']}", flush=True)
+    if workflows.get_workflow_state(order["id"]) is None:
+        workflows.schedule_new_workflow(fulfil, input=order, instance_id=order["id"])
 
 
 uvicorn.run(app, port=int(os.environ["APP_PORT"]), log_level="warning")
