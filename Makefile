@@ -73,7 +73,7 @@ chart: ## the Helm chart as an archive, in the target folder's packages/
 check-version push-image publish:
 	@.ci/release $@
 
-sdk: PAIRS := console:: own:: blocks:: deadlocks:: orphans:: events::of_python:: registry:: ingress:: oauth::
+sdk: PAIRS := console:: own:: blocks:: deadlocks:: orphans:: events::of_python:: workflows::of_python:: registry:: ingress:: oauth::
 sdk: conversations ## published packages, unmodified: each actor host with the client of its own package, and clients of registries
 sdk-all: conversations ## every actor host with every client, plain HTTP among them
 
@@ -109,10 +109,11 @@ faults-full: sim build
 	@.ci/packages nftables faketime
 	@CALLBOARD_BIN=$(RELEASE) .ci/faults
 
-soak: build ## what takes long: services come and go, bits rot, a million actors, large joins, a large registry, an hour of mixed load (two hours)
+soak: build ## what takes long: services come and go, bits rot, a million actors and workflows, large joins, a large registry, an hour of mixed load (two hours)
 	@CALLBOARD_BIN=$(RELEASE) $(PROGRESS) cargo test --locked -p callboard-tests --test machine -- --ignored --nocapture --test-threads=1
 	@CALLBOARD_BIN=$(RELEASE) $(PROGRESS) cargo test --locked -p callboard-tests --test cluster -- --ignored --nocapture thirty::
 	@CALLBOARD_BIN=$(RELEASE) $(PROGRESS) cargo test --locked -p callboard-tests --test cluster -- --ignored --nocapture --test-threads=1 backlog:: far_join:: gateways:: splits::
+	@CALLBOARD_BIN=$(RELEASE) $(PROGRESS) cargo test --locked -p callboard-tests --test workflows -- --ignored --nocapture million::
 	@CALLBOARD_LOG=off $(MAKE) --no-print-directory sim SEED=500000400
 	@servers=$$(.ci/conda seaweedfs=4.18) && CALLBOARD_WEED=$$servers/weed CALLBOARD_BIN=$(RELEASE) \
 		$(PROGRESS) cargo test --locked -p callboard-tests --test cluster -- --ignored --nocapture backup::
@@ -123,10 +124,11 @@ demo: tools ## a cluster under load loses a node, grows and shrinks, in a minute
 	@$(PROGRESS) cargo build --locked --workspace --bin callboard --bin callboard-demo
 	@KEEP=$(KEEP) $(CARGO_TARGET_DIR)/debug/callboard-demo
 
-bench: dist ## speed of the shipped binary: a node, three nodes and the ingress beside a plain proxy, pub/sub beside NATS; a link
+bench: dist ## speed of the shipped binary: a node, three nodes and the ingress beside a plain proxy, pub/sub beside NATS; workflows; a link
 	@$(SHIPPED) bench
 	@.ci/packages nats
 	@$(SHIPPED) bench pubsub --nats-server /usr/sbin/nats-server
+	@$(SHIPPED) bench workflow
 	@$(PROGRESS) cargo bench --locked -p callboard-bench --bench peer
 
 # cargo-fuzz sets RUSTFLAGS, which hides those of .cargo/config.toml, and a sanitizer would go into RocksDB as well: either

@@ -9,6 +9,7 @@
 #![allow(missing_docs, clippy::missing_errors_doc, reason = "only tests use this crate")]
 
 pub mod app;
+pub mod backups;
 pub mod binary;
 pub mod chart;
 pub mod cluster;
@@ -32,6 +33,8 @@ pub mod tls;
 pub mod together;
 pub mod wait;
 pub mod websocket;
+pub mod workflow_load;
+pub mod workflows;
 
 use std::sync::OnceLock;
 

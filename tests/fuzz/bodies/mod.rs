@@ -10,6 +10,7 @@ mod node;
 mod raft;
 mod registry;
 mod storage;
+mod workflow;
 
 pub use bench::*;
 pub use engine::*;
@@ -18,6 +19,7 @@ pub use node::*;
 pub use raft::*;
 pub use registry::*;
 pub use storage::*;
+pub use workflow::*;
 
 /// Passes the names of all bodies to the macro `$with`.
 macro_rules! with_every_body {
@@ -71,6 +73,7 @@ macro_rules! with_every_body {
             backup_lines,
             backup_manifest,
             bench_head,
+            workflow_answer,
         }
     };
 }

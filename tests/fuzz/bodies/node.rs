@@ -24,6 +24,7 @@ use callboard_base::tasks::Tasks;
 use callboard_engine::Instant;
 use callboard_engine::actor::fence::FenceLimits;
 use callboard_engine::policy::resiliency::breaker::BreakerCounts;
+use callboard_engine::policy::workflow::WorkflowOperation;
 use callboard_http::body::Body;
 use callboard_http::client::http1::{Http1Pool, OPEN, PoolLimits};
 use callboard_http::client::net::ServerAddress;
@@ -456,6 +457,9 @@ pub fn resources(data: &[u8]) {
             assert!(is_url(&endpoint.base_url) && !endpoint.base_url.ends_with('/'));
         }
         assert_eq!(resources.executors.is_some(), !resources.resiliencies.is_empty());
+        let access = &resources.workflow_access;
+        let stranger = "x".repeat(3 * text.len() + 100);
+        assert_eq!(access.allows(&stranger, WorkflowOperation::Get, "order"), access.names.is_empty());
     }
 }
 

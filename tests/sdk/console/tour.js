@@ -348,6 +348,29 @@ async function readsAnAppWithLongNames() {
   }
 }
 
+// No app of the shop has a worker.
+async function endsAWorkflow() {
+  await ask("POST", `/v1.0/workflows/dapr/${LONG}/start?instanceID=order-17`, SCRIPT);
+  await follow("nav a", "Workflows", "workflows");
+  await sees("#instances tr", /order-17.*pending/s);
+  await picture("workflows", "narrow");
+  assert.deepEqual(await page.evaluate(layoutFaults), [], "workflows");
+  await follow("#instances a", "order-17", "workflow");
+  await Promise.all([sees("#waiting", "no worker of `storefront`"), sees("#input", SCRIPT)]);
+  await picture("workflow", "narrow");
+  await page.fill("#raise [name=event]", "paid");
+  await button(page, "Raise").click();
+  await reports("The event is raised.");
+  await button(page, "Terminate").click();
+  await page.click("#confirm-yes");
+  await reports("It is terminated.");
+  await follow("#summary a", "storefront", "workflows");
+  await button(page, "Purge ended instances").click();
+  await page.click("#confirm-yes");
+  await reports("Purged: 1.");
+  await sees("#instances .empty");
+}
+
 async function seesANodeDieAndReturn() {
   await open("/cluster", "cluster");
   await withoutReload(async () => {
@@ -396,6 +419,7 @@ const TOUR = [
   seesANodeDieAndReturn,
   seesScriptTagsAsText,
   readsAnAppWithLongNames,
+  endsAWorkflow,
   drainsANode,
   aReaderHasNoButtons,
 ];

@@ -16,8 +16,10 @@ func main() {
 		blocks()
 	case len(os.Args) == 3 && os.Args[1] == "events":
 		useTopics(os.Args[2])
+	case len(os.Args) == 2 && os.Args[1] == "workflows":
+		workflows()
 	default:
-		fmt.Println("host PORT, client APP HOST CALLER, blocks, or events PROTOCOL")
+		fmt.Println("host PORT, client APP HOST CALLER, blocks, workflows, or events PROTOCOL")
 		os.Exit(2)
 	}
 }

@@ -31,6 +31,11 @@
     </dependency>
     <dependency>
       <groupId>io.dapr</groupId>
+      <artifactId>dapr-sdk-workflows</artifactId>
+      <version>${dapr.version}</version>
+    </dependency>
+    <dependency>
+      <groupId>io.dapr</groupId>
       <artifactId>dapr-sdk-springboot</artifactId>
       <version>${dapr.version}</version>
     </dependency>

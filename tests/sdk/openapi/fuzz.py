@@ -26,21 +26,22 @@ CHECKS = [checks.status_code_conformance, checks.content_type_conformance, check
 # The node keeps what these read only for a short time.
 FIRST = ["ReadBackupChanges", "ListCalls", "GetTrace"]
 # These remove data, hold it, or end the node. They come behind all others, in this order.
-LAST = """SendBackLetters SeekConsumerGroup
+LAST = """SendBackLetters SeekConsumerGroup TerminateWorkflow PurgeWorkflow PurgeWorkflows
     RedeliverParked DiscardParked PurgeTopic RemoveConsumerGroup DeleteReminders DeleteActorValue DeleteActor
     DeleteSetting DeleteKieValue ShareName MoveName FreeName RaiseRevisions BeginRestore RestoreRegistryRows
     RecordRestoreProgress CompleteRestore AbandonRestore RecoverCluster RemoveNode DrainNode LeaveCluster""".split()
-# These need not succeed: they need binary rows, other nodes, mTLS, accounts or an idle group.
+# These need not succeed: they need binary rows, other nodes, mTLS, accounts, a worker or an idle group.
 MAY_REFUSE = """ImportActor ImportActors RestoreRegistryRows RecoverCluster RemoveNode DrainNode LeaveCluster RotateKeys
-    SetRootPassword RemoveConsumerGroup""".split()
+    SetRootPassword RemoveConsumerGroup RerunWorkflow""".split()
 
 # The values of required parameters. Those that the node chooses are added later.
 NAMES = dict(type="Cart", id="mary", key="colour", method="add", pubsub="events", topic="orders", group="shop")
-NAMES.update(kind="actor-type", name="Cart", app="shop", count=3, node="unknown", steps=1)
+NAMES.update(kind="actor-type", name="Cart", app="shop", count=3, node="unknown", steps=1, store="statestore")
 MORE_NAMES = {
     "ListNodes": {"sizes": "true"},
     "GetConsole": {"login": "true"},
     "GetState": {"type": "Cart", "id": "mary", "key": "colour"},
+    "GetApp": {"id": "shop"},
     "GetEvent": {"group": "shop"},
     "FireReminders": {"type": "Cart"},
     "DeleteReminders": {"type": "Cart"},
@@ -49,7 +50,7 @@ MORE_NAMES = {
 PLAN = dict(manifest="m", time=1, namespace="", types=[], ids=[], withoutReminders=False, withoutTopics=False)
 BODIES = {
     "RaiseRevisions": 1000,
-    "SetEnvironment": b"{}",
+    **dict.fromkeys(["SetEnvironment", "RunWorkflow", "RaiseWorkflowEvent", "TerminateWorkflow"], b"{}"),
     "ImportActorType": {"namespace": "default", "actorType": "Order", "app": "shop"},
     "BeginRestore": {"plan": PLAN, "sequence": "s", "overwrite": True, "highest": 1},
 }
@@ -100,6 +101,7 @@ def fill():
     ask("POST", f"{mary}/reminders/expire", {"dueTime": "0s"})
     ask("POST", f"{mary}/timers/refresh", {"dueTime": "1h", "period": "1h"})
     ask("POST", "/v1.0-alpha1/jobs/report", {"schedule": "@every 24h", "data": {}})
+    ask("POST", "/cluster/v1/workflows?app=shop&name=order&id=mary")
     for topic in ["orders", "orders", "unread"]:
         ask("POST", f"/v1.0/publish/events/{topic}", {"cents": 100})
     NAMES["event"] = first_row("/cluster/v1/topics/parked?pubsub=events&topic=orders&group=shop", "events")["event"]

@@ -65,6 +65,13 @@ impl SimApp {
         let (instances, tally, busy, paused_until, killed) = Default::default();
         let app = Arc::new(Self { world, host, instances, tally, busy, paused_until, killed });
         app.spawn(app.clone().listen());
+        if let Some(load) = &app.world.workflows {
+            let worker = load.worker(request::task_hub(host), app.world.dice(|dice| dice.next()) as usize);
+            app.spawn(async move {
+                let _until_killed = worker;
+                std::future::pending::<()>().await;
+            });
+        }
         app
     }
 

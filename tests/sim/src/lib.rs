@@ -10,6 +10,7 @@
 //!   cluster    machines, their nodes, and the passing of time
 //!   clients    callers                 app      the app beside each node     history  checks what both have seen
 //!   publishers of events, in the seeds from `seeds::EVENTS` on            event_history  checks their events
+//!   workflows  their clients, in the seeds from `seeds::WORKFLOWS` on
 //!   machine/   clocks, random numbers, network, disks, and processes
 //! ```
 //!
@@ -36,6 +37,7 @@ mod request;
 mod scenarios;
 pub mod seeds;
 mod splits;
+mod workflows;
 mod world;
 
 /// A violation, described in a sentence.

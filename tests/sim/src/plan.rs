@@ -10,7 +10,8 @@ use crate::random::Random;
 /// The most by which a fault sets a wall clock, in milliseconds.
 pub const MAX_CLOCK_OFFSET: u64 = 450;
 
-/// See the function of the same name in [`crate::scenarios`], [`crate::splits`] or [`crate::gateways`].
+/// See the function of the same name in [`crate::scenarios`], [`crate::splits`], [`crate::gateways`] or
+/// [`crate::workflows`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scenario {
     PlannedMoves,
@@ -23,6 +24,7 @@ pub enum Scenario {
     EmptyFounder,
     LostMajority,
     EventCrashes,
+    WorkflowCrashes,
     SplitCrashes,
     SleepThroughSplits,
     Gateways,
@@ -38,6 +40,8 @@ pub const CLOSED_PORTS: u64 = 1_000_000_000;
 pub const EVENTS: u64 = 2_000_000_000;
 /// In the seeds from here on, partitions split. Every third one has events.
 pub const SPLITS: u64 = 3_000_000_000;
+/// Seeds from here on have workflows and no events. In about half of them, partitions split.
+pub const WORKFLOWS: u64 = 4_000_000_000;
 
 /// What the publishers of a run send. [`crate::event_history`] describes orders and ones.
 #[derive(Debug, Clone, Copy)]
@@ -128,20 +132,31 @@ pub struct Plan {
     pub events: Option<EventLoad>,
     /// The `retention` of delivered events, short enough to end within the run. `None`: the default.
     pub retention: Option<Duration>,
+    /// Whether each app has a worker, and clients start workflows.
+    pub has_workflows: bool,
 }
 
 impl Plan {
     pub fn of(seed: u64, dice: &mut Random) -> Self {
+        let usual = SCENARIOS[seed as usize % SCENARIOS.len()];
         let scenario = match seed {
             GATEWAYS..CLOSED_PORTS => Scenario::Gateways,
             CLOSED_PORTS..EVENTS => Scenario::ClosedPorts((seed - CLOSED_PORTS) as u16 % (1 << 12)),
             EVENTS => Scenario::EventCrashes,
+            // A recovery may lose the last steps of a workflow.
+            WORKFLOWS.. if seed % 10 == 1 || usual == Scenario::LostMajority => Scenario::WorkflowCrashes,
             SPLITS.. if seed % 5 == 1 => Scenario::SplitCrashes,
-            SPLITS.. if seed % 10 == 2 => Scenario::SleepThroughSplits,
-            _ => SCENARIOS[seed as usize % SCENARIOS.len()],
+            SPLITS..WORKFLOWS if seed % 10 == 2 => Scenario::SleepThroughSplits,
+            _ => usual,
         };
         let is_of_splits = matches!(scenario, Scenario::SplitCrashes | Scenario::SleepThroughSplits);
-        let has_events = (EVENTS..SPLITS).contains(&seed) || seed >= SPLITS && seed.is_multiple_of(3);
+        let splits = match seed {
+            ..SPLITS => false,
+            SPLITS..WORKFLOWS => true,
+            WORKFLOWS.. => is_of_splits || seed % 3 == 2,
+        };
+        let has_events =
+            (EVENTS..SPLITS).contains(&seed) || (SPLITS..WORKFLOWS).contains(&seed) && seed.is_multiple_of(3);
         let (nodes, replicas) = match scenario {
             Scenario::Storm => *dice.pick(&[(1, 3), (2, 3), (3, 3), (3, 3), (3, 3), (3, 3), (4, 3), (3, 1)]).unwrap(),
             Scenario::OneMayFail => *dice.pick(&[(3, 3), (3, 3), (4, 3), (5, 5)]).unwrap(),
@@ -152,7 +167,7 @@ impl Plan {
         let partitions = if is_of_ports || seed == EVENTS { 3 } else { dice.between(1, 3) as u32 };
         let partitions = if is_of_splits { 1 } else { partitions };
         let per_partition = dice.between(1, 2) as usize;
-        let (ranges, per_partition) = if seed >= SPLITS { (4 * partitions, 1) } else { (partitions, per_partition) };
+        let (ranges, per_partition) = if splits { (4 * partitions, 1) } else { (partitions, per_partition) };
         let actors = (0..ranges).map(PartitionId).flat_map(|partition| {
             let is_in = move |id: &String| {
                 PartitionMap::new(ranges).partition_of(&ActorKey::new("default", ACTOR_TYPE, id.as_str())) == partition
@@ -164,8 +179,8 @@ impl Plan {
             nodes,
             gateways: if scenario == Scenario::Gateways { seed as usize % 10_000 } else { 0 },
             partitions,
-            auto_split: seed >= SPLITS && !is_of_splits && seed % 7 < 2,
-            has_splits: seed >= SPLITS && !is_of_splits,
+            auto_split: splits && !is_of_splits && seed % 7 < 2,
+            has_splits: splits && !is_of_splits,
             replicas,
             reads: if dice.one_in(6) { "index" } else { "lease" },
             kept_entries: if dice.one_in(2) { dice.between(1, 40) } else { 0 },
@@ -184,6 +199,7 @@ impl Plan {
             has_bad_clocks: scenario == Scenario::Storm && dice.one_in(2),
             events: has_events.then_some(if seed == EVENTS { EventLoad::LARGE } else { EventLoad::SMALL }),
             retention: (has_events && seed % 7 < 4).then(|| Duration::from_secs(seed % 7)),
+            has_workflows: seed >= WORKFLOWS,
         };
         Self { commits_at_turn_end: !plan.is_reentrant && seed.is_multiple_of(3), ..plan }
     }

@@ -1,14 +1,21 @@
-//! One HTTP request to the node of a machine, from a program of that machine.
+//! Requests to the node of a machine, from a program of that machine.
+
+use std::future::{Ready, ready};
+use std::io;
+use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use http::Request;
+use callboard_tests::workflows::TaskHub;
+use http::{Request, Uri};
 use http_body_util::{BodyExt, Full};
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
+use tonic::codegen::Service;
 
 use crate::machine::{Host, network};
 
 pub const API_PORT: u16 = 3500;
+const GRPC_PORT: u16 = 50_001;
 
 #[derive(Debug)]
 pub struct Response {
@@ -40,4 +47,28 @@ pub async fn send(host: Host, line: &str, header: Option<(&str, &str)>, body: Va
     };
     // The connection ends when `sender` is dropped.
     tokio::join!(answered, connection).0
+}
+
+/// A gRPC client for workflows, with a connection of its own.
+pub fn task_hub(host: Host) -> TaskHub {
+    let address = ([127, 0, 0, 1], GRPC_PORT).into();
+    TaskHub::over(address, |endpoint| endpoint.connect_with_connector_lazy(GrpcConnector(host)))
+}
+
+struct GrpcConnector(Host);
+
+impl Service<Uri> for GrpcConnector {
+    type Response = TokioIo<network::SimStream>;
+    type Error = io::Error;
+    type Future = Ready<io::Result<Self::Response>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, _: Uri) -> Self::Future {
+        ready(
+            network::connect_local(self.0, GRPC_PORT).map(TokioIo::new).ok_or(io::ErrorKind::ConnectionRefused.into()),
+        )
+    }
 }

@@ -1,6 +1,6 @@
 //! What happens in a run. The cluster forms, gets its load, and goes through one scenario. Then every node must serve
 //! every actor with all acknowledged writes, every reminder must have fired, and the status must allow a failure again.
-//! If the run has publishers, all their events must have come.
+//! If the run has publishers, all their events must have come. If it has workflows, all must have ended.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -14,6 +14,7 @@ use crate::machine::network::{self, Firewall};
 use crate::machine::{Host, disk, now};
 use crate::plan::Scenario;
 use crate::publishers::RunningPublishers;
+use crate::workflows::{WorkflowClients, workflow_crashes};
 use crate::{Verdict, gateways, splits};
 
 /// After a fault has begun or ended, every actor is served again within this time.
@@ -34,6 +35,7 @@ pub fn run(cluster: &mut SimCluster) -> Verdict {
     let hosts: Vec<Host> = (0..world.plan.nodes).collect();
     form(cluster, &hosts)?;
     let publishers = world.plan.events.map(|load| RunningPublishers::start(cluster, load)).transpose()?;
+    let workflows = world.workflows.clone().map(|load| WorkflowClients::start(cluster, load));
     let clients: Vec<_> = (0..world.plan.clients).map(|_| cluster.spawn(cluster.clients.clone().run())).collect();
     cluster.pass(world.dice(|dice| dice.millis(200, 1_000)))?;
     let operator = world.plan.has_splits.then(|| cluster.spawn(splits::split_at_any_time(cluster)));
@@ -51,6 +53,7 @@ pub fn run(cluster: &mut SimCluster) -> Verdict {
         Scenario::EmptyFounder => empty_founder(cluster),
         Scenario::LostMajority => lost_majority(cluster),
         Scenario::EventCrashes => event_crashes(cluster, &hosts),
+        Scenario::WorkflowCrashes => planned_moves(cluster).and_then(|()| workflow_crashes(cluster, &hosts)),
         Scenario::SplitCrashes => splits::split_crashes(cluster, &hosts),
         Scenario::SleepThroughSplits => splits::sleep_through_splits(cluster, &hosts),
         Scenario::Gateways => gateways::gateways(cluster, &hosts),
@@ -66,6 +69,7 @@ pub fn run(cluster: &mut SimCluster) -> Verdict {
         .pass_until(seconds(20), |cluster| now().subsec_millis().is_multiple_of(100) && missing(cluster).is_none())?;
     missing(cluster).map_or(Ok(()), Err)?;
     publishers.map_or(Ok(()), |publishers| publishers.expect_all(cluster))?;
+    workflows.map_or(Ok(()), |workflows| workflows.expect_all(cluster))?;
     let has_lost_nodes = matches!(world.plan.scenario, Scenario::EmptyFounder | Scenario::LostMajority);
     if has_lost_nodes { Ok(()) } else { settle(cluster) }
 }
@@ -137,6 +141,7 @@ fn planned_moves(cluster: &mut SimCluster) -> Verdict {
         world.entrances.lock().insert(host);
     }
     let failed = cluster.clients.failures.lock().first().cloned();
+    let failed = failed.or_else(|| world.workflows.as_ref()?.failures().first().cloned());
     failed.map_or(Ok(()), |why| Err(format!("a call has failed, although there were only planned moves: {why}")))
 }
 

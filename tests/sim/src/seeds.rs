@@ -14,7 +14,7 @@ use tracing_subscriber::fmt::format::Writer;
 
 use crate::cluster::SimCluster;
 use crate::machine::{self, OUTSIDE, network, now};
-pub use crate::plan::{CLOSED_PORTS, EVENTS, GATEWAYS, SPLITS};
+pub use crate::plan::{CLOSED_PORTS, EVENTS, GATEWAYS, SPLITS, WORKFLOWS};
 use crate::world::World;
 use crate::{Verdict, scenarios};
 
@@ -103,10 +103,11 @@ fn simulate(seed: u64) {
         format!("; {orders} events for two groups, {duplicates} deliveries twice; {ones} events added 1 to an actor")
     });
     let events = events.unwrap_or_default();
+    let workflows = world.workflows.as_ref().map(|load| format!("; {} workflows", load.started())).unwrap_or_default();
     let digest = network::state().digest;
     finish(&format!(
         "ok {scenario:?}: {answered} calls answered and {failed} not, {writes} writes and {occurrences} occurrences of \
-         reminders in {:?}{events}; hash {digest:016x}",
+         reminders in {:?}{events}{workflows}; hash {digest:016x}",
         now()
     ));
 }

@@ -1,9 +1,11 @@
 //! What apps, clients and the scenario of a run share.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use callboard_tests::workflow_load::WorkflowLoad;
 use parking_lot::Mutex;
 
 use crate::Verdict;
@@ -22,6 +24,7 @@ pub struct World {
     /// Apps are sometimes very slow, and clients leave early.
     pub is_rough: AtomicBool,
     pub events: Mutex<EventHistory>,
+    pub workflows: Option<Arc<WorkflowLoad>>,
     history: Mutex<History>,
     dice: Mutex<Random>,
     violation: Mutex<Option<String>>,
@@ -33,6 +36,7 @@ impl World {
         let plan = Plan::of(seed, &mut dice);
         Self {
             history: Mutex::new(History::new(plan.drain_timeout, plan.clock_error())),
+            workflows: plan.has_workflows.then(|| WorkflowLoad::new("app", plan.clock_error())),
             plan,
             entrances: Mutex::default(),
             starts: Mutex::default(),
@@ -67,6 +71,6 @@ impl World {
     }
 
     pub fn verdict(&self) -> Verdict {
-        self.violation.lock().clone().map_or(Ok(()), Err)
+        self.violation.lock().clone().or_else(|| self.workflows.as_ref()?.violation()).map_or(Ok(()), Err)
     }
 }

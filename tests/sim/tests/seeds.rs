@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use callboard_sim::seeds::{self, CLOSED_PORTS, EVENTS, GATEWAYS, SPLITS};
+use callboard_sim::seeds::{self, CLOSED_PORTS, EVENTS, GATEWAYS, SPLITS, WORKFLOWS};
 
 /// The test that runs a seed when it is in a process of its own.
 const CHILD: &str = "all_promises_hold_for_every_seed";
@@ -15,6 +15,8 @@ const TIME: Duration = Duration::from_secs(60);
 const WITH_EVENTS: u64 = 6;
 /// The same for the runs with splits.
 const WITH_SPLITS: u64 = 8;
+/// And for the runs with workflows.
+const WITH_WORKFLOWS: u64 = 4;
 /// And for the runs with a few gateways.
 const WITH_GATEWAYS: u64 = 3;
 
@@ -57,6 +59,13 @@ fn the_same_promises_hold_while_partitions_split() {
 }
 
 #[test]
+fn workflows_end_with_the_right_output_in_the_same_scenarios() {
+    let first = WORKFLOWS + number("CALLBOARD_SIM_FROM").unwrap_or(1);
+    let count = number("CALLBOARD_SIM_SEEDS").map_or(WITH_WORKFLOWS, |count| count.div_ceil(4));
+    expect_no_failure(first..first + count);
+}
+
+#[test]
 fn gateways_serve_while_their_home_nodes_fail() {
     let first = number("CALLBOARD_SIM_FROM").unwrap_or(1);
     let count = number("CALLBOARD_SIM_SEEDS").map_or(WITH_GATEWAYS, |count| count.div_ceil(8));
@@ -88,7 +97,7 @@ fn a_connected_majority_of_three_nodes_serves_behind_every_firewall() {
 
 #[test]
 fn a_replay_with_a_log_sends_the_same_bytes_at_the_same_times() {
-    for seed in [2, 3, EVENTS + 2] {
+    for seed in [2, 3, EVENTS + 2, WORKFLOWS + 2] {
         let [first, second] = ["off", LOG].map(|filter| seeds::run(CHILD, seed, filter).0.expect("the seed passes"));
         assert_eq!(first, second);
     }

@@ -6,9 +6,10 @@ pub mod transfers;
 use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use callboard_tests::app::App;
+use callboard_tests::backups::until_saved;
 use callboard_tests::cluster::Cluster;
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::ports;
@@ -61,17 +62,6 @@ async fn exported(node: &Node, kind: &'static str) -> impl Iterator<Item = Value
     let lines = BufReader::new(File::open(&path).expect("open a file")).lines().map(|line| line.expect("a line"));
     let of_kind = lines.filter(move |line| line.starts_with('{') && line.contains(kind));
     of_kind.map(|line| serde_json::from_str::<Value>(&line).expect("JSON")).filter(move |row| row["type"] == kind)
-}
-
-/// Waits until the status says that a backup has all writes that were acknowledged before this call.
-pub async fn until_saved(node: &Node, within: Duration) {
-    let since = Instant::now();
-    eventually(within, "the backup has the writes so far", async || {
-        let passed = since.elapsed().as_secs();
-        let status = node.get("/cluster/v1/status").send().await.expect(200).json();
-        (status["backups"][0]["ageSeconds"].as_u64()? < passed).then_some(())
-    })
-    .await;
 }
 
 /// Restores into a new node with another number of partitions. Also returns the most memory of the command.

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use callboard_tests::app::App;
+use callboard_tests::backups::until_saved;
 use callboard_tests::cluster::{Cluster, Told, Writers, ids};
 use callboard_tests::events::{EventLedger, TOPIC, subscribed, until_counted};
 use callboard_tests::http::{Session, request};
@@ -16,7 +17,7 @@ use serde_json::json;
 
 use crate::CAT;
 use crate::backup::transfers::{TransferLoad, restored_transfers};
-use crate::backup::{backing_up, finish, restored, start, until_saved};
+use crate::backup::{backing_up, finish, restored, start};
 use crate::growth::{MOVED, at_rest, fails_with, printed};
 
 /// The app id of all nodes, and so their consumer group.

@@ -125,8 +125,10 @@ fn help_of_all() -> String {
     let groups = overview.lines().take_while(|line| *line != "Options:").filter(|line| line.ends_with(':'));
     let commands = groups.flat_map(|heading| listed(&overview, heading));
     let mut help: String = commands.map(|command| printed(&["help", &command])).collect();
-    for command in ["state", "config", "reminders", "jobs", "topics"] {
-        for below in listed(&printed(&["help", command]), "Commands:").iter().filter(|below| *below != "help") {
+    for command in ["state", "config", "reminders", "jobs", "topics", "workflows"] {
+        let own = printed(&[command, "--help"]);
+        help.push_str(&own);
+        for below in listed(&own, "Commands:").iter().filter(|below| *below != "help") {
             help.push_str(&printed(&["help", command, below]));
         }
     }

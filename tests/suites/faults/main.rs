@@ -8,6 +8,7 @@
 //!   a cluster    founder  owner  pause  network  parted  firewall  apps  moves  locks  clock  disk  health  registry  ingress
 //!   small disks  full_disk
 //!   pub/sub      events  event_fates
+//!   workflows    workflows
 //!   with keys    retries
 //!   for an hour  hour
 //!   checks       register (the actor)  history (its callers)  alarms (reminders)  ledger (one node)
@@ -49,3 +50,4 @@ mod scene;
 mod small_disk;
 mod turn_commits;
 mod wal;
+mod workflows;

@@ -46,7 +46,11 @@ async fn a_proxy_calls_an_actor_and_a_registered_service() {
     app.answers("/actors/Cart/alice/method/add", 200, "of the actor");
     stock.answers("/price", 200, "of the service");
     let folder = tempfile::tempdir().expect("make a folder");
-    for (name, url) in [("cart", "callboard://actor/Cart/alice/add"), ("stock", "callboard://service/stock/price")] {
+    for (name, url) in [
+        ("cart", "callboard://actor/Cart/alice/add"),
+        ("stock", "callboard://service/stock/price"),
+        ("flow", "callboard://actor/dapr.internal.default.edge.workflow/a/add"),
+    ] {
         let endpoint = format!("<RouteRule name='to'><URL>{url}</URL></RouteRule>");
         write_proxy(&folder.path().join(name), name, &endpoint, &[]);
     }
@@ -59,6 +63,7 @@ async fn a_proxy_calls_an_actor_and_a_registered_service() {
     });
     node.node.post("/v4/default/registry/microservices").json(&service).send().await.expect(200);
     assert_eq!(node.post("/cart").send().await.expect(200).text(), "of the actor");
+    assert_eq!(node.post("/flow").send().await.expect(403).json()["errorCode"], "ERR_ACTOR_TYPE_RESERVED");
     assert_eq!(node.get("/stock").send().await.expect(200).text(), "of the service");
     redirect_to_own_address(&stock);
     assert_eq!(node.get("/all/items").send().await.expect(307).header("location"), Some("/all/items/"));

@@ -75,6 +75,7 @@ impl ExampleShop {
         while let Some(line) = lines.next() {
             let expected = lines.next().and_then(|comment| comment.strip_prefix("# ")).expect("an answer");
             let command = line.replace("localhost:8000", &format!("--max-time 30 {}", self.ingress));
+            let command = command.replace("localhost:3500", &format!("--max-time 30 {}", self.api));
             assert_eq!(output_of(Command::new("sh").arg("-c").arg(command)), expected, "{line}");
         }
     }
@@ -101,8 +102,8 @@ async fn prints(process: &mut Process, line: &str, within: Duration) {
 
 async fn follows_the_readme(script: &str) {
     let readme = Page::read(root().join("deploy/examples/README.md"));
-    let [start, fill, checkout] = readme.blocks("sh")[..] else { panic!("the README has other commands") };
-    let [reminded, shipped] = readme.blocks("text")[..] else { panic!("the README shows other output") };
+    let [start, fill, checkout, pay] = readme.blocks("sh")[..] else { panic!("the README has other commands") };
+    let [reminded, reserved, shipped] = readme.blocks("text")[..] else { panic!("the README shows other output") };
     assert!(start.contains(script), "the README does not name {script}");
     let shop = ExampleShop::copy();
 
@@ -118,9 +119,15 @@ async fn follows_the_readme(script: &str) {
     assert_eq!(shop.stored("state/items").await.expect(200).json(), json!(["tea", "milk"]));
     shop.stored("reminders/forgotten").await.expect(200);
     shop.run_block(checkout);
-    prints(&mut process, shipped, TIMEOUT).await;
+    prints(&mut process, reserved, TIMEOUT).await;
     assert_eq!(shop.stored("state/items").await.expect(200).json(), json!([]));
     shop.stored("reminders/forgotten").await.expect(404);
+    assert!(!process.log().contains(shipped), "the shop ships before the payment");
+    shop.stop(process).await;
+
+    let mut process = shop.start(script, "third.log").await;
+    shop.run_block(pay);
+    prints(&mut process, shipped, TIMEOUT).await;
     shop.stop(process).await;
 }
 

@@ -27,6 +27,7 @@ mod readme;
 mod registry;
 mod survival;
 mod tutorials;
+mod workflows;
 
 use std::env;
 use std::path::PathBuf;

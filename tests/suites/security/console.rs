@@ -37,7 +37,7 @@ async fn a_link_logs_in_once_and_its_session_works_only_in_the_console() {
     let reader = session_of(log_in(&node.token("reader").expect("a token")).await);
 
     let pages = "/ /cluster /apps /actors /actor?type=Cart&id=a /calls /traces /reminders /services \
-                 /configuration /proxies";
+                 /configuration /proxies /workflows";
     for path in pages.split(' ') {
         let page = request(console, "GET", path).header("authorization", &format!("Bearer {reader}")).send().await;
         let page = page.expect(200).text();

@@ -54,6 +54,10 @@ const RIGHTS: &[(&str, &str, [bool; 4])] = &[
     ("DELETE", "/v1.0/jobs/backup", APPS),
     ("POST", "/v1.0/bindings/mail", APPS),
     ("POST", "/v1.0/workflows/dapr/order/start", APPS),
+    ("GET", "/v1.0/workflows/dapr/7", APPS),
+    ("POST", "/v1.0-beta1/workflows/dapr/7/raiseEvent/paid", APPS),
+    ("POST", "/v1.0-alpha1/workflows/dapr/7/purge", APPS),
+    ("PUT", "/v1.0-alpha1/crypto/vault/encrypt", APPS),
     ("POST", "/v1.0/publish/bus/topic", APPS),
     ("POST", "/v1.0/publish/bulk/bus/topic", APPS),
     ("POST", "/v1.0-alpha1/publish/bulk/bus/topic", APPS),
@@ -81,6 +85,16 @@ const RIGHTS: &[(&str, &str, [bool; 4])] = &[
     ("DELETE", "/cluster/v1/topics/events", OPERATORS),
     ("DELETE", "/cluster/v1/topics/parked", OPERATORS),
     ("DELETE", "/cluster/v1/topics/group", OPERATORS),
+    ("GET", "/cluster/v1/workflows", READERS),
+    ("GET", "/cluster/v1/workflow", READERS),
+    ("POST", "/cluster/v1/workflows", OPERATORS),
+    ("DELETE", "/cluster/v1/workflows", OPERATORS),
+    ("DELETE", "/cluster/v1/workflow", OPERATORS),
+    ("POST", "/cluster/v1/workflow/raise", OPERATORS),
+    ("POST", "/cluster/v1/workflow/suspend", OPERATORS),
+    ("POST", "/cluster/v1/workflow/resume", OPERATORS),
+    ("POST", "/cluster/v1/workflow/terminate", OPERATORS),
+    ("POST", "/cluster/v1/workflow/rerun", OPERATORS),
     ("GET", "/cluster/v1/configuration/stores", READERS),
     ("GET", "/cluster/v1/configuration/items", READERS),
     ("GET", "/cluster/v1/configuration/history", READERS),
@@ -193,6 +207,7 @@ fn every_route_has_a_row_in_the_table_of_rights() {
         ("ConfigurationCall", "Configuration"),
         ("LockRoute", "Lock"),
         ("JobCall", "Job"),
+        ("WorkflowEndpoint", "Workflow"),
     ] {
         // Only a Configuration makes `NotFound`, and it has no handler.
         for variant in variants(&routes, name).into_iter().filter(|variant| *variant != "NotFound") {
@@ -232,6 +247,9 @@ async fn each_route_is_open_to_the_callers_that_the_table_names() {
     assert!(paths.len() > 30, "only {} methods are found", paths.len());
     paths.extend(["/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", "/of.App/Method"].map(str::to_owned));
     paths.push("/callboard.v1.Locks/Prolong".to_owned());
+    let of_workflows = methods.lines().filter(|line| line.contains("\" => Self::"));
+    paths.extend(of_workflows.filter_map(|line| Some(format!("/TaskHubSidecarService/{}", line.split('"').nth(1)?))));
+    assert!(paths.iter().any(|path| path.ends_with("/GetWorkItems")));
     for path in &paths {
         for (caller, may) in APPS.into_iter().enumerate() {
             let call = request(node.grpc(), "POST", path).h2().header("content-type", "application/grpc");

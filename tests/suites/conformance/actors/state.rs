@@ -250,6 +250,7 @@ async fn a_type_reserved_for_workflows_is_403_for_state_reminders_and_timers() {
     );
     let base = format!("/v1.0/actors/{kind}/a");
     for (verb, path, body) in [
+        ("POST", "method/m", ""),
         ("POST", "state", "[]"),
         ("GET", "state/k", ""),
         ("POST", "reminders/r", "{\"dueTime\":\"1h\"}"),

@@ -58,6 +58,9 @@ async fn a_failure_has_the_same_code_and_message_over_http_and_grpc() {
     }
     let http = node.post("/v1.0/actors/a%3Fb/x/method/m");
     same(http, client.invoke_actor(call("a?b", "x", "m")), Code::InvalidArgument, "ERR_BAD_REQUEST").await;
+    let reserved = "dapr.internal.default.shop.workflow";
+    let http = node.post(&format!("/v1.0/actors/{reserved}/x/method/m"));
+    same(http, client.invoke_actor(call(reserved, "x", "m")), Code::PermissionDenied, "ERR_ACTOR_TYPE_RESERVED").await;
 
     let inactive = unique("inactive");
     let operation = TransactionalActorStateOperation {

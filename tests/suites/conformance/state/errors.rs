@@ -237,7 +237,7 @@ async fn unsupported_features_are_named_alike_over_http_and_grpc() {
     let node = &stage().await.node;
     for (verb, path, method, what) in [
         ("POST", "/v1.0-alpha1/conversation/c/converse", "ConverseAlpha1", "conversation API"),
-        ("POST", "/v1.0/workflows/dapr/w/start", "StartWorkflowBeta1", "workflow engine"),
+        ("PUT", "/v1.0-alpha1/crypto/c/encrypt", "EncryptAlpha1", "cryptography API"),
     ] {
         let answer = node.request(verb, path).send().await;
         let answer = answer.expect_error(501, "ERR_API_UNIMPLEMENTED", &format!("this runtime has no {what}")).json();

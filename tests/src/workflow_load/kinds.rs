@@ -1,0 +1,119 @@
+//! The workflows of the load. The input of each is a number of its own, so no instance can use the result of another.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::workflows::{Halt, Program, Replay, Step, Work};
+
+/// The name of all external events.
+pub const EVENT: &str = "item";
+/// The payload of the last event.
+pub const LAST: &str = "last";
+/// The activity that always fails.
+pub const REFUSE: &str = "refuse";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WorkflowKind {
+    Chain,
+    FanOut,
+    /// It also has a scheduled start.
+    Timer,
+    /// Returns the events that it gets. Each wait has a timeout.
+    Events,
+    Children,
+    /// An activity fails twice, and another one compensates.
+    Compensation,
+    /// Returns the events that it gets, and continues as new after each.
+    Continued,
+    /// It has a child and a grandchild, and only its client ends them.
+    Terminated,
+}
+
+impl WorkflowKind {
+    pub const ALL: [Self; 8] = {
+        use WorkflowKind::*;
+        [Chain, FanOut, Timer, Events, Children, Compensation, Continued, Terminated]
+    };
+
+    /// The kind of the instance with this number.
+    pub fn of(number: u64) -> Self {
+        Self::ALL[number as usize % Self::ALL.len()]
+    }
+
+    pub fn name(self) -> String {
+        format!("{self:?}")
+    }
+
+    /// `None`: the input does not decide it.
+    pub fn output(self, input: u64) -> Option<Value> {
+        match self {
+            Self::Chain => Some(json!(input + 4)),
+            Self::FanOut => Some((1..=5).map(|branch| input + branch).collect()),
+            Self::Timer => Some(json!(input + 1)),
+            Self::Children => Some(json!([input + 4, input + 1])),
+            Self::Compensation => Some(json!({ "compensated": input + 2 })),
+            Self::Events | Self::Continued | Self::Terminated => None,
+        }
+    }
+
+    fn run(self, flow: &mut Replay, input: Value, partner: &str) -> Step {
+        let number = input.as_u64().unwrap_or_default();
+        match self {
+            Self::Chain => (0..4).try_fold(input, |sum, _| increment(flow, sum)),
+            Self::FanOut => {
+                let branches = (0..5).map(|branch| Work::activity("increment", json!(number + branch)).at(partner));
+                Ok(flow.all(branches)?.as_array().into_iter().flatten().map(|result| result["value"].clone()).collect())
+            }
+            Self::Timer => {
+                flow.sleep(Duration::from_millis([1, 300, 3_000][number as usize % 3]))?;
+                increment(flow, input)
+            }
+            Self::Events => collect(flow),
+            Self::Children => flow.all([Self::Chain, Self::Timer].map(|kind| Work::child(&kind.name(), input.clone()))),
+            Self::Compensation => {
+                let booked = increment(flow, input)?;
+                match flow.retry(Work::activity(REFUSE, booked.clone()), 2, Duration::from_millis(50)) {
+                    Err(Halt::Failed(_)) => Ok(json!({ "compensated": increment(flow, booked)? })),
+                    other => other,
+                }
+            }
+            Self::Continued => collect_one(flow, input.as_array().cloned().unwrap_or_default()),
+            Self::Terminated => {
+                if flow.id().matches(':').count() < 2 {
+                    flow.begin(Work::child(&self.name(), input.clone()));
+                }
+                increment(flow, input)?;
+                flow.sleep(Duration::from_secs(86_400))
+            }
+        }
+    }
+}
+
+/// The activities of a fan-out run at the app `partner`.
+pub fn program(partner: &'static str) -> Program {
+    WorkflowKind::ALL.into_iter().fold(Program::default(), |program, kind| {
+        program.workflow(&kind.name(), move |flow, input| kind.run(flow, input, partner))
+    })
+}
+
+fn increment(flow: &mut Replay, number: Value) -> Step {
+    Ok(flow.call("increment", number)?["value"].take())
+}
+
+fn collect(flow: &mut Replay) -> Step {
+    let mut items = Vec::new();
+    loop {
+        match flow.event_within(EVENT, Duration::from_secs(2))? {
+            Some(item) if item == LAST => return Ok(items.into()),
+            item => items.extend(item),
+        }
+    }
+}
+
+/// The activity has the same id in each execution. A result for an earlier one would give a wrong item.
+fn collect_one(flow: &mut Replay, mut items: Vec<Value>) -> Step {
+    let Some(item) = flow.event(EVENT)?.as_u64() else { return Ok(items.into()) };
+    items.push(increment(flow, json!(item - 1))?);
+    flow.continue_as_new(items.into())
+}

@@ -1,0 +1,49 @@
+//! A small workflow SDK: a [`Program`] of workflows and activities, a [`Worker`] that runs it, and the client [`TaskHub`].
+
+mod client;
+mod program;
+mod replay;
+mod worker;
+
+use callboard_proto::taskhub::HistoryEvent;
+use callboard_proto::taskhub::history_event::EventType;
+pub use client::TaskHub;
+pub use program::Program;
+pub use replay::{Halt, Replay, Step, TaskId, Work};
+use serde_json::Value;
+pub use worker::{Sdk, WorkHandler, Worker};
+
+/// The text of a payload. `Null` stands for no payload.
+pub fn encode(payload: &Value) -> Option<String> {
+    (!payload.is_null()).then(|| payload.to_string())
+}
+
+/// The value of a payload. A text that is no JSON becomes a string.
+pub fn decode(text: &Option<String>) -> Value {
+    text.as_deref().map_or(Value::Null, |text| serde_json::from_str(text).unwrap_or_else(|_| text.into()))
+}
+
+/// A history in short, such as `WS ES TS0 WS TC0 EC`. The numbers are the ids of tasks.
+pub fn outline(history: &[HistoryEvent]) -> String {
+    let word = |event: &HistoryEvent| match event.event_type.as_ref().expect("an event has a type") {
+        EventType::WorkflowStarted(_) => "WS".to_owned(),
+        EventType::ExecutionStarted(_) => "ES".to_owned(),
+        EventType::ExecutionCompleted(_) => "EC".to_owned(),
+        EventType::ExecutionTerminated(_) => "terminated".to_owned(),
+        EventType::ExecutionSuspended(_) => "suspended".to_owned(),
+        EventType::ExecutionResumed(_) => "resumed".to_owned(),
+        EventType::ExecutionStalled(_) => "stalled".to_owned(),
+        EventType::TaskScheduled(_) => format!("TS{}", event.event_id),
+        EventType::TaskCompleted(task) => format!("TC{}", task.task_scheduled_id),
+        EventType::TaskFailed(task) => format!("TF{}", task.task_scheduled_id),
+        EventType::ChildWorkflowInstanceCreated(_) => format!("CC{}", event.event_id),
+        EventType::ChildWorkflowInstanceCompleted(child) => format!("CD{}", child.task_scheduled_id),
+        EventType::ChildWorkflowInstanceFailed(child) => format!("CF{}", child.task_scheduled_id),
+        EventType::DetachedWorkflowInstanceCreated(_) => format!("detached{}", event.event_id),
+        EventType::TimerCreated(_) => format!("timer{}", event.event_id),
+        EventType::TimerFired(timer) => format!("fired{}", timer.timer_id),
+        EventType::EventSent(_) => format!("sent{}", event.event_id),
+        EventType::EventRaised(_) => "raised".to_owned(),
+    };
+    history.iter().map(word).collect::<Vec<_>>().join(" ")
+}

@@ -1,0 +1,136 @@
+//! The workflows and activities of an app, by their names.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use callboard_proto::taskhub::workflow_action::WorkflowActionType;
+use callboard_proto::taskhub::{ActivityRequest, ActivityResponse, WorkflowAction, WorkflowRequest, WorkflowResponse};
+use futures_util::future::BoxFuture;
+use serde_json::{Value, json};
+
+use super::replay::{Halt, Replay, Step, Work, failure};
+use super::{decode, encode};
+use crate::wait::Gate;
+
+type WorkflowFn = Arc<dyn Fn(&mut Replay, Value) -> Step + Send + Sync>;
+type ActivityFn = Arc<dyn Fn(Value) -> BoxFuture<'static, Result<Value, String>> + Send + Sync>;
+
+#[derive(Clone, Default)]
+#[must_use]
+pub struct Program {
+    /// The versions of each workflow, the latest last.
+    workflows: BTreeMap<String, Vec<(Option<String>, WorkflowFn)>>,
+    activities: BTreeMap<String, ActivityFn>,
+}
+
+impl Program {
+    /// What many tests need. The input of `call` and `parent` has the `name` and `input` of an activity or a child, and may
+    /// have its `app` and `id`. That of `fan` has the `name` of an activity, and the `count` of its calls.
+    pub fn samples() -> Self {
+        let number = |input: Value| input.as_u64().unwrap_or_default();
+        Self::default()
+            .activity("echo", |input| async move { Ok(input) })
+            .activity("increment", move |input| async move { Ok(json!(number(input) + 1)) })
+            .activity("fail", |message| async move { Err(message.as_str().unwrap_or("failed").to_owned()) })
+            .workflow("echo", |_, input| Ok(input))
+            .workflow("chain", move |flow, steps| {
+                (0..number(steps)).try_fold(json!(0), |sum, _| flow.call("increment", sum))
+            })
+            .workflow("sleep", move |flow, millis| flow.sleep(Duration::from_millis(number(millis))))
+            .workflow("wait", |flow, _| flow.event("go"))
+            .workflow("fail", |flow, message| flow.call("fail", message))
+            .workflow("call", |flow, order| flow.run(ordered(Work::activity, &order)))
+            .workflow("fan", move |flow, order| {
+                let name = order["name"].as_str().unwrap_or_default();
+                flow.all((0..number(order["count"].clone())).map(|at| Work::activity(name, json!(at))))
+            })
+            .workflow("parent", |flow, order| flow.run(ordered(Work::child, &order)))
+    }
+
+    pub fn workflow(mut self, name: &str, run: impl Fn(&mut Replay, Value) -> Step + Send + Sync + 'static) -> Self {
+        self.workflows.insert(name.to_owned(), vec![(None, Arc::new(run))]);
+        self
+    }
+
+    /// Adds the latest version of a workflow.
+    pub fn version(
+        mut self,
+        name: &str,
+        version: &str,
+        run: impl Fn(&mut Replay, Value) -> Step + Send + Sync + 'static,
+    ) -> Self {
+        self.workflows.entry(name.to_owned()).or_default().push((Some(version.to_owned()), Arc::new(run)));
+        self
+    }
+
+    pub fn activity<F>(mut self, name: &str, run: impl Fn(Value) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<Value, String>> + Send + 'static,
+    {
+        self.activities.insert(name.to_owned(), Arc::new(move |input| Box::pin(run(input))));
+        self
+    }
+
+    /// Adds an activity that returns its input when the gate lets it through.
+    pub fn gated(self, name: &str, gate: &'static Gate) -> Self {
+        self.activity(name, move |input| async move {
+            gate.enter().await;
+            Ok(input)
+        })
+    }
+
+    /// Adds workflows and activities with new names.
+    pub fn extend(&mut self, more: Self) {
+        for (name, versions) in more.workflows {
+            assert!(self.workflows.insert(name.clone(), versions).is_none(), "two workflows are named {name}");
+        }
+        for (name, run) in more.activities {
+            assert!(self.activities.insert(name.clone(), run).is_none(), "two activities are named {name}");
+        }
+    }
+
+    /// Answers a turn that has its whole history. The answer has no token.
+    pub fn turn(&self, request: &WorkflowRequest) -> WorkflowResponse {
+        let mut flow = Replay::of(request);
+        let Ok(started) = flow.start() else { return flow.finish(Err(Halt::Waiting)) };
+        let Some(versions) = self.workflows.get(&started.name) else {
+            return flow.finish(Err(Halt::failed(format!("workflow '{}' is not registered", started.name))));
+        };
+        let pinned = flow.version.name.take();
+        let Some((version, run)) = versions.iter().rfind(|(version, _)| pinned.is_none() || *version == pinned) else {
+            let missing = WorkflowActionType::WorkflowVersionNotAvailable(Default::default());
+            let actions = vec![WorkflowAction { workflow_action_type: Some(missing), ..Default::default() }];
+            return WorkflowResponse { instance_id: request.instance_id.clone(), actions, ..Default::default() };
+        };
+        flow.version.name.clone_from(version);
+        let returned = run(&mut flow, decode(&started.input));
+        flow.finish(returned)
+    }
+
+    /// Runs an activity. The answer has no token.
+    pub async fn run(&self, request: &ActivityRequest) -> ActivityResponse {
+        let result = match self.activities.get(&request.name) {
+            Some(run) => run(decode(&request.input)).await,
+            None => Err(format!("activity '{}' is not registered", request.name)),
+        };
+        ActivityResponse {
+            instance_id: request.workflow_instance.clone().unwrap_or_default().instance_id,
+            task_id: request.task_id,
+            result: result.as_ref().ok().and_then(encode),
+            failure_details: result.err().map(|message| failure("Error", message)),
+            completion_token: String::new(),
+        }
+    }
+}
+
+fn ordered(kind: fn(&str, Value) -> Work, order: &Value) -> Work {
+    let mut work = kind(order["name"].as_str().unwrap_or_default(), order["input"].clone());
+    if let Some(app) = order["app"].as_str() {
+        work = work.at(app);
+    }
+    if let Some(id) = order["id"].as_str() {
+        work = work.id(id);
+    }
+    work
+}

@@ -1,0 +1,383 @@
+//! One turn of a workflow. Its function runs from the beginning, and each wait reads the history until it has its result.
+//!
+//! The replay is stricter than the published SDKs. Each recorded action must be one that the function has taken, and each
+//! result must be the only one of a recorded task. Otherwise the instance fails with the error type `NonDeterminism`.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::{Duration, SystemTime};
+
+use callboard_proto::taskhub::create_timer_action::Origin;
+use callboard_proto::taskhub::history_event::EventType;
+use callboard_proto::taskhub::workflow_action::WorkflowActionType as Action;
+use callboard_proto::taskhub::*;
+use serde_json::Value;
+
+use super::{decode, encode};
+
+pub type Step<T = Value> = Result<T, Halt>;
+
+/// Why the function of a workflow returns without an output.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Halt {
+    /// The history does not have the result yet.
+    Waiting,
+    Failed(Box<TaskFailureDetails>),
+    ContinuedAsNew {
+        input: Value,
+        keeps_events: bool,
+    },
+}
+
+impl Halt {
+    pub fn failed(message: impl Into<String>) -> Self {
+        Self::Failed(Box::new(failure("Error", message.into())))
+    }
+}
+
+pub(super) fn failure(error_type: &str, error_message: String) -> TaskFailureDetails {
+    TaskFailureDetails { error_type: error_type.to_owned(), error_message, ..Default::default() }
+}
+
+/// The id of an action.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TaskId(pub i32);
+
+/// An activity or a child workflow.
+#[derive(Debug, Clone)]
+#[must_use]
+pub struct Work {
+    action: Action,
+    app: Option<String>,
+}
+
+impl Work {
+    pub fn activity(name: &str, input: Value) -> Self {
+        let task = ScheduleTaskAction { name: name.to_owned(), input: encode(&input), ..Default::default() };
+        Self { action: Action::ScheduleTask(task), app: None }
+    }
+
+    pub fn child(name: &str, input: Value) -> Self {
+        let child = CreateChildWorkflowAction { name: name.to_owned(), input: encode(&input), ..Default::default() };
+        Self { action: Action::CreateChildWorkflow(child), app: None }
+    }
+
+    /// A worker of this app runs it.
+    pub fn at(self, app: &str) -> Self {
+        Self { app: Some(app.to_owned()), ..self }
+    }
+
+    /// Names the instance of a child.
+    pub fn id(mut self, id: &str) -> Self {
+        let Action::CreateChildWorkflow(child) = &mut self.action else { panic!("only a child has an id") };
+        child.instance_id = id.to_owned();
+        self
+    }
+}
+
+/// What a recorded task waits for.
+#[derive(Debug, PartialEq)]
+enum Awaited {
+    /// With its `taskExecutionId`, by which the SDK for .NET finds the result.
+    Activity(String),
+    Child,
+    Timer,
+}
+
+/// What the function of a workflow can do.
+#[derive(Debug, Default)]
+pub struct Replay {
+    id: String,
+    execution: String,
+    unread: VecDeque<HistoryEvent>,
+    /// The events that wait for a resume. `None`: the instance is not suspended.
+    held: Option<Vec<HistoryEvent>>,
+    now: Option<SystemTime>,
+    started: Option<ExecutionStartedEvent>,
+    next_id: i32,
+    /// The actions that the history has not recorded so far.
+    actions: BTreeMap<i32, WorkflowAction>,
+    open: BTreeMap<i32, Awaited>,
+    results: BTreeMap<i32, Step>,
+    /// The external events that the function has not taken.
+    raised: Vec<HistoryEvent>,
+    patches: BTreeMap<String, bool>,
+    pub(super) version: WorkflowVersion,
+    status: Value,
+    terminated: Option<ExecutionTerminatedEvent>,
+    /// The first event that does not fit the function.
+    misfit: Option<HistoryEvent>,
+}
+
+impl Replay {
+    pub fn id(&self) -> &str {
+        &self.id
+    }
+
+    /// The time of the turn that is being replayed.
+    pub fn now(&self) -> SystemTime {
+        self.now.expect("a turn begins with its time")
+    }
+
+    pub fn set_status(&mut self, status: Value) {
+        self.status = status;
+    }
+
+    /// Runs an activity.
+    pub fn call(&mut self, name: &str, input: Value) -> Step {
+        self.run(Work::activity(name, input))
+    }
+
+    pub fn run(&mut self, work: Work) -> Step {
+        let task = self.begin(work);
+        self.wait(task)
+    }
+
+    /// Runs all side by side, and returns an array of the results.
+    pub fn all(&mut self, works: impl IntoIterator<Item = Work>) -> Step {
+        let tasks: Vec<_> = works.into_iter().map(|work| self.begin(work)).collect();
+        tasks.into_iter().map(|task| self.wait(task)).collect()
+    }
+
+    /// Runs it until it succeeds: at least once, and at most `attempts` times.
+    pub fn retry(&mut self, mut work: Work, attempts: u32, delay: Duration) -> Step {
+        let first_child = format!("{}:{:04x}", self.id, self.next_id);
+        let origin = match self.name_execution(&mut work) {
+            Some(task_execution_id) => Origin::ActivityRetry(TimerOriginActivityRetry { task_execution_id }),
+            None => Origin::ChildWorkflowRetry(TimerOriginChildWorkflowRetry { instance_id: first_child.clone() }),
+        };
+        for _ in 1..attempts {
+            let result = self.run(work.clone());
+            if !matches!(&result, Err(Halt::Failed(details)) if !details.is_non_retriable) {
+                return result;
+            }
+            let timer = self.timer(delay, origin.clone());
+            self.wait(timer)?;
+            if let Action::CreateChildWorkflow(child) = &mut work.action {
+                child.retry_parent_instance_info = Some(RetryParentInstanceInfo { instance_id: first_child.clone() });
+            }
+        }
+        self.run(work)
+    }
+
+    pub fn begin(&mut self, mut work: Work) -> TaskId {
+        self.name_execution(&mut work);
+        self.push(work.action, work.app)
+    }
+
+    /// Takes any action.
+    pub fn act(&mut self, action: Action) -> TaskId {
+        self.push(action, None)
+    }
+
+    pub fn wait(&mut self, task: TaskId) -> Step {
+        self.until(|flow| flow.results.get(&task.0).cloned())?
+    }
+
+    pub fn sleep(&mut self, duration: Duration) -> Step {
+        let timer = self.timer(duration, Origin::CreateTimer(TimerOriginCreateTimer {}));
+        self.wait(timer)
+    }
+
+    /// Waits for an external event.
+    pub fn event(&mut self, name: &str) -> Step {
+        self.until(|flow| flow.take_event(name))
+    }
+
+    /// `None`: the time has ended first.
+    pub fn event_within(&mut self, name: &str, timeout: Duration) -> Step<Option<Value>> {
+        if let Some(payload) = self.take_event(name) {
+            return Ok(Some(payload));
+        }
+        let timer = self.timer(timeout, Origin::ExternalEvent(TimerOriginExternalEvent { name: name.to_owned() }));
+        self.until(|flow| flow.take_event(name).map(Some).or(flow.results.get(&timer.0).map(|_| None)))
+    }
+
+    /// The next execution gets the events that this one has not taken.
+    pub fn continue_as_new(&mut self, input: Value) -> Step {
+        Err(Halt::ContinuedAsNew { input, keeps_events: true })
+    }
+
+    /// A patch applies if the history names it, or if the history ends before this place.
+    pub fn is_patched(&mut self, name: &str) -> bool {
+        let applies = *self.patches.entry(name.to_owned()).or_insert(self.unread.is_empty());
+        self.version.patches.extend(applies.then(|| name.to_owned()));
+        applies
+    }
+
+    pub(super) fn of(request: &WorkflowRequest) -> Self {
+        Self {
+            id: request.instance_id.clone(),
+            execution: request.execution_id.clone().unwrap_or_default(),
+            unread: request.past_events.iter().chain(&request.new_events).cloned().collect(),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn start(&mut self) -> Step<ExecutionStartedEvent> {
+        self.until(|flow| flow.started.clone())
+    }
+
+    /// Checks the rest of the history, and answers the turn.
+    pub(super) fn finish(mut self, returned: Step) -> WorkflowResponse {
+        while self.read_next().is_some() {}
+        let end = self.end(returned);
+        if self.misfit.is_some() || self.terminated.is_some() {
+            self.actions.clear();
+            self.held = None;
+        }
+        if let Some(end) = end {
+            self.act(Action::CompleteWorkflow(end));
+        }
+        WorkflowResponse {
+            instance_id: self.id,
+            actions: if self.held.is_some() { Vec::new() } else { self.actions.into_values().collect() },
+            custom_status: encode(&self.status),
+            version: Some(self.version).filter(|version| *version != WorkflowVersion::default()),
+            completion_token: String::new(),
+        }
+    }
+
+    fn end(&self, returned: Step) -> Option<CompleteWorkflowAction> {
+        let end = |status: OrchestrationStatus, result| CompleteWorkflowAction {
+            workflow_status: status.into(),
+            result,
+            ..Default::default()
+        };
+        let failed = |details| CompleteWorkflowAction {
+            failure_details: Some(details),
+            ..end(OrchestrationStatus::Failed, None)
+        };
+        if let Some(event) = &self.misfit {
+            return Some(failed(failure("NonDeterminism", format!("the workflow does not expect {event:?}"))));
+        }
+        Some(match returned {
+            Ok(output) => end(OrchestrationStatus::Completed, encode(&output)),
+            Err(Halt::Failed(details)) => failed(*details),
+            Err(Halt::Waiting) => end(OrchestrationStatus::Terminated, self.terminated.clone()?.input),
+            Err(Halt::ContinuedAsNew { input, keeps_events }) => CompleteWorkflowAction {
+                carryover_events: if keeps_events { self.raised.clone() } else { Vec::new() },
+                ..end(OrchestrationStatus::ContinuedAsNew, encode(&input))
+            },
+        })
+    }
+
+    /// Gives an activity its `taskExecutionId`, unless it has one. `None`: the work is a child.
+    fn name_execution(&self, work: &mut Work) -> Option<String> {
+        let Action::ScheduleTask(task) = &mut work.action else { return None };
+        if task.task_execution_id.is_empty() {
+            task.task_execution_id = format!("{}/{}", self.execution, self.next_id);
+        }
+        Some(task.task_execution_id.clone())
+    }
+
+    fn timer(&mut self, duration: Duration, origin: Origin) -> TaskId {
+        let fire_at = Some((self.now() + duration).into());
+        self.act(Action::CreateTimer(CreateTimerAction { fire_at, name: None, origin: Some(origin) }))
+    }
+
+    fn push(&mut self, action: Action, app: Option<String>) -> TaskId {
+        let id = self.next_id;
+        self.next_id += 1;
+        let router = app.map(|app| TaskRouter { target_app_id: Some(app), ..Default::default() });
+        self.actions.insert(id, WorkflowAction { id, router, workflow_action_type: Some(action) });
+        TaskId(id)
+    }
+
+    fn take_event(&mut self, name: &str) -> Option<Value> {
+        let (at, payload) = self.raised.iter().enumerate().find_map(|(at, event)| {
+            let Some(EventType::EventRaised(raised)) = &event.event_type else { return None };
+            raised.name.eq_ignore_ascii_case(name).then(|| (at, decode(&raised.input)))
+        })?;
+        self.raised.remove(at);
+        Some(payload)
+    }
+
+    fn until<T>(&mut self, mut found: impl FnMut(&mut Self) -> Option<T>) -> Step<T> {
+        loop {
+            if let Some(found) = found(self) {
+                return Ok(found);
+            }
+            self.read_next().ok_or(Halt::Waiting)?;
+        }
+    }
+
+    /// `None`: nothing is left to read.
+    fn read_next(&mut self) -> Option<()> {
+        let event = self.unread.pop_front().filter(|_| self.misfit.is_none() && self.terminated.is_none())?;
+        let wakes =
+            matches!(event.event_type, Some(EventType::ExecutionResumed(_) | EventType::ExecutionTerminated(_)));
+        if let Some(held) = self.held.as_mut().filter(|_| !wakes) {
+            held.push(event);
+        } else if self.apply(&event).is_none() {
+            self.misfit = Some(event);
+        }
+        Some(())
+    }
+
+    /// `None`: the event does not fit.
+    fn apply(&mut self, event: &HistoryEvent) -> Option<()> {
+        let failed = |details: Option<_>| Some(Err(Halt::Failed(Box::new(details?))));
+        match event.event_type.clone()? {
+            EventType::WorkflowStarted(turn) => {
+                self.now = Some(event.timestamp?.try_into().ok()?);
+                let version = turn.version.unwrap_or_default();
+                self.patches.extend(version.patches.into_iter().map(|patch| (patch, true)));
+                self.version.name = version.name.or(self.version.name.take());
+            }
+            EventType::ExecutionStarted(started) => self.started.replace(started).is_none().then_some(())?,
+            EventType::TaskScheduled(_)
+            | EventType::ChildWorkflowInstanceCreated(_)
+            | EventType::TimerCreated(_)
+            | EventType::EventSent(_)
+            | EventType::DetachedWorkflowInstanceCreated(_) => self.confirm(event)?,
+            EventType::TaskCompleted(task) => {
+                let result = Ok(decode(&task.result));
+                self.resolve(task.task_scheduled_id, Awaited::Activity(task.task_execution_id), result)?;
+            }
+            EventType::TaskFailed(task) => {
+                let result = failed(task.failure_details)?;
+                self.resolve(task.task_scheduled_id, Awaited::Activity(task.task_execution_id), result)?;
+            }
+            EventType::ChildWorkflowInstanceCompleted(child) => {
+                self.resolve(child.task_scheduled_id, Awaited::Child, Ok(decode(&child.result)))?;
+            }
+            EventType::ChildWorkflowInstanceFailed(child) => {
+                self.resolve(child.task_scheduled_id, Awaited::Child, failed(child.failure_details)?)?;
+            }
+            EventType::TimerFired(timer) => self.resolve(timer.timer_id, Awaited::Timer, Ok(Value::Null))?,
+            EventType::EventRaised(_) => self.raised.push(event.clone()),
+            EventType::ExecutionSuspended(_) => self.held = Some(Vec::new()),
+            EventType::ExecutionResumed(_) => {
+                self.unread = self.held.take().into_iter().flatten().chain(self.unread.drain(..)).collect();
+            }
+            EventType::ExecutionTerminated(terminated) => self.terminated = Some(terminated),
+            EventType::ExecutionStalled(_) => {}
+            EventType::ExecutionCompleted(_) => return None,
+        }
+        Some(())
+    }
+
+    /// Compares the record of an action with the action that the function has taken.
+    fn confirm(&mut self, event: &HistoryEvent) -> Option<()> {
+        let awaited = match (self.actions.remove(&event.event_id)?.workflow_action_type?, event.event_type.as_ref()?) {
+            (Action::ScheduleTask(task), EventType::TaskScheduled(record)) if task.name == record.name => {
+                Awaited::Activity(record.task_execution_id.clone())
+            }
+            (Action::CreateChildWorkflow(child), EventType::ChildWorkflowInstanceCreated(record)) => {
+                (child.name == record.name).then_some(Awaited::Child)?
+            }
+            (Action::CreateTimer(_), EventType::TimerCreated(_)) => Awaited::Timer,
+            (Action::SendEvent(_), EventType::EventSent(_))
+            | (Action::CreateDetachedWorkflow(_), EventType::DetachedWorkflowInstanceCreated(_)) => return Some(()),
+            _ => return None,
+        };
+        self.open.insert(event.event_id, awaited);
+        Some(())
+    }
+
+    fn resolve(&mut self, id: i32, awaited: Awaited, result: Step) -> Option<()> {
+        self.open.remove(&id).filter(|open| *open == awaited)?;
+        self.results.insert(id, result);
+        Some(())
+    }
+}

@@ -1,0 +1,215 @@
+//! A worker on a real stream. It records what it gets, and opens a new stream whenever its stream ends.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use callboard_proto::taskhub::work_item::Request;
+use callboard_proto::taskhub::workflow_action::WorkflowActionType;
+use callboard_proto::taskhub::*;
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use serde_json::Value;
+use tokio::task::{JoinHandle, JoinSet};
+use tonic::Status;
+
+use super::client::TaskHub;
+use super::decode;
+use super::program::Program;
+use crate::background;
+use crate::wait::{TIMEOUT, eventually};
+
+const RECONNECT: Duration = Duration::from_millis(50);
+
+/// The published SDK that a worker imitates.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Sdk {
+    /// Takes deltas of histories.
+    Go,
+    /// Answers turns with the deprecated method.
+    Java,
+    /// As Java, but it sends neither completion tokens nor a `taskExecutionId`.
+    JavaScript,
+}
+
+/// What a worker does with its items. A turn has its whole history, and the worker adds the token to an answer.
+pub trait WorkHandler: Send + Sync {
+    fn handle_turn<'a>(&'a self, turn: &'a WorkflowRequest) -> BoxFuture<'a, WorkflowResponse>;
+
+    fn handle_activity<'a>(&'a self, task: &'a ActivityRequest) -> BoxFuture<'a, ActivityResponse>;
+
+    /// A delta does not fit the history that the stream has. That happens only after a fault.
+    fn missed_history(&self, turn: &WorkflowRequest) {
+        panic!("a delta does not fit this stream: {turn:?}");
+    }
+
+    /// The node has acknowledged a result of this activity, and its stream is still open. A later result may be ignored.
+    fn acknowledged(&self, _task: &ActivityRequest) {}
+}
+
+impl WorkHandler for Program {
+    fn handle_turn<'a>(&'a self, turn: &'a WorkflowRequest) -> BoxFuture<'a, WorkflowResponse> {
+        Box::pin(std::future::ready(self.turn(turn)))
+    }
+
+    fn handle_activity<'a>(&'a self, task: &'a ActivityRequest) -> BoxFuture<'a, ActivityResponse> {
+        Box::pin(self.run(task))
+    }
+}
+
+/// Dropping it is a crash: the stream and all running activities end.
+pub struct Worker {
+    state: Arc<WorkerState>,
+    serving: JoinHandle<()>,
+}
+
+struct WorkerState {
+    hub: TaskHub,
+    sdk: Sdk,
+    handler: Arc<dyn WorkHandler>,
+    record: Mutex<WorkRecord>,
+}
+
+#[derive(Default)]
+struct WorkRecord {
+    has_connected: bool,
+    turns: Vec<WorkflowRequest>,
+    activities: Vec<ActivityRequest>,
+}
+
+impl TaskHub {
+    pub async fn worker(&self, program: &Program) -> Worker {
+        self.worker_like(Sdk::Go, program).await
+    }
+
+    /// Returns when the stream is open.
+    pub async fn worker_like(&self, sdk: Sdk, program: &Program) -> Worker {
+        let worker = {
+            let _runtime = background().enter();
+            Worker::spawn(self.on_own_connection(), sdk, Arc::new(program.clone()))
+        };
+        eventually(TIMEOUT, "the worker connects", async || worker.state.record.lock().has_connected.then_some(()))
+            .await;
+        worker
+    }
+}
+
+impl Worker {
+    /// Starts a worker on the current runtime, and does not wait for its stream.
+    pub fn spawn(hub: TaskHub, sdk: Sdk, handler: Arc<dyn WorkHandler>) -> Self {
+        let state = Arc::new(WorkerState { hub, sdk, handler, record: Mutex::default() });
+        Self { serving: tokio::spawn(state.clone().serve()), state }
+    }
+
+    /// The turns as they have arrived.
+    pub fn turns(&self) -> Vec<WorkflowRequest> {
+        self.state.record.lock().turns.clone()
+    }
+
+    pub fn activities(&self) -> Vec<ActivityRequest> {
+        self.state.record.lock().activities.clone()
+    }
+
+    pub fn activities_of(&self, id: &str) -> Vec<ActivityRequest> {
+        let is_wanted =
+            |task: &&ActivityRequest| task.workflow_instance.as_ref().is_some_and(|of| of.instance_id == id);
+        self.state.record.lock().activities.iter().filter(is_wanted).cloned().collect()
+    }
+
+    /// The inputs of the activities that it has got for an instance.
+    pub fn inputs(&self, id: &str) -> Vec<Value> {
+        self.activities_of(id).iter().map(|task| decode(&task.input)).collect()
+    }
+
+    pub async fn wait_activities(&self, id: &str, count: usize) {
+        let what = format!("the worker has got {count} activities of {id}");
+        eventually(TIMEOUT, &what, async || (self.activities_of(id).len() >= count).then_some(())).await;
+    }
+
+    /// Frees the record of turns and activities.
+    pub fn forget(&self) {
+        *self.state.record.lock() = WorkRecord::default();
+    }
+}
+
+impl Drop for Worker {
+    fn drop(&mut self) {
+        self.serving.abort();
+    }
+}
+
+impl WorkerState {
+    async fn serve(self: Arc<Self>) {
+        // Activities outlive their stream, as they do in the SDKs. An answer that fails is not sent again.
+        let mut running = JoinSet::new();
+        loop {
+            // The node may be down.
+            let _ = self.read_stream(&mut running).await;
+            tokio::time::sleep(RECONNECT).await;
+        }
+    }
+
+    async fn read_stream(self: &Arc<Self>, running: &mut JoinSet<Result<(), Status>>) -> Result<(), Status> {
+        let capabilities = Vec::from_iter((self.sdk == Sdk::Go).then_some(WorkerCapability::StatefulHistory as i32));
+        let mut stream = self.hub.raw().get_work_items(GetWorkItemsRequest { capabilities }).await?.into_inner();
+        self.record.lock().has_connected = true;
+        let open = Arc::new(());
+        let mut histories = BTreeMap::<String, Vec<HistoryEvent>>::new();
+        while let Some(item) = stream.message().await? {
+            while running.try_join_next().is_some() {}
+            let token = if self.sdk == Sdk::JavaScript { String::new() } else { item.completion_token };
+            match item.request.expect("a work item has a request") {
+                Request::WorkflowRequest(mut turn) => {
+                    self.record.lock().turns.push(turn.clone());
+                    if let Some(cached) = turn.cached_history {
+                        let known = histories.remove(&turn.instance_id).unwrap_or_default();
+                        turn.past_events = if known.len() == cached.event_count as usize {
+                            [known, turn.past_events].concat()
+                        } else {
+                            self.handler.missed_history(&turn);
+                            let request = GetInstanceHistoryRequest { instance_id: turn.instance_id.clone() };
+                            self.hub.raw().get_instance_history(request).await?.into_inner().events
+                        };
+                    }
+                    if self.sdk == Sdk::Go {
+                        histories.insert(turn.instance_id.clone(), turn.past_events.clone());
+                    }
+                    running.spawn(self.clone().answer_turn(turn, token));
+                }
+                Request::ActivityRequest(task) => {
+                    self.record.lock().activities.push(task.clone());
+                    running.spawn(self.clone().answer_activity(task, token, Arc::downgrade(&open)));
+                }
+                Request::HealthPing(_) => panic!("the worker has not asked for pings"),
+            }
+        }
+        Ok(())
+    }
+
+    async fn answer_turn(self: Arc<Self>, turn: WorkflowRequest, completion_token: String) -> Result<(), Status> {
+        let mut answer = WorkflowResponse { completion_token, ..self.handler.handle_turn(&turn).await };
+        for action in answer.actions.iter_mut().filter(|_| self.sdk == Sdk::JavaScript) {
+            if let Some(WorkflowActionType::ScheduleTask(task)) = &mut action.workflow_action_type {
+                task.task_execution_id.clear();
+            }
+        }
+        match self.sdk {
+            Sdk::Go => self.hub.raw().complete_workflow_task(answer).await.map(drop),
+            Sdk::Java | Sdk::JavaScript => self.hub.raw().complete_orchestrator_task(answer).await.map(drop),
+        }
+    }
+
+    async fn answer_activity(
+        self: Arc<Self>,
+        task: ActivityRequest,
+        completion_token: String,
+        stream: Weak<()>,
+    ) -> Result<(), Status> {
+        let answer = ActivityResponse { completion_token, ..self.handler.handle_activity(&task).await };
+        self.hub.raw().complete_activity_task(answer).await?;
+        if stream.strong_count() > 0 {
+            self.handler.acknowledged(&task);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,24 @@
+//! Workflows on real nodes, with the worker of the harness.
+//!
+//! Section "Workflows" of `CONFORMANCE.md` maps the tests of Dapr's own suite to these.
+
+mod access;
+mod api;
+mod backup;
+mod bench;
+mod control;
+mod crashes;
+mod cross_app;
+mod events;
+mod ids;
+mod limits;
+mod million;
+mod operators;
+mod replicas;
+mod rerun;
+mod retries;
+mod running;
+mod search;
+mod stage;
+mod streams;
+mod versions;

@@ -1,0 +1,130 @@
+//! What a worker gets on its stream, and which of its answers count.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use callboard_proto::taskhub::{
+    ActivityResponse, GetWorkItemsRequest, TaskFailureDetails, WorkItem, WorkflowResponse, work_item,
+};
+use callboard_tests::node::Setup;
+use callboard_tests::wait::{Gate, TIMEOUT, stays};
+use callboard_tests::workflows::{Program, Sdk, TaskHub, outline};
+use serde_json::{Value, json};
+use tonic::Streaming;
+
+use crate::stage::{disconnect, own_node};
+
+/// A worker whose steps the test takes one by one. It runs [`Program::samples`].
+pub struct ManualWorker {
+    hub: TaskHub,
+    items: Streaming<WorkItem>,
+}
+
+impl ManualWorker {
+    pub async fn connect(hub: &TaskHub) -> Self {
+        let items = hub.raw().get_work_items(GetWorkItemsRequest::default()).await.unwrap().into_inner();
+        Self { hub: hub.clone(), items }
+    }
+
+    /// Answers turns until an activity arrives. Returns the result of that activity, and does not send it.
+    pub async fn next_result(&mut self) -> ActivityResponse {
+        loop {
+            let item = tokio::time::timeout(TIMEOUT, self.items.message()).await.expect("an item arrives");
+            let WorkItem { request, completion_token } = item.unwrap().expect("the stream is open");
+            match request.unwrap() {
+                work_item::Request::WorkflowRequest(turn) => {
+                    let answer = WorkflowResponse { completion_token, ..Program::samples().turn(&turn) };
+                    self.hub.raw().complete_workflow_task(answer).await.unwrap();
+                }
+                work_item::Request::ActivityRequest(task) => {
+                    return ActivityResponse { completion_token, ..Program::samples().run(&task).await };
+                }
+                work_item::Request::HealthPing(_) => panic!("the worker has not asked for pings"),
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn only_the_first_result_of_the_present_execution_counts() {
+    let (_node, hub) = own_node(Setup::default()).await;
+    let mut manual = ManualWorker::connect(&hub).await;
+    let send = async |result| hub.raw().complete_activity_task(result).await.unwrap();
+    let wrong = |result: &ActivityResponse| ActivityResponse { result: Some("100".into()), ..result.clone() };
+    hub.schedule("chain", "one", json!(2)).await.unwrap();
+    let former = manual.next_result().await;
+    hub.terminate("one").await.unwrap();
+
+    hub.schedule("chain", "one", json!(2)).await.unwrap();
+    let first = manual.next_result().await;
+    send(wrong(&former)).await;
+    send(ActivityResponse { completion_token: "another".into(), ..wrong(&first) }).await;
+    send(ActivityResponse { instance_id: "unknown".into(), ..Default::default() }).await;
+    send(first.clone()).await;
+    // The first result is in the inbox here, and in the history after the next turn.
+    send(wrong(&first)).await;
+    let second = manual.next_result().await;
+    send(wrong(&first)).await;
+    send(second).await;
+    drop(manual);
+
+    let worker = hub.worker(&Program::samples()).await;
+    assert_eq!(hub.output("one").await, 2);
+    assert_eq!(outline(&hub.history("one").await), "WS ES TS0 WS TC0 TS1 WS TC1 EC");
+    assert_eq!(worker.activities(), []);
+}
+
+#[tokio::test]
+async fn an_activity_runs_again_if_its_result_cannot_be_read() {
+    let (_node, hub) = own_node(Setup::default()).await;
+    let mut manual = ManualWorker::connect(&hub).await;
+    hub.schedule("chain", "one", json!(1)).await.unwrap();
+    let mut result = manual.next_result().await;
+    // No decoder takes a message of this depth.
+    for _ in 0..110 {
+        let inner_failure = result.failure_details.map(Box::new);
+        result.failure_details = Some(TaskFailureDetails { inner_failure, ..Default::default() });
+    }
+    hub.raw().complete_activity_task(result).await.unwrap_err();
+    let _worker = hub.worker(&Program::samples()).await;
+    assert_eq!(hub.output("one").await, 1);
+}
+
+#[tokio::test]
+async fn each_kind_of_worker_runs_a_chain_and_gets_deltas_only_if_it_asks() {
+    let (node, hub) = own_node(Setup::default()).await;
+    for sdk in [Sdk::Go, Sdk::Java, Sdk::JavaScript] {
+        let worker = hub.worker_like(sdk, &Program::samples()).await;
+        assert_eq!(hub.run("chain", "sum", json!(5)).await, 5);
+        // The first turn has no past events, so the worker has nothing to keep before the second.
+        let deltas = Vec::from_iter(worker.turns().iter().map(|turn| turn.cached_history.is_some()));
+        assert!(!deltas[0] && deltas[2..] == [sdk == Sdk::Go; 4], "{sdk:?}: {deltas:?}");
+        let executions = BTreeSet::from_iter(worker.activities().into_iter().map(|task| task.task_execution_id));
+        assert_eq!(executions.len(), 5, "{sdk:?}");
+        disconnect(&node, worker).await;
+    }
+}
+
+#[tokio::test]
+async fn an_activity_goes_to_another_worker_only_when_its_stream_has_ended() {
+    static GATE: Gate = Gate::closed();
+    let program = Program::samples().gated("long", &GATE);
+    let (_node, hub) = own_node(Setup::default()).await;
+    let first = hub.worker(&program).await;
+    hub.start("call", "one", json!({"name": "long", "input": 1})).await.unwrap();
+    first.wait_activities("one", 1).await;
+
+    drop(hub.worker(&program).await);
+    let second = hub.worker(&program).await;
+    hub.raise("one", "unrelated", Value::Null).await.unwrap();
+    // The wake-up of the instance is due within this time.
+    let runs = async || first.activities().len() + second.activities().len();
+    stays(Duration::from_millis(1_500), "the number of runs", 1, runs).await;
+
+    let execution = first.activities().remove(0).task_execution_id;
+    drop(first);
+    second.wait_activities("one", 1).await;
+    assert_eq!(second.activities()[0].task_execution_id, execution);
+    GATE.open();
+    assert_eq!(hub.output("one").await, 1);
+}
