@@ -8,7 +8,7 @@ use callboard_tests::wait::{TIMEOUT, eventually};
 use callboard_tests::workflows::{Program, TaskHub};
 use serde_json::{Value, json};
 
-use crate::stage::{HOUR, disconnect, own_node, stored_rows, time};
+use crate::stage::{HOUR, disconnect, expect_purged, own_node, time};
 use crate::streams::ManualWorker;
 
 #[tokio::test]
@@ -73,5 +73,5 @@ async fn suspend_resume_terminate_and_purge_need_no_worker() {
     }
     assert_eq!(hub.purge("left").await.unwrap(), 2);
     assert_eq!(hub.purge("left-pending").await.unwrap(), 1);
-    assert_eq!(json!(stored_rows(&node, "left").await), json!([]));
+    expect_purged(&node, "left").await;
 }

@@ -7,7 +7,7 @@ use callboard_tests::wait::{TIMEOUT, eventually};
 use callboard_tests::workflows::{Program, Work};
 use serde_json::json;
 
-use crate::stage::{own_node, stored_rows};
+use crate::stage::{expect_purged, own_node};
 
 #[tokio::test]
 async fn activities_children_terminate_and_purge_reach_another_app() {
@@ -47,5 +47,5 @@ async fn activities_children_terminate_and_purge_reach_another_app() {
     shop.terminate("loan").await.unwrap();
     assert_eq!(bank.ended("loan:0000").await.workflow_status(), OrchestrationStatus::Terminated);
     assert_eq!(shop.purge("loan").await.unwrap(), 2);
-    assert_eq!(json!(stored_rows(&node, "loan").await), json!([]));
+    expect_purged(&node, "loan").await;
 }

@@ -87,6 +87,16 @@ pub async fn wait_history(hub: &TaskHub, id: &str, words: &str) {
     eventually(TIMEOUT, &what, async || outline(&hub.history(id).await).contains(words).then_some(())).await;
 }
 
+/// A purge leaves only messages that are on their way, with their reminders. After their delivery, nothing is left.
+pub async fn expect_purged(node: &Node, id: &str) {
+    for row in stored_rows(node, id).await {
+        let is_message = row["stateKey"].as_str().is_some_and(|key| key.starts_with("outbox-"));
+        assert!(is_message || row["kind"] == "reminder", "{row}");
+    }
+    eventually(TIMEOUT, &format!("{id} has no row"), async || stored_rows(node, id).await.is_empty().then_some(()))
+        .await;
+}
+
 /// All rows and reminders of the store whose actor has this text in its id.
 pub async fn stored_rows(node: &Node, id: &str) -> Vec<Value> {
     let cut = eventually(TIMEOUT, "a cut of the logs", async || {
