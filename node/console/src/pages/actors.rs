@@ -9,6 +9,7 @@ use callboard_admin::parameters::PageLimit;
 use callboard_admin::requests::{GetStats, ListActivations, ListActors, ListNodes};
 use callboard_admin::stats::ClusterStats;
 use callboard_engine::human;
+use callboard_engine::reminder::job;
 use futures_util::future::join4;
 
 use super::parts::{CELL_TEXT, actor_link, row_key, shown, silence, unusual};
@@ -21,8 +22,6 @@ use crate::visit::{PageVisit, url};
 const RANKED: usize = 50;
 /// The rows of one page of stored or active actors.
 const ACTOR_ROWS: PageLimit = PageLimit(20);
-/// Jobs are stored like actors, with a type that begins so.
-const JOB_TYPES: &str = "dapr.internal.job.";
 
 pub async fn page(visit: &PageVisit) -> ConsolePage {
     let query = &visit.query;
@@ -91,7 +90,7 @@ fn type_table(stats: &ClusterStats, hosted: &BTreeSet<&str>) -> Markup {
 
 fn stored_table(visit: &PageVisit, stored: &StoredActorPage) -> Markup {
     let mut table = DataTable::new(&["Actor", "Keys", ">Reminders"]);
-    for actor in stored.actors.iter().filter(|actor| !actor.actor_type.starts_with(JOB_TYPES)) {
+    for actor in stored.actors.iter().filter(|actor| job::app_of(&actor.actor_type).is_none()) {
         let keys = format!("{}{}", actor.keys.join(", "), if actor.more_keys { ", \u{2026}" } else { "" });
         let cells = [
             actor_link(&actor.namespace, &actor.actor_type, &actor.id),

@@ -26,7 +26,7 @@ use callboard_engine::parse::names;
 use callboard_engine::placement::bucket::{self, BY_KEY_MARK, PartitionBy, RESERVED_STORES, StateBucket};
 use callboard_machine::limits::MAX_TYPES;
 use callboard_machine::partition::{ActorOp, StateValue, check_actor, check_op};
-use callboard_types::{ActorKey, Timestamp};
+use callboard_types::{ActorKey, RESERVED_TYPES, Timestamp};
 use clap::{Args, ValueEnum};
 use ring::digest::{SHA256, digest};
 use serde_json::Value;
@@ -37,8 +37,6 @@ use super::workflows::DaprWorkflowRow;
 use crate::store_layout::SourceLayout;
 
 const SEPARATOR: &str = "||";
-/// Dapr's workflows are actors of such types.
-const INTERNAL_TYPES: &str = "dapr.internal.";
 const JOBS: &str = "dapr/jobs/";
 const COUNTERS: &str = "dapr/counters/";
 /// The most reminders that have fired before. Each needs about 100 bytes of memory.
@@ -270,7 +268,7 @@ impl DaprKeys {
         if self.sets.get(actor_type).map(String::as_str) != set {
             return vec![Err(SkippedRow::Needless("lists of reminders that Dapr has replaced"))];
         }
-        if actor_type.starts_with(INTERNAL_TYPES) {
+        if actor_type.starts_with(RESERVED_TYPES) {
             return vec![Err(SkippedRow::Needless(WORKFLOWS))];
         }
         let row = |listed: reminders::ListedReminder| {
@@ -292,7 +290,7 @@ impl DaprKeys {
             [key] => (self.bucket("")?, key.to_owned(), self.of_store(&row.value)?),
             [prefix, key] => (self.bucket(prefix)?, key.to_owned(), self.of_store(&row.value)?),
             [] | [_, _, _] => return Err(SkippedRow::Needless(OTHER_KEYS)),
-            [_, actor_type, ..] if actor_type.starts_with(INTERNAL_TYPES) => {
+            [_, actor_type, ..] if actor_type.starts_with(RESERVED_TYPES) => {
                 return Err(match DaprWorkflowRow::of(row) {
                     Some(row) if row.is_metadata() && !self.ended.contains(&short(row.instance)) => {
                         SkippedRow::OpenWorkflow(format!("{:.200}: {:.200}", row.app, row.id))
@@ -381,7 +379,7 @@ fn kind_of(row: &DaprRow) -> DaprKeyKind<'_> {
 
 /// `name` is `actorreminder||namespace||type||id||name`, or that of a job.
 fn is_of_workflow(name: &str) -> bool {
-    name.split(SEPARATOR).nth(2).is_some_and(|actor_type| actor_type.starts_with(INTERNAL_TYPES))
+    name.split(SEPARATOR).nth(2).is_some_and(|actor_type| actor_type.starts_with(RESERVED_TYPES))
 }
 
 fn unless_finished(reminder: anyhow::Result<Option<BackupRecord>>) -> ImportRow {
