@@ -101,13 +101,15 @@ async fn an_activity_waits_for_room_under_the_limits_of_its_node_and_its_name() 
     let limits = json!({
         "maxConcurrentActivityInvocations": 2, "activityConcurrencyLimits": [{"name": "single", "maxConcurrent": 1}],
     });
-    let (_node, hub) = own_node(Setup::default().configuration("limits", json!({"workflow": limits}))).await;
+    let (node, hub) = own_node(Setup::default().configuration("limits", json!({"workflow": limits}))).await;
     let worker = hub.worker(&Program::samples().gated("any", &ANY).gated("single", &SINGLE)).await;
     for (name, gate, limit, unhindered) in [("any", &ANY, 2, "echo"), ("single", &SINGLE, 1, "chain")] {
         hub.start("fan", name, json!({"name": name, "count": 3})).await.unwrap();
         worker.wait_activities(name, limit).await;
         assert_eq!(hub.run(unhindered, "other", json!(1)).await, 1);
         stays(Duration::from_millis(200), "the number of runs", limit, async || worker.inputs(name).len()).await;
+        let shown = node.get(&format!("/cluster/v1/workflow?app=myapp&id={name}")).send().await.expect(200).json();
+        assert!(shown["waiting"].as_str().unwrap().contains(&format!("concurrency limit of {limit},")), "{shown}");
         gate.let_through(1);
         worker.wait_activities(name, limit + 1).await;
         gate.open();

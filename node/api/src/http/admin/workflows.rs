@@ -78,7 +78,8 @@ pub async fn details(node: &NodeContext, request: GetWorkflow) -> Result<Workflo
         let left = workers.absent_since(&key.namespace, app).unwrap_or(since);
         (!workers.has_workers(&key.namespace, app)).then_some(left)
     };
-    let sentence = waiting::sentence(&key.app, &description.waits, absence, clock::wall());
+    let limit = |app: &str, name: &str| workers.activity_limit(&key.namespace, app, name);
+    let sentence = waiting::sentence(&key.app, &description.waits, absence, limit, clock::wall());
     Ok(WorkflowDetails {
         is_blocked: sentence.as_ref().is_some_and(|sentence| sentence.is_blocked),
         waiting: sentence.map(|sentence| sentence.text),

@@ -7,6 +7,8 @@ use callboard_types::{NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::concurrency::LimitClass;
+use super::identity::WorkKind;
 use crate::keys::WorkflowApp;
 
 /// With more apps, those without workers are forgotten.
@@ -102,6 +104,12 @@ impl WorkerDirectory {
     /// The retention of an app with workers.
     pub fn retention(&self, namespace: &str, app: &str) -> Option<WorkflowRetention> {
         self.workers(namespace, app).next().map(|(_, offer)| offer.settings.retention)
+    }
+
+    /// The lowest concurrency limit that an app with workers has for an activity.
+    pub fn activity_limit(&self, namespace: &str, app: &str, name: &str) -> Option<usize> {
+        let (_, offer) = self.workers(namespace, app).next()?;
+        LimitClass::of(&offer.settings, WorkKind::Activity, name).into_iter().map(|(_, limit)| limit).min()
     }
 
     /// The streams of an app, each with the offer of its node.

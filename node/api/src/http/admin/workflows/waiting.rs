@@ -17,10 +17,12 @@ pub struct WaitSentence {
 /// `None`: the instance waits for nothing.
 ///
 /// `absence` says since when an app has no worker. It gets the time since when the work waits, as a default.
+/// `limit` gives the lowest concurrency limit that an app has for an activity.
 pub fn sentence(
     own_app: &str,
     waits: &[InstanceWait],
     absence: impl Fn(&str, Timestamp) -> Option<Timestamp>,
+    limit: impl Fn(&str, &str) -> Option<usize>,
     now: Timestamp,
 ) -> Option<WaitSentence> {
     let first = waits.first()?;
@@ -39,7 +41,9 @@ pub fn sentence(
         others if others == 0 || is_stopped => String::new(),
         others => format!(", and for {}", human::counted(others, "other step", "other steps")),
     };
-    let text = format!("Since {} it waits for {}{others}.", time(first.since, now), awaited(&first.reason, now));
+    let limit = if let WaitReason::Activity { app, name } = &first.reason { limit(app, name) } else { None };
+    let limit = limit.map(|limit| format!(", which is under a concurrency limit of {limit}")).unwrap_or_default();
+    let text = format!("Since {} it waits for {}{limit}{others}.", time(first.since, now), awaited(&first.reason, now));
     Some(WaitSentence { text, is_blocked })
 }
 
@@ -105,7 +109,7 @@ mod tests {
         let since = Timestamp::from_secs(60);
         let waits: Vec<_> = reasons.into_iter().map(|reason| InstanceWait { since, reason }).collect();
         let absence = |app: &str, _| (app == "bank").then_some(Timestamp::from_secs(120));
-        let sentence = sentence("shop", &waits, absence, Timestamp::from_secs(180)).unwrap();
+        let sentence = sentence("shop", &waits, absence, |_, _| None, Timestamp::from_secs(180)).unwrap();
         (sentence.is_blocked, sentence.text)
     }
 
