@@ -28,6 +28,8 @@ use crate::protocol::{InstanceAsk, InstanceCall, InstanceReply, SERVICE, Workflo
 const VISITED_AT_ONCE: usize = 16;
 /// Awaited children that a description looks at. Lost ones move up when the others end.
 const CHECKED_CHILDREN: usize = 16;
+/// How often a start looks at the children of the instance that it replaces. Another start can come first each time.
+const REPLACE_ATTEMPTS: usize = 4;
 /// Instances of one tree.
 const MAX_TREE: usize = 200_000;
 
@@ -79,7 +81,10 @@ impl InstanceClient {
 
     /// Returns after the commit.
     pub async fn change(&self, key: &InstanceKey, mut change: InstanceChange) -> Result<(), Error> {
-        while self.ask(key, InstanceAsk::Change(Box::new(change.clone()))).await?.check_children {
+        for _ in 0..REPLACE_ATTEMPTS {
+            if !self.ask(key, InstanceAsk::Change(Box::new(change.clone()))).await?.check_children {
+                return Ok(());
+            }
             let mut members = self.tree(key, None).await?.into_iter().flatten();
             if let (Some(root), Some(InstanceOperation::Start(start))) = (members.next(), &mut change.operation) {
                 start.checked_execution = root.execution_id;
@@ -88,7 +93,7 @@ impl InstanceClient {
                 return Err(InstanceRefusal::child_runs(&key.id, &child.key.id).into());
             }
         }
-        Ok(())
+        Err(InstanceRefusalKind::Busy.because(format!("other requests keep starting '{}'", key.id)).into())
     }
 
     /// Brings a purge to an instance and its descendants, and counts them.
@@ -193,6 +198,7 @@ impl InstanceClient {
 
 /// Leaves out each child that the app of its parent may not purge, with its descendants.
 async fn keep_purgeable(levels: &mut [Vec<TreeMember>], access: &WorkflowAccess) -> Result<(), Error> {
+    let mut denied = Vec::new();
     for depth in 1..levels.len() {
         let parents = levels[depth - 1].iter().map(|parent| (parent.execution_id.clone(), parent.key.app.clone()));
         let apps: BTreeMap<_, _> = parents.collect();
@@ -200,12 +206,15 @@ async fn keep_purgeable(levels: &mut [Vec<TreeMember>], access: &WorkflowAccess)
             let Some(app) = child.parent_execution.as_ref().and_then(|parent| apps.get(parent)) else { continue };
             match access.check(app, &child.key, WorkflowOperation::Purge, &child.name).await {
                 Ok(()) => levels[depth].push(child),
-                Err(AccessRefusal::Denied) => {}
+                Err(AccessRefusal::Denied) => denied.push(child.key),
                 Err(absent @ AccessRefusal::NoNode { .. }) => {
                     return Err(InstanceRefusalKind::Busy.because(absent).into());
                 }
             }
         }
+    }
+    if let Some(InstanceKey { app, id, .. }) = denied.first() {
+        tracing::warn!(count = denied.len(), %app, first = &**id, "an access policy keeps children from a purge");
     }
     Ok(())
 }

@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_actors::owner::OwnedEpoch;
+use callboard_actors::owner::{Error, OwnedEpoch};
 use callboard_base::clock;
 use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
+use callboard_telemetry::traces::repeated::RepeatedLine;
 use callboard_types::{Epoch, PartitionId, Timestamp};
 use callboard_workflow_core::keys::WorkflowApp;
 use parking_lot::Mutex;
@@ -29,6 +30,7 @@ pub struct WorkflowProblems {
     room: Arc<InstanceRoom>,
     list: NodeProblems,
     found: Mutex<BTreeMap<(PartitionId, Epoch), Vec<Problem>>>,
+    failures: RepeatedLine,
 }
 
 /// Removes the problems of an epoch when it ends.
@@ -42,7 +44,7 @@ impl Drop for WatchedEpoch<'_> {
 
 impl WorkflowProblems {
     pub fn new(workers: Workers, room: Arc<InstanceRoom>, list: NodeProblems) -> Self {
-        Self { workers, room, list, found: Mutex::default() }
+        Self { workers, room, list, found: Mutex::default(), failures: RepeatedLine::new() }
     }
 
     /// Keeps the problems of a partition current, until it is dropped.
@@ -50,9 +52,14 @@ impl WorkflowProblems {
         let _watched = WatchedEpoch(self, epoch);
         loop {
             clock::next_beat(CHECK_EVERY).await;
-            let Ok((stalled, awaited)) = scan(epoch, |scan| Ok((scan.stalled()?, scan.awaited()?))).await else {
-                continue;
-            };
+            let found = scan(epoch, |scan| Ok((scan.stalled()?, scan.awaited()?))).await;
+            // The other errors say that the partition moves, or is being restored.
+            if let Err(Error::Storage(error)) = &found
+                && let Some(left_out) = self.failures.note()
+            {
+                tracing::warn!(%error, left_out, "the problems of workflows cannot be read");
+            }
+            let Ok((stalled, awaited)) = found else { continue };
             let absent = awaited.iter().filter_map(|(app, since)| self.without_worker(app, *since));
             let stalls = stalled.iter().map(|(app, since)| stall(app).since(*since));
             let full = if awaited.is_empty() { Vec::new() } else { self.room.full_apps() };
