@@ -106,6 +106,10 @@ impl Worker {
         self.state.record.lock().turns.clone()
     }
 
+    pub fn turn_count(&self) -> usize {
+        self.state.record.lock().turns.len()
+    }
+
     pub fn activities(&self) -> Vec<ActivityRequest> {
         self.state.record.lock().activities.clone()
     }

@@ -14,6 +14,7 @@ mod ids;
 mod limits;
 mod million;
 mod operators;
+mod recursion;
 mod replicas;
 mod rerun;
 mod retries;

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use callboard_proto::taskhub::{
-    ActivityResponse, GetWorkItemsRequest, TaskFailureDetails, WorkItem, WorkflowResponse, work_item,
+    ActivityResponse, GetWorkItemsRequest, OrchestrationStatus, TaskFailureDetails, WorkItem, WorkflowResponse,
+    WorkflowVersion, work_item,
 };
 use callboard_tests::node::Setup;
 use callboard_tests::wait::{Gate, TIMEOUT, stays};
@@ -12,7 +13,7 @@ use callboard_tests::workflows::{Program, Sdk, TaskHub, outline};
 use serde_json::{Value, json};
 use tonic::Streaming;
 
-use crate::stage::{disconnect, own_node};
+use crate::stage::{disconnect, events_of, own_node};
 
 /// A worker whose steps the test takes one by one. It runs [`Program::samples`].
 pub struct ManualWorker {
@@ -127,4 +128,20 @@ async fn an_activity_goes_to_another_worker_only_when_its_stream_has_ended() {
     assert_eq!(second.activities()[0].task_execution_id, execution);
     GATE.open();
     assert_eq!(hub.output("one").await, 1);
+}
+
+#[tokio::test]
+async fn an_answer_with_too_many_fields_stalls_its_instance_until_another_worker_connects() {
+    let (_node, hub) = own_node(Setup::default()).await;
+    let mut manual = ManualWorker::connect(&hub).await;
+    hub.schedule("echo", "wide", json!(7)).await.unwrap();
+    tokio::time::timeout(TIMEOUT, manual.items.message()).await.expect("a turn arrives").unwrap();
+    let version = Some(WorkflowVersion { patches: vec![String::new(); 400_000], name: None });
+    let answer = WorkflowResponse { instance_id: "wide".into(), version, ..Default::default() };
+    hub.raw().complete_workflow_task(answer).await.unwrap();
+    hub.reaches("wide", OrchestrationStatus::Stalled).await;
+    assert!(events_of!(hub.history("wide").await, ExecutionStalled)[0].description().contains("protobuf fields"));
+    drop(manual);
+    let _worker = hub.worker(&Program::samples()).await;
+    assert_eq!(hub.output("wide").await, 7);
 }

@@ -60,9 +60,11 @@ pub fn answer<'a>(
         TaskHubMethod::GetWorkItems => {
             Box::pin(async move { work_items(node, &head.headers, client, body).unwrap_or_else(unary::ended) })
         }
-        TaskHubMethod::CompleteTurn => call(body, move |answer| async move {
-            node.workflows.workers().complete_turn(answer, client);
-            Ok(wire::CompleteTaskResponse {})
+        TaskHubMethod::CompleteTurn => Box::pin(async move {
+            match node.workflows.workers().complete_turn(body, client) {
+                Ok(()) => unary::answered(&wire::CompleteTaskResponse {}, HeaderMap::new(), node.config.http.max_body),
+                Err(error) => unary::ended(frame::Error::from(error).into()),
+            }
         }),
         TaskHubMethod::CompleteActivity => call(body, move |answer| async move {
             settle_upload(&head.extensions);

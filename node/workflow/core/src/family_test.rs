@@ -10,11 +10,10 @@ use proptest::prelude::*;
 
 use crate::events::{EventRole, role};
 use crate::family::will_report;
-use crate::instance::ChangeAnswer;
 use crate::limits::MAX_REASON_BYTES;
 use crate::outbox::{MessageOutcome, needed_permission};
 use crate::refusal::InstanceRefusalKind as Kind;
-use crate::requests::{InstanceChange, InstanceOperation, TaskResult};
+use crate::requests::{ChangeAnswer, InstanceChange, InstanceOperation, TaskResult};
 use crate::rows::META_KEY;
 use crate::stage_test::*;
 
@@ -78,6 +77,27 @@ fn a_termination_follows_the_start_passes_ended_children_and_spares_strangers() 
     let statuses = ["late", "grandchild", "ended", "stranger", "detached"].map(|id| stage.stored(id).status());
     assert_eq!(statuses, [Status::Terminated, Status::Terminated, Status::Completed, Status::Pending, Status::Pending]);
     assert!(stage.rows("a").is_empty());
+}
+
+#[test]
+fn a_start_that_is_sent_after_a_termination_ends_the_child_in_the_same_step() {
+    for has_arrived in [false, true] {
+        let mut stage = WorkflowStage::after(vec![child(0, "c")]);
+        let first = stage.instance("a").next_message().unwrap().change;
+        if has_arrived {
+            stage.send("c", first.clone()).unwrap();
+        }
+        stage.ask("a", terminate()).unwrap();
+        stage.instance("a").restart_messages();
+        let second = stage.instance("a").next_message().unwrap().change;
+        for start in [second, first] {
+            stage.send("c", start).unwrap();
+            assert_eq!(stage.outline("c"), "WS ES ET EC |");
+        }
+        stage.memory.clear();
+        stage.deliver("a");
+        assert_eq!(stage.outline("c"), "WS ES ET EC |");
+    }
 }
 
 #[test]

@@ -21,37 +21,16 @@ use crate::limits::{MAX_INBOX_BYTES, MAX_NAME_BYTES, MAX_REASON_BYTES, within};
 use crate::outbox::{InstanceMessage, InstanceOutbox, MessageOutcome, awaited_app, needs_alarm};
 use crate::refusal::{InstanceRefusal, InstanceRefusalKind as Kind};
 use crate::requests::{
-    Insistence, InstanceChange, InstanceOperation, InstanceStart, RetentionTimes, TaskResult, TreeReach,
+    ChangeAnswer, Insistence, InstanceChange, InstanceOperation, InstanceStart, RetentionTimes, TaskResult, TreeReach,
 };
 use crate::rows::{self, DamagedInstance, InstanceAddress, InstanceRows, RequestReceipts};
-use crate::stored::{InstanceCommit, StoredAlarm, StoredInstance};
+use crate::stored::{InstanceCommit, StoredAlarm, StoredInstance, Uncommitted};
 use crate::{rerun, turn};
 
 /// The client that has started an instance needs a moment to ask for its output.
 const SHORTEST_RETENTION: Duration = Duration::from_secs(1);
 /// For so long after its purge, an instance recognises a start that an outbox repeats.
 const RECEIPTS_KEPT: Duration = Duration::from_secs(24 * 3_600);
-
-/// The answer to a request that is not refused. It counts only after the next commit.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ChangeAnswer {
-    /// The request has taken effect, or needs none.
-    Done,
-    /// The start would replace an execution that has children. The sender must look at them, and ask again. So no
-    /// instance ever waits for another one.
-    CheckChildren,
-}
-
-/// What the next commit has.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Uncommitted {
-    /// The store has all.
-    Nothing,
-    /// Only outcomes of messages. If they are lost, the messages are sent again.
-    Deliveries,
-    /// No activity, message or answer may leave before the commit.
-    Step,
-}
 
 /// An instance in the memory of its owner.
 #[derive(Debug)]
@@ -110,6 +89,14 @@ impl WorkflowInstance {
     /// The instance refuses the request, and is unchanged.
     pub fn change(&mut self, mut change: InstanceChange, now: Timestamp) -> Result<ChangeAnswer, InstanceRefusal> {
         self.scope.now = now;
+        if let Some(termination) = change.termination.take() {
+            let answer = self.change(change, now)?;
+            if answer == ChangeAnswer::Done {
+                // It also comes by itself, and gets its answer then.
+                let _ = self.change(*termination, now);
+            }
+            return Ok(answer);
+        }
         let is_own_start = self.execution().is_some_and(|one| one.meta.start_request == change.id);
         if is_own_start && change.child_task().is_some() && self.scope.outbox.count() == 0 {
             // A restore may have taken the parent back to the time before it got the result.
@@ -207,6 +194,11 @@ impl WorkflowInstance {
     /// A message that can be sent. Its target gets no other one before [`Self::finish_message`].
     pub fn next_message(&mut self) -> Option<InstanceMessage> {
         self.scope.outbox.take_ready()
+    }
+
+    /// Sends all messages again, as after a load. The caller has given up those that were on their way.
+    pub fn restart_messages(&mut self) {
+        self.scope.outbox.restart();
     }
 
     /// Takes the outcome of a message. A child whose start is refused has failed.

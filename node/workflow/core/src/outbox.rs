@@ -2,6 +2,9 @@
 //!
 //! Each target gets its messages one after another, so a termination never overtakes the start of a child. Targets do
 //! not wait for each other. A message may arrive twice, and the target recognises it.
+//!
+//! The start of a child takes along a termination that waits behind it. Otherwise the child could start children in
+//! between, and a termination would never reach the end of an endless recursion.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -120,7 +123,12 @@ impl InstanceOutbox {
 
     pub fn take_ready(&mut self) -> Option<InstanceMessage> {
         let target = self.ready.pop_first()?;
-        Some(InstanceMessage { change: self.first_for(&target)?.clone(), target })
+        let mut queued = self.queues.get(&target)?.iter().filter_map(|number| Some(&self.rows.get(number)?.0.change));
+        let mut change = queued.next()?.clone();
+        if change.child_task().is_some() {
+            change.termination = queued.next().filter(|next| next.parent_execution.is_some()).cloned().map(Box::new);
+        }
+        Some(InstanceMessage { change, target })
     }
 
     pub fn remove_first(&mut self, target: &InstanceAddress) {
@@ -148,6 +156,11 @@ impl InstanceOutbox {
 
     pub fn resume(&mut self) {
         self.ready.append(&mut self.paused);
+    }
+
+    pub fn restart(&mut self) {
+        self.paused.clear();
+        self.ready = self.queues.keys().cloned().collect();
     }
 
     /// When to try again, by the age of the latest message.

@@ -35,6 +35,9 @@ pub struct InstanceChange {
     /// No access policy restricts the request, or the terminations that follow from it.
     #[prost(bool, tag = "14")]
     pub is_from_operator: bool,
+    /// Only with the start of a child: its termination, if that is on the way already. The child then never runs.
+    #[prost(message, optional, boxed, tag = "15")]
+    pub termination: Option<Box<InstanceChange>>,
 }
 
 /// What a search or an access policy has chosen an instance by. Another instance may have taken the id since then.
@@ -61,12 +64,28 @@ impl InstanceChange {
         Self { id, operation: Some(operation), ..Self::default() }
     }
 
+    /// Whether the request terminates an instance with its children.
+    pub fn ends_tree(&self) -> bool {
+        self.termination.is_some()
+            || matches!(&self.operation, Some(InstanceOperation::Terminate(event)) if event.recurse)
+    }
+
     /// The id of the task in the parent's history, and the parent's execution, if this starts a child.
-    pub(crate) fn child_task(&self) -> Option<(i32, &str)> {
+    pub fn child_task(&self) -> Option<(i32, &str)> {
         let Some(InstanceOperation::Start(start)) = &self.operation else { return None };
         let parent = start.event.parent_instance.as_ref()?;
         Some((parent.task_scheduled_id, parent.workflow_instance.as_ref()?.execution_id.as_deref()?))
     }
+}
+
+/// The answer to a request that is not refused. It counts only after the next commit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ChangeAnswer {
+    /// The request has taken effect, or needs none.
+    Done,
+    /// The start would replace an execution that has children. The sender must look at them, and ask again. So no
+    /// instance ever waits for another one.
+    CheckChildren,
 }
 
 /// The kinds of an [`InstanceChange`].

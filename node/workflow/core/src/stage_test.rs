@@ -13,12 +13,15 @@ use callboard_types::{Epoch, NodeId, ReplicaId, Timestamp};
 use crate::description::InstanceDescription;
 use crate::events::{EventRole, role, to_wire};
 use crate::execution::Execution;
-use crate::instance::{ChangeAnswer, Uncommitted, WorkflowInstance};
+use crate::instance::WorkflowInstance;
 use crate::keys::{InstanceKey, WorkflowApp};
 use crate::outbox::{InstanceMessage, MessageOutcome};
 use crate::refusal::InstanceRefusal;
-use crate::requests::{Insistence, InstanceChange, InstanceOperation, InstanceStart, TaskResult, TreeReach};
+use crate::requests::{
+    ChangeAnswer, Insistence, InstanceChange, InstanceOperation, InstanceStart, TaskResult, TreeReach,
+};
 use crate::rows::InstanceRows;
+use crate::stored::Uncommitted;
 
 pub const NOW: Timestamp = Timestamp::from_secs(1_000);
 

@@ -26,6 +26,17 @@ const WAKE_UP_DELAY: Duration = Duration::from_millis(500);
 /// So many rows of a history or an inbox become one. A purge can then name all rows in one command.
 const MAX_EVENT_ROWS: u64 = 768;
 
+/// What the next commit has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Uncommitted {
+    /// The store has all.
+    Nothing,
+    /// Only outcomes of messages. If they are lost, the messages are sent again.
+    Deliveries,
+    /// No activity, message or answer may leave before the commit.
+    Step,
+}
+
 /// One step of an instance, which is one entry of the log.
 #[derive(Debug, Default)]
 pub struct InstanceCommit {

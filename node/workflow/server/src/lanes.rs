@@ -8,7 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-/// A lane has `WIDTH` permits, and exists while somebody uses it.
+/// A lane has `WIDTH` permits, and exists while a caller uses it.
 pub(crate) struct KeyedLanes<K, const WIDTH: usize>(Mutex<BTreeMap<K, Weak<Semaphore>>>);
 
 impl<K, const WIDTH: usize> Default for KeyedLanes<K, WIDTH> {
@@ -26,6 +26,15 @@ impl<K: Ord, const WIDTH: usize> KeyedLanes<K, WIDTH> {
             lanes.insert(key, Arc::downgrade(&lane));
             lane
         })
+    }
+
+    /// Waits behind the queue of a lane, and then for `pause` if the lane is still in use.
+    pub async fn give_way(&self, key: K, pause: Duration) {
+        let Some(lane) = self.0.lock().get(&key).and_then(Weak::upgrade) else { return };
+        drop(lane.acquire().await);
+        if lane.available_permits() < WIDTH {
+            tokio::time::sleep(pause).await;
+        }
     }
 
     /// Runs `work` with one permit. After `longest`, it goes on without that, so work that hangs cannot close the lane.
@@ -59,5 +68,16 @@ mod tests {
             })
         });
         assert_eq!(join_all(ends).await, [1, 61, 7, 1]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_caller_gives_way_only_to_a_lane_in_use() {
+        let lanes = KeyedLanes::<&str, 2>::default();
+        let _permit = lanes.of("busy").acquire_owned().await;
+        for (key, seconds) in [("idle", 0), ("busy", 1)] {
+            let start = Instant::now();
+            lanes.give_way(key, Duration::from_secs(1)).await;
+            assert_eq!(start.elapsed().as_secs(), seconds);
+        }
     }
 }

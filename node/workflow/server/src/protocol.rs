@@ -49,7 +49,7 @@ pub(crate) struct WorkflowStateRead {
 pub(crate) struct InstanceReply {
     #[prost(message, optional, tag = "1")]
     pub refusal: Option<InstanceRefusal>,
-    /// See [`ChangeAnswer::CheckChildren`](callboard_workflow_core::instance::ChangeAnswer::CheckChildren).
+    /// See [`ChangeAnswer::CheckChildren`](callboard_workflow_core::requests::ChangeAnswer::CheckChildren).
     #[prost(bool, tag = "2")]
     pub check_children: bool,
     #[prost(message, optional, boxed, tag = "3")]

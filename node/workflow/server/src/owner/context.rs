@@ -26,5 +26,6 @@ pub(crate) struct WorkflowContext {
     pub notes: Arc<NoteForwarder>,
     pub room: Arc<InstanceRoom>,
     pub message_lanes: KeyedLanes<WorkflowApp, MESSAGES_OF_APP>,
+    pub termination_lanes: KeyedLanes<WorkflowApp, MESSAGES_OF_APP>,
     pub tasks: Tasks,
 }

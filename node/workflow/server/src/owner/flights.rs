@@ -30,6 +30,8 @@ use crate::workers::{ActivityStart, DispatchError};
 const MAX_MESSAGES: usize = 32;
 /// A slower message lets the next one of its app pass, since its target may have no owner.
 const SLOW_MESSAGE: Duration = Duration::from_secs(2);
+/// How much later a child starts while terminations of its parent's app are on their way.
+const START_PAUSE: Duration = Duration::from_millis(100);
 /// The memory of an activity in flight, besides its request.
 const ACTIVITY_BYTES: usize = 4 << 10;
 /// Further activities of the instance wait. Each of them may have a copy of the history.
@@ -162,6 +164,12 @@ impl InstanceFlights {
         }
     }
 
+    /// Gives up the messages that are on their way, so that the starts of children leave with their terminations.
+    pub fn restart_messages(&mut self, instance: &mut WorkflowInstance) {
+        self.messages.clear();
+        instance.restart_messages();
+    }
+
     pub fn send_messages(&mut self, instance: &mut WorkflowInstance) {
         while self.messages.len() < MAX_MESSAGES
             && let Some(message) = instance.next_message()
@@ -170,7 +178,8 @@ impl InstanceFlights {
             let source = self.key.clone();
             self.messages.push(Box::pin(async move {
                 let send = || deliver(&context, &source, &message).boxed();
-                let sent = context.message_lanes.pass(source.workflow_app(), SLOW_MESSAGE, send).await;
+                let lanes = if message.change.ends_tree() { &context.termination_lanes } else { &context.message_lanes };
+                let sent = lanes.pass(source.workflow_app(), SLOW_MESSAGE, send).await;
                 let outcome = sent.unwrap_or_else(outcome_of);
                 if let MessageOutcome::Refused(refusal) = &outcome
                     && (message.change.parent_execution.is_none() || refusal.kind() != InstanceRefusalKind::NotFound)
@@ -244,7 +253,9 @@ impl InstanceFlights {
         self.work.refused.insert(job, workers);
         match error {
             DispatchError::NoWorker => {}
-            DispatchError::TooLarge { .. } => instance.stall_for_size(&error.to_string(), clock::wall()),
+            DispatchError::TooLarge { .. } | DispatchError::Unreadable(_) => {
+                instance.stall_for_size(&error.to_string(), clock::wall())
+            }
         }
     }
 
@@ -262,6 +273,10 @@ async fn deliver(
 ) -> Result<MessageOutcome, Error> {
     let InstanceMessage { target, mut change } = message.clone();
     let target = InstanceKey::new(source.namespace.clone(), target.app.as_str(), target.id.as_str());
+    if change.child_task().is_some() && !change.ends_tree() {
+        // Terminations go first, so that no tree grows faster than it ends.
+        context.termination_lanes.give_way(source.workflow_app(), START_PAUSE).await;
+    }
     if let Some(operation) = needed_permission(&change).filter(|_| target.app != source.app) {
         let name = if let Some(InstanceOperation::Start(start)) = &change.operation {
             start.event.name.clone()
@@ -273,6 +288,11 @@ async fn deliver(
                 .ok_or_else(InstanceRefusal::not_found)?
                 .name
         };
+        if let Some(operation) = change.termination.as_deref().and_then(needed_permission)
+            && context.access.check(&source.app, &target, operation, &name).await.is_err()
+        {
+            change.termination = None;
+        }
         match context.access.check(&source.app, &target, operation, &name).await {
             Ok(()) => change.precondition = Some(InstancePrecondition::named(name)),
             Err(denied @ AccessRefusal::Denied) => return Err(InstanceRefusalKind::Denied.because(denied).into()),

@@ -14,10 +14,10 @@ use callboard_base::clock;
 use callboard_proto::taskhub::OrchestrationStatus;
 use callboard_types::{ActorKey, Timestamp};
 use callboard_workflow_core::execution::Execution;
-use callboard_workflow_core::instance::{ChangeAnswer, Uncommitted, WorkflowInstance};
+use callboard_workflow_core::instance::WorkflowInstance;
 use callboard_workflow_core::keys::{InstanceKey, WorkflowApp};
-use callboard_workflow_core::requests::InstanceChange;
-use callboard_workflow_core::stored::InstanceCommit;
+use callboard_workflow_core::requests::{ChangeAnswer, InstanceChange};
+use callboard_workflow_core::stored::{InstanceCommit, Uncommitted};
 use callboard_workflow_core::workers::{WorkerDirectory, WorkersVersion};
 use futures_util::future::OptionFuture;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -139,12 +139,16 @@ impl<'a> InstanceRunner<'a> {
         match mail {
             InstanceMail::Change(change, sender) => {
                 self.refresh_retention();
+                let ends_tree = change.ends_tree();
                 let reply = match self.instance.change(*change, clock::wall()) {
                     Ok(answer) => {
                         InstanceReply { check_children: answer == ChangeAnswer::CheckChildren, ..Default::default() }
                     }
                     Err(refusal) => refusal.into(),
                 };
+                if ends_tree && self.instance.uncommitted() == Uncommitted::Step {
+                    self.flights.restart_messages(&mut self.instance);
+                }
                 self.replies.push((sender, reply));
             }
             InstanceMail::Alarm(due, sender) => {

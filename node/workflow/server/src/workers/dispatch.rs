@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_http::grpc::frame;
 use callboard_network::node_client::LinkError;
 use callboard_proto::calls::work_outcome::Code;
 use callboard_proto::calls::{AssignWork, WorkOutcome};
@@ -49,7 +50,7 @@ pub enum ActivityStart {
 }
 
 /// Why an item must wait until a worker connects.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, thiserror::Error)]
 pub enum DispatchError {
     /// The app has no worker.
     #[error("the app has no worker")]
@@ -64,6 +65,9 @@ pub enum DispatchError {
         /// The largest work item.
         limit: usize,
     },
+    /// The answer to a turn has too many fields, or is malformed.
+    #[error("the answer of the worker cannot be read: {0}")]
+    Unreadable(frame::Error),
 }
 
 pub struct WorkDispatcher {
@@ -114,7 +118,7 @@ impl WorkDispatcher {
             let mut workers = item.workers(&directory)?;
             workers.retain(|(worker, _)| !unfit.contains(worker));
             if workers.is_empty() {
-                return unfit_answer.ok_or(DispatchError::NoWorker);
+                return unfit_answer.map(|(response, _memory)| response).ok_or(DispatchError::NoWorker);
             }
             workers.sort_by_key(|(worker, _)| worker.rank(&key.id));
             let delta = |worker| {
@@ -123,17 +127,21 @@ impl WorkDispatcher {
             };
             let ((worker, offer), answer) = self.place(&item, &workers, losses, delta).await;
             drop(lane);
-            match (answer.code(), WorkflowResponse::decode(answer.response)) {
-                (Code::Taken, Ok(response)) if !fits(&response) => {
+            match (answer.code(), frame::decode(answer.response)) {
+                (Code::Taken, Ok((response, memory))) if !fits(&response) => {
                     unfit.push(worker);
-                    unfit_answer = Some(response);
+                    unfit_answer = Some((response, memory));
                 }
-                (Code::Taken, Ok(response)) => {
+                (Code::Taken, Ok((response, _memory))) => {
                     if offer.streams.get(&worker.stream) == Some(&true) {
                         self.histories.lock().record(worker, request);
                     }
                     return Ok(response);
                 }
+                (Code::Taken, Err(frame::Error::OverBudget(over))) if over.is_transient() => {
+                    pause_after_loss(&mut losses).await;
+                }
+                (Code::Taken, Err(error)) => return Err(DispatchError::Unreadable(error)),
                 (Code::TooLarge, _) => {
                     return Err(DispatchError::TooLarge {
                         bytes: answer.refused_bytes as usize,
@@ -141,7 +149,7 @@ impl WorkDispatcher {
                     });
                 }
                 (Code::Busy, _) => {}
-                (Code::Lost | Code::Denied, _) | (Code::Taken, Err(_)) => pause_after_loss(&mut losses).await,
+                (Code::Lost | Code::Denied, _) => pause_after_loss(&mut losses).await,
             }
         }
     }

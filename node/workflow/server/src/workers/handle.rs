@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use callboard_base::tasks::TaskKind;
 use callboard_network::gossip::GossipHandle;
 use callboard_network::peer::PeerHandlers;
@@ -16,7 +17,7 @@ use callboard_proto::taskhub::{
 use callboard_telemetry::metrics::Metrics;
 use callboard_workflow_core::keys::InstanceKey;
 use callboard_workflow_core::workers::{AnswerKey, AnswerMatch, WorkId, WorkKind, WorkerDirectory, WorkerTraits};
-use prost::Message;
+use prost::{DecodeError, Message};
 use tokio::sync::watch;
 
 use super::claims::FindActivity;
@@ -45,6 +46,15 @@ pub struct ActivityResult {
     pub sender_app: String,
     /// What the worker has sent.
     pub response: ActivityResponse,
+}
+
+/// The fields of a [`WorkflowResponse`] that name its turn.
+#[derive(Message)]
+struct AnsweredTurn {
+    #[prost(string, tag = "1")]
+    instance_id: String,
+    #[prost(string, tag = "4")]
+    completion_token: String,
 }
 
 impl Workers {
@@ -173,10 +183,15 @@ impl Workers {
         self.intake.streams.count()
     }
 
-    /// Takes the answer to a turn. One that belongs to no open turn is ignored.
-    pub fn complete_turn(&self, response: WorkflowResponse, client: Option<SocketAddr>) {
-        let answer = WorkOutcome { response: response.encode_to_vec().into(), ..outcome(Code::Taken) };
-        self.end_turn(response.instance_id, &response.completion_token, client, answer);
+    /// Takes an encoded [`WorkflowResponse`], which only the owner decodes. One without an open turn is ignored.
+    ///
+    /// # Errors
+    ///
+    /// It is no protobuf message.
+    pub fn complete_turn(&self, response: Bytes, client: Option<SocketAddr>) -> Result<(), DecodeError> {
+        let AnsweredTurn { instance_id, completion_token } = AnsweredTurn::decode(&*response)?;
+        self.end_turn(instance_id, &completion_token, client, WorkOutcome { response, ..outcome(Code::Taken) });
+        Ok(())
     }
 
     /// Takes the result of an activity, and lets `store` bring it to the instance. If that fails or is cut off, the

@@ -66,7 +66,7 @@ fn answer(workers: &Workers, WorkItem { completion_token, .. }: WorkItem, status
     let custom_status = Some(status.to_owned());
     let answer =
         WorkflowResponse { instance_id: "order".into(), completion_token, custom_status, ..Default::default() };
-    workers.complete_turn(answer, None);
+    workers.complete_turn(prost::Message::encode_to_vec(&answer).into(), None).unwrap();
 }
 
 /// Lets the owner work until the stream has an item.
