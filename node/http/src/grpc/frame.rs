@@ -102,6 +102,19 @@ pub fn decode<M: Name + Default>(message: Bytes) -> Result<(M, Option<HeldMemory
     Ok((M::decode(message)?, memory))
 }
 
+/// As [`decode`], but a large message is decoded in `pool`, in the share of `user`.
+///
+/// # Errors
+///
+/// As [`decode`]. [`Error::OverBudget`] also if the message gets no thread.
+pub async fn decode_in<M: Name + Default + 'static>(
+    pool: &ComputePool,
+    user: &str,
+    message: Bytes,
+) -> Result<(M, Option<HeldMemory>), Error> {
+    if message.len() <= LARGE_BODY { decode(message) } else { pool.run(user, 0, move |_| decode(message)).await? }
+}
+
 /// Counts the memory that a message needs when it is decoded. `name` is the full name of its type.
 ///
 /// # Errors
@@ -152,12 +165,11 @@ impl GrpcMessages {
                 memory.resize(self.read.len().saturating_sub(LARGE_BODY) as u64).map_err(body::Error::from)?;
             }
             if let Some(message) = take(&mut self.read, self.limit)? {
-                if message.len() <= LARGE_BODY {
-                    return Ok(Some(decode(message)?.0));
+                if message.len() > LARGE_BODY {
+                    // The rest would keep the large buffer for as long as the stream lasts.
+                    self.read = BytesMut::from(&self.read[..]);
                 }
-                // The rest would keep the large buffer for as long as the stream lasts.
-                self.read = BytesMut::from(&self.read[..]);
-                return Ok(Some(pool.run(user, 0, move |_| decode::<M>(message)).await??.0));
+                return Ok(Some(decode_in(pool, user, message).await?.0));
             }
             match self.body.next_chunk().await? {
                 Some(chunk) => self.read.extend_from_slice(&chunk),

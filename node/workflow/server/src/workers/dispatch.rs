@@ -109,30 +109,33 @@ impl WorkDispatcher {
         fits: impl Fn(&WorkflowResponse) -> bool,
     ) -> Result<WorkflowResponse, DispatchError> {
         let item = PendingItem { key, app: &key.app, name, kind: WorkKind::Turn, bytes: request.encoded_len() };
+        let pool = self.intake.context.tasks.compute();
+        let user = format!("workflows/{}/{}", key.namespace, key.app);
         let mut unfit = Vec::new();
-        let mut unfit_answer = None;
         let mut losses = 0;
         loop {
             let lane = self.enter_lane(&item).await;
             let directory = self.directory.borrow().clone();
             let mut workers = item.workers(&directory)?;
-            workers.retain(|(worker, _)| !unfit.contains(worker));
-            if workers.is_empty() {
-                return unfit_answer.map(|(response, _memory)| response).ok_or(DispatchError::NoWorker);
+            if workers.iter().all(|(worker, _)| unfit.contains(worker)) {
+                // Those that have not answered are gone.
+                unfit.clear();
             }
+            workers.retain(|(worker, _)| !unfit.contains(worker));
+            // An answer that would stall the instance counts only from the last worker.
+            let has_others = workers.len() > 1;
             workers.sort_by_key(|(worker, _)| worker.rank(&key.id));
             let delta = |worker| {
                 let known = self.histories.lock().known(worker, request);
                 Request::WorkflowRequest(WarmHistories::delta(request, known))
             };
             let ((worker, offer), answer) = self.place(&item, &workers, losses, delta).await;
+            let code = answer.code();
+            // The lane also bounds the answers that wait for a thread.
+            let decoded = frame::decode_in(pool, &user, answer.response).await;
             drop(lane);
-            match (answer.code(), frame::decode(answer.response)) {
-                (Code::Taken, Ok((response, memory))) if !fits(&response) => {
-                    unfit.push(worker);
-                    unfit_answer = Some((response, memory));
-                }
-                (Code::Taken, Ok((response, _memory))) => {
+            match (code, decoded) {
+                (Code::Taken, Ok((response, _memory))) if fits(&response) => {
                     if offer.streams.get(&worker.stream) == Some(&true) {
                         self.histories.lock().record(worker, request);
                     }
@@ -141,6 +144,8 @@ impl WorkDispatcher {
                 (Code::Taken, Err(frame::Error::OverBudget(over))) if over.is_transient() => {
                     pause_after_loss(&mut losses).await;
                 }
+                (Code::Taken | Code::TooLarge, _) if has_others => unfit.push(worker),
+                (Code::Taken, Ok((response, _memory))) => return Ok(response),
                 (Code::Taken, Err(error)) => return Err(DispatchError::Unreadable(error)),
                 (Code::TooLarge, _) => {
                     return Err(DispatchError::TooLarge {

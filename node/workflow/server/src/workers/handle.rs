@@ -131,7 +131,7 @@ impl Workers {
     ///
     /// # Errors
     ///
-    /// No worker can take the turn.
+    /// No worker can take the turn, or none has an answer that can be read.
     pub async fn run_turn(
         &self,
         key: &InstanceKey,

@@ -8,6 +8,7 @@ use callboard_base::clock;
 use callboard_base::problems::ProblemKind;
 use callboard_base::tasks::Tasks;
 use callboard_config::Config;
+use callboard_engine::work::LARGE_BODY;
 use callboard_network::node_client::{LinkError, NodeClient};
 use callboard_network::peer::Kind;
 use callboard_proto::taskhub::work_item::Request;
@@ -111,6 +112,21 @@ async fn a_worker_that_does_not_read_loses_its_stream_and_its_turn() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_large_answer_needs_a_thread_of_its_app_or_the_turn_is_given_out_again() {
+    let workers = node();
+    let mut running = Vec::new();
+    while let Ok(permit) = workers.intake.context.tasks.compute().admit("workflows/default/shop").await {
+        running.push(permit);
+    }
+    let mut items = connect(&workers, WorkerCapability::Unspecified);
+    let mut turn = turn(&workers);
+    answer(&workers, next_item(&mut turn, &mut items).await, &"x".repeat(LARGE_BODY));
+    assert!(timeout(Duration::from_secs(10), &mut turn).await.is_err());
+    answer(&workers, next_item(&mut turn, &mut items).await, "small");
+    assert_eq!(turn.await, "small");
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_a_worker_that_asks_for_pings_gets_them() {
     let workers = node();
     let mut plain = connect(&workers, WorkerCapability::StatefulHistory);
@@ -131,6 +147,20 @@ async fn an_answer_that_stalls_counts_only_when_each_worker_has_given_one() {
         answer(&workers, next_item(&mut turn, &mut items).await, second);
         assert_eq!(turn.await, second);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_a_malformed_answer_another_worker_gets_the_turn() {
+    let workers = node();
+    let streams = [(); 2].map(|()| connect(&workers, WorkerCapability::Unspecified));
+    let mut items = futures_util::stream::select_all(streams).boxed();
+    let mut turn = turn(&workers);
+    let WorkItem { completion_token, .. } = next_item(&mut turn, &mut items).await;
+    let head = WorkflowResponse { instance_id: "order".into(), completion_token, ..Default::default() };
+    let cut_action = vec![0x12, 1, 0xff];
+    workers.complete_turn([prost::Message::encode_to_vec(&head), cut_action].concat().into(), None).unwrap();
+    answer(&workers, next_item(&mut turn, &mut items).await, "done");
+    assert_eq!(turn.await, "done");
 }
 
 #[tokio::test(start_paused = true)]
