@@ -4,10 +4,12 @@ use std::fs::{self, File};
 use std::process::Command;
 use std::sync::Arc;
 
+use callboard_proto::taskhub::OrchestrationStatus;
 use callboard_tests::cluster::{Cluster, ids};
 use callboard_tests::lan::skip;
 use callboard_tests::node::Setup;
-use callboard_tests::wait::{TIMEOUT, eventually};
+use callboard_tests::wait::{Gate, TIMEOUT, eventually};
+use callboard_tests::workflows::{Program, TaskHub, Work, outline};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
@@ -92,6 +94,34 @@ async fn a_node_whose_disk_is_nearly_full_refuses_writes_that_need_space_and_kee
         (node.put_state(KIND, "a", "more", json!(1)).await.status == 204).then_some(())
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_nearly_full_disk_refuses_new_workflows_and_lets_a_tree_end() {
+    static GATE: Gate = Gate::closed();
+    if let Some(why) = why_no_disks() {
+        return skip(&why);
+    }
+    let (cluster, disk) = with_small_disk(1).await;
+    let hub = TaskHub::of(cluster.node(0));
+    let program = Program::samples().gated("held", &GATE).workflow("late", |flow, input| {
+        flow.call("held", input)?;
+        flow.run(Work::child("wait", Value::Null).id("child"))
+    });
+    let _worker = hub.worker(&program).await;
+    hub.start("late", "parent", Value::Null).await.unwrap();
+    disk.leave(SPARE);
+    eventually(TIMEOUT, "a critical problem", async || cluster.node(0).listed_problem("disk-full").await).await;
+    let refusal = hub.start("wait", "new", Value::Null).await.unwrap_err();
+    assert!(refusal.message().contains("nearly full"), "{refusal}");
+
+    GATE.open();
+    let has_child = async || outline(&hub.history("parent").await).contains("CC").then_some(());
+    eventually(TIMEOUT, "the parent waits for its child", has_child).await;
+    assert_eq!(hub.get("child").await.unwrap(), None);
+    hub.terminate("parent").await.unwrap();
+    hub.reaches("child", OrchestrationStatus::Terminated).await;
+    assert_eq!(hub.purge("parent").await.unwrap(), 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]

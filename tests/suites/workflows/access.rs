@@ -7,15 +7,13 @@ use callboard_proto::taskhub::{
 use callboard_tests::node::{Node, Setup, document};
 use callboard_tests::slots::Slot;
 use callboard_tests::wait::{TIMEOUT, eventually};
-use callboard_tests::workflows::{Program, TaskHub, Work};
+use callboard_tests::workflows::{Program, TaskHub};
 use serde_json::{Value, json};
 use tonic::Code;
 
 use crate::stage::{API, HOUR, own_node, refused};
 
 const DENIED: &str = "access denied by workflow access policy";
-/// More children than an instance starts at a time.
-const MANY: usize = 100;
 
 /// Lets `shop` run `echo`, and do these operations with `wait`.
 fn policy(operations: &[&str]) -> String {
@@ -41,10 +39,7 @@ async fn an_app_reaches_only_what_the_policy_of_another_allows_and_no_other_name
         own_node(gateway().env("NAMESPACE", "other")),
     );
     assert_eq!(guarded.metadata().await["workflowAccessPolicies"], json!([{"name": "guard"}]));
-    let program = Program::samples().workflow("many", |flow, _| {
-        flow.all((0..MANY).map(|number| Work::child("wait", Value::Null).at("bank").id(&format!("many-{number}"))))
-    });
-    let _shop_worker = shop.worker(&program).await;
+    let _shop_worker = shop.worker(&Program::samples()).await;
     let _bank_worker = bank.worker(&Program::samples()).await;
     bank.start("sleep", "secret", json!(HOUR)).await.unwrap();
 
@@ -56,7 +51,6 @@ async fn an_app_reaches_only_what_the_policy_of_another_allows_and_no_other_name
     bank.reaches("stopped:0000", OrchestrationStatus::Running).await;
     node.post("/cluster/v1/workflow/terminate?app=shop&id=stopped").send().await;
     bank.reaches("stopped:0000", OrchestrationStatus::Terminated).await;
-    a_start_takes_no_denied_termination_along(&shop, &bank).await;
     clients_obey_the_policy(&node, &shop.app("bank")).await;
     another_namespace_is_closed(&foreign).await;
 
@@ -71,9 +65,13 @@ async fn an_app_reaches_only_what_the_policy_of_another_allows_and_no_other_name
     assert!(!guarded.wait_end(TIMEOUT).await.success(), "a broken policy stops the start");
     assert_eq!(refused(shop.app("bank").get("secret").await, "no node of the app 'bank'"), Code::Unavailable);
     shop.start("parent", "early", json!({"name": "chain", "app": "bank"})).await.unwrap();
-    guarded.write_resource("policy.yaml", &policy(&["get"]));
+    // The start of this child leaves together with its termination, and the policy allows only the start.
+    shop.start("parent", "both", json!({"name": "wait", "app": "bank"})).await.unwrap();
+    shop.terminate("both").await.unwrap();
+    guarded.write_resource("policy.yaml", &policy(&["schedule"]));
     guarded.start_again();
     assert!(shop.failure("early").await.contains(DENIED), "the child has waited for the policy");
+    bank.reaches("both:0000", OrchestrationStatus::Running).await;
 }
 
 async fn workflows_obey_the_policy(shop: &TaskHub, bank: &TaskHub) {
@@ -91,14 +89,6 @@ async fn workflows_obey_the_policy(shop: &TaskHub, bank: &TaskHub) {
     shop.start("parent", "ended", json!({"name": "wait", "app": "bank"})).await.unwrap();
     bank.reaches("ended:0000", OrchestrationStatus::Running).await;
     shop.terminate("ended").await.unwrap();
-}
-
-async fn a_start_takes_no_denied_termination_along(shop: &TaskHub, bank: &TaskHub) {
-    shop.start("many", "many", Value::Null).await.unwrap();
-    shop.terminate("many").await.unwrap();
-    for number in 0..MANY {
-        bank.reaches(&format!("many-{number}"), OrchestrationStatus::Running).await;
-    }
 }
 
 async fn clients_obey_the_policy(node: &Node, at_bank: &TaskHub) {

@@ -74,7 +74,6 @@ impl Workflows {
             notes: NoteForwarder::new(telemetry.clone(), questions, tasks.clone()),
             telemetry,
             message_lanes: Default::default(),
-            termination_lanes: Default::default(),
             room,
             commits: AtomicU64::new(0),
             tasks,

@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicU64;
 
 use callboard_base::tasks::Tasks;
 use callboard_workflow_core::keys::WorkflowApp;
+use callboard_workflow_core::requests::InstanceChange;
 
 use super::room::InstanceRoom;
 use crate::access::WorkflowAccess;
@@ -13,9 +14,27 @@ use crate::lanes::KeyedLanes;
 use crate::telemetry::{InstanceTelemetry, NoteForwarder};
 use crate::workers::Workers;
 
-/// Messages that the instances of one app have on their way. A turn can send thousands, and each of those can cause a
-/// turn. Without this limit, the calls of all other apps would wait behind them.
+/// Messages that the instances of one app have on their way, in each lane. A turn can send thousands, and each of those
+/// can cause a turn. Without this limit, the calls of all other apps would wait behind them.
 const MESSAGES_OF_APP: usize = 64;
+
+/// The starts of children wait for terminations. Results and events must not wait with them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum MessageLane {
+    Termination,
+    ChildStart,
+    Other,
+}
+
+impl MessageLane {
+    pub fn of(change: &InstanceChange) -> Self {
+        match (change.ends_tree(), change.child_task()) {
+            (true, _) => Self::Termination,
+            (false, Some(_)) => Self::ChildStart,
+            (false, None) => Self::Other,
+        }
+    }
+}
 
 pub(crate) struct WorkflowContext {
     pub client: InstanceClient,
@@ -25,7 +44,6 @@ pub(crate) struct WorkflowContext {
     pub telemetry: Arc<InstanceTelemetry>,
     pub notes: Arc<NoteForwarder>,
     pub room: Arc<InstanceRoom>,
-    pub message_lanes: KeyedLanes<WorkflowApp, MESSAGES_OF_APP>,
-    pub termination_lanes: KeyedLanes<WorkflowApp, MESSAGES_OF_APP>,
+    pub message_lanes: KeyedLanes<(WorkflowApp, MessageLane), MESSAGES_OF_APP>,
     pub tasks: Tasks,
 }

@@ -20,7 +20,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use prost::Message;
 
-use super::context::WorkflowContext;
+use super::context::{MessageLane, WorkflowContext};
 use crate::access::AccessRefusal;
 use crate::error::Error;
 use crate::protocol::WorkflowStateRead;
@@ -178,8 +178,8 @@ impl InstanceFlights {
             let source = self.key.clone();
             self.messages.push(Box::pin(async move {
                 let send = || deliver(&context, &source, &message).boxed();
-                let lanes = if message.change.ends_tree() { &context.termination_lanes } else { &context.message_lanes };
-                let sent = lanes.pass(source.workflow_app(), SLOW_MESSAGE, send).await;
+                let lane = (source.workflow_app(), MessageLane::of(&message.change));
+                let sent = context.message_lanes.pass(lane, SLOW_MESSAGE, send).await;
                 let outcome = sent.unwrap_or_else(outcome_of);
                 if let MessageOutcome::Refused(refusal) = &outcome
                     && (message.change.parent_execution.is_none() || refusal.kind() != InstanceRefusalKind::NotFound)
@@ -253,6 +253,7 @@ impl InstanceFlights {
         self.work.refused.insert(job, workers);
         match error {
             DispatchError::NoWorker => {}
+            // Dapr's protocol has no stall reason for a malformed answer. The description names the cause.
             DispatchError::TooLarge { .. } | DispatchError::Unreadable(_) => {
                 instance.stall_for_size(&error.to_string(), clock::wall())
             }
@@ -273,9 +274,9 @@ async fn deliver(
 ) -> Result<MessageOutcome, Error> {
     let InstanceMessage { target, mut change } = message.clone();
     let target = InstanceKey::new(source.namespace.clone(), target.app.as_str(), target.id.as_str());
-    if change.child_task().is_some() && !change.ends_tree() {
+    if MessageLane::of(&change) == MessageLane::ChildStart {
         // Terminations go first, so that no tree grows faster than it ends.
-        context.termination_lanes.give_way(source.workflow_app(), START_PAUSE).await;
+        context.message_lanes.give_way((source.workflow_app(), MessageLane::Termination), START_PAUSE).await;
     }
     if let Some(operation) = needed_permission(&change).filter(|_| target.app != source.app) {
         let name = if let Some(InstanceOperation::Start(start)) = &change.operation {

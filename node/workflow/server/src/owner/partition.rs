@@ -140,6 +140,7 @@ impl PartitionWorkflows {
         // A nearly full disk takes no new work, but lets instances end.
         if let Some(InstanceOperation::Start(_) | InstanceOperation::Rerun(_) | InstanceOperation::Raise(_)) =
             change.operation
+            && !change.ends_tree()
         {
             self.shared.store.epoch.check_room()?;
         }
