@@ -29,7 +29,8 @@ FIRST = ["ReadBackupChanges", "ListCalls", "GetTrace"]
 LAST = """SendBackLetters SeekConsumerGroup TerminateWorkflow PurgeWorkflow PurgeWorkflows
     RedeliverParked DiscardParked PurgeTopic RemoveConsumerGroup DeleteReminders DeleteActorValue DeleteActor
     DeleteSetting DeleteKieValue ShareName MoveName FreeName RaiseRevisions BeginRestore RestoreRegistryRows
-    RecordRestoreProgress CompleteRestore AbandonRestore RecoverCluster RemoveNode DrainNode LeaveCluster""".split()
+    RecordRestoreProgress CompleteRestore AbandonRestore SplitPartitions
+    RecoverCluster RemoveNode DrainNode LeaveCluster""".split()
 # These need not succeed: they need binary rows, other nodes, mTLS, accounts, a worker or an idle group.
 MAY_REFUSE = """ImportActor ImportActors RestoreRegistryRows RecoverCluster RemoveNode DrainNode LeaveCluster RotateKeys
     SetRootPassword RemoveConsumerGroup RerunWorkflow""".split()
@@ -43,6 +44,7 @@ MORE_NAMES = {
     "GetState": {"type": "Cart", "id": "mary", "key": "colour"},
     "GetApp": {"id": "shop"},
     "GetEvent": {"group": "shop"},
+    "SeekConsumerGroup": {"to": "oldest"},
     "FireReminders": {"type": "Cart"},
     "DeleteReminders": {"type": "Cart"},
     "TraceProxy": {"name": "shop-api"},
@@ -122,6 +124,7 @@ def fill():
     source = {"history": cut["history"], "log": log, "hasSecrets": False}
     BODIES["ReadBackupRows"] = source | {"notBefore": end}
     BODIES["ReadBackupChanges"] = source | {"after": start[str(log)], "until": end}
+    MORE_NAMES["SplitPartitions"] = {"count": 2 * len(ask("GET", "/cluster/v1/partitions")["partitions"])}
 
     in_background(use_proxy)
     for _ in range(2):
