@@ -112,6 +112,18 @@ async fn stopping_sends_sigterm_to_every_process_of_the_app() {
 }
 
 #[tokio::test]
+async fn a_program_whose_wrapper_ends_first_gets_sigterm_once() {
+    let folder = tempfile::tempdir().unwrap();
+    let program = "trap 'echo TERM >> signals' TERM; echo > ready; while :; do sleep 1; done";
+    let wrapper = format!("trap 'until [ -s signals ]; do :; done; exit 3' TERM; ({program}) & while :; do wait; done");
+    let grace = (GRACE_MS.to_owned(), "500".to_owned());
+    let running = sh(&wrapper).in_dir(Some(folder.path().into())).start(&[grace]).unwrap();
+    line_of(&folder.path().join("ready")).await;
+    assert_eq!(within("the app's end", running.stop(TIMEOUT)).await, 3);
+    assert_eq!(line_of(&folder.path().join("signals")).await, "TERM");
+}
+
+#[tokio::test]
 async fn an_app_that_ignores_sigterm_is_killed() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("pid");

@@ -6,7 +6,7 @@
 //! process may still signal it. The supervisor has no state and no connections.
 //!
 //! The app has ended when its own process and all others in the group have ended. After the app's own process, the
-//! supervisor sends the others SIGTERM, and SIGKILL after their grace period.
+//! supervisor sends the others SIGTERM unless the group has got it already, and SIGKILL after their grace period.
 
 use std::ffi::OsString;
 use std::io;
@@ -14,7 +14,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, Command, ExitCode};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use callboard_base::descriptors;
@@ -66,7 +66,8 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         eprintln!("callboard: cannot give the app a process group of its own");
         return ExitCode::from(CANNOT_RUN);
     }
-    if let Err(error) = outlive_signals() {
+    let got_sigterm = Arc::default();
+    if let Err(error) = outlive_signals(&got_sigterm) {
         eprintln!("callboard: cannot set up signals for the app: {error}");
         return ExitCode::from(CANNOT_RUN);
     }
@@ -75,7 +76,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         descriptors::set_soft_limit(files);
     }
     match Command::new(&program).args(args).env_remove(GRACE_MS).env_remove(OPEN_FILES).spawn() {
-        Ok(child) => ExitCode::from(supervise(child, &parent, grace.unwrap_or(LEFT_BEHIND_GRACE))),
+        Ok(child) => ExitCode::from(supervise(child, &parent, grace.unwrap_or(LEFT_BEHIND_GRACE), &got_sigterm)),
         Err(error) => {
             eprintln!("callboard: cannot start {}: {error}", program.to_string_lossy());
             ExitCode::from(if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { CANNOT_RUN })
@@ -85,23 +86,23 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 
 /// Makes this process ignore signals to the group, which are meant for the app. It sets handlers and not "ignore",
 /// because the app would inherit "ignore".
-fn outlive_signals() -> io::Result<()> {
-    let seen = Arc::new(AtomicBool::new(false));
-    for signal in [libc_signal(Signal::TERM), libc_signal(Signal::INT), libc_signal(Signal::HUP)] {
-        signal_hook::flag::register(signal, Arc::clone(&seen))?;
+fn outlive_signals(got_sigterm: &Arc<AtomicBool>) -> io::Result<()> {
+    signal_hook::flag::register(Signal::TERM.as_raw(), Arc::clone(got_sigterm))?;
+    for signal in [Signal::INT, Signal::HUP] {
+        signal_hook::flag::register(signal.as_raw(), Arc::default())?;
     }
     Ok(())
 }
 
-fn libc_signal(signal: Signal) -> i32 {
-    signal.as_raw()
-}
-
-fn supervise(mut child: Child, parent: &ParentProcess, grace: Duration) -> u8 {
+fn supervise(mut child: Child, parent: &ParentProcess, grace: Duration, got_sigterm: &AtomicBool) -> u8 {
     let child_fd = i32::try_from(child.id()).ok().and_then(Pid::from_raw).and_then(watch);
     loop {
         if let Ok(Some(status)) = child.try_wait() {
-            end_left_behind(grace);
+            // A wrapper such as `npm run` ends before its program. A second signal would disturb that one's shutdown.
+            if !got_sigterm.load(Ordering::SeqCst) {
+                let _ = kill_current_process_group(Signal::TERM);
+            }
+            kill_left_behind(grace);
             let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));
             return code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1);
         }
@@ -114,9 +115,8 @@ fn supervise(mut child: Child, parent: &ParentProcess, grace: Duration) -> u8 {
     }
 }
 
-/// Ends the processes that the app has left in its group. This process must survive that to return the app's exit code.
-fn end_left_behind(grace: Duration) {
-    let _ = kill_current_process_group(Signal::TERM);
+/// Kills the processes that are still in the group after `grace`. This one must survive to return the app's exit code.
+fn kill_left_behind(grace: Duration) {
     let checks = u32::try_from(grace.as_millis() / GROUP_CHECK_INTERVAL.as_millis()).unwrap_or(u32::MAX);
     for check in 0..checks.saturating_add(KILLS) {
         let left = port_holder::others_in_group();
