@@ -110,7 +110,8 @@ async fn a_nearly_full_disk_refuses_new_workflows_and_lets_a_tree_end() {
     });
     let _worker = hub.worker(&program).await;
     hub.start("late", "parent", Value::Null).await.unwrap();
-    disk.leave(SPARE);
+    // Less than the reserve of 128 MiB, but more than half of it: below that, only deletions are written.
+    disk.leave(100 << 20);
     eventually(TIMEOUT, "a critical problem", async || cluster.node(0).listed_problem("disk-full").await).await;
     let refusal = hub.start("wait", "new", Value::Null).await.unwrap_err();
     assert!(refusal.message().contains("nearly full"), "{refusal}");
