@@ -19,6 +19,7 @@ mod conformance;
 mod disk_plan;
 mod engine;
 mod error;
+mod expiry;
 pub mod keyspace;
 mod memory;
 mod rocks;

@@ -22,7 +22,6 @@ use bytes::Bytes;
 use crate::{DiskPlan, Error, StateBatch, StateDb, StateTable, StateView, StorePair, keyspace};
 
 mod directory;
-mod expiry;
 mod log;
 mod mark_file;
 mod options;

@@ -17,7 +17,7 @@ use rocksdb::{
     WriteBufferManager, WriteOptions,
 };
 
-use super::expiry::ExpiryFilter;
+use crate::expiry::ExpiryFilter;
 use crate::{DiskPlan, ScanReach};
 
 pub const LOG: &str = "log";

@@ -23,10 +23,10 @@ use rocksdb::{
 };
 
 use super::directory::{LockedDirectory, unopened};
-use super::expiry::ExpiryFilter;
 use super::reclaim::{DeletedRanges, compact_family, live_bytes, next_compaction_bytes, set_paused};
 use super::view::StateSnapshot;
 use super::{OpenOptions, options, verify};
+use crate::expiry::ExpiryFilter;
 use crate::{
     CacheLookup, CompactionRoom, Error, KeyValue, ReplicaClock, ScanReach, StateBatch, StateDb, StateTable, StateView,
     block_in_place, keyspace,
