@@ -57,7 +57,7 @@ pub use group::status::{DataAlarms, GroupStatus, ReplicaRole};
 pub use network::transfers::{RestartCause, TransferProgress, TransferStage};
 pub use network::{MessageTarget, NoPeers, RaftLane, RaftTransport, ReceiveError, TransportError};
 pub use state::captured_rows::CapturedRow;
-pub use state::reader::{ActorQuery, ActorRow, DueCursor, DueReminder, MAX_SCAN, PartitionReader, StateRow};
+pub use state::reader::{ActorQuery, ActorRow, DueCursor, DueReminder, MAX_SCAN, PartitionReader, RowLimit, StateRow};
 pub use state::registry_copy::{CopiedChange, RegistryCopy};
 pub use state::state_machine::ApplyObserver;
 

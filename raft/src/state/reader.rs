@@ -48,6 +48,15 @@ pub struct StateRow {
     pub value: StateValue,
 }
 
+/// The most that a read of a whole actor returns.
+#[derive(Debug, Clone, Copy)]
+pub struct RowLimit {
+    /// The number of state keys.
+    pub rows: usize,
+    /// The stored values together, each with a header of a few bytes.
+    pub bytes: usize,
+}
+
 /// The position of a scan by due time: everything before it has been read.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DueCursor {
@@ -205,33 +214,49 @@ impl PartitionReader {
         Ok(rows)
     }
 
-    /// All visible rows of one actor, in key order. `None` if the store has more than `max_keys` rows or about
-    /// `max_bytes` for it, including expired ones. A miss: see [`callboard_storage::StateView::visit_short`].
+    /// Reads all visible rows of one actor at one moment, in key order.
+    ///
+    /// Returns `None` if the store has more for the actor than `limit` allows, including expired rows.
     ///
     /// # Errors
     ///
     /// The store cannot be read, or a row is damaged.
-    pub fn small_state(
+    pub fn actor_state(
         &self,
         actor: &ActorKey,
-        (max_keys, max_bytes): (usize, usize),
+        limit: RowLimit,
+        now: Timestamp,
+    ) -> Result<Option<Vec<StateRow>>, Error> {
+        let clock = now.max(self.live.clock());
+        let range = keyspace::actor_range(self.state.row_prefix(), actor);
+
+        let mut rows = BoundedRows::new(limit);
+        self.current()?.visit(StateTable::State, range, &mut |key, row| rows.push(key, row))?;
+        rows.into_visible(clock)
+    }
+
+    /// Tries [`actor_state`](Self::actor_state), but gives up if the scan is not cheap.
+    ///
+    /// An actor with many deleted keys misses every time, whatever the `reach`: see [`StateDb::visit_short`]. So this is
+    /// only for a fast path, and for callers that can do without the rows.
+    ///
+    /// # Errors
+    ///
+    /// The store cannot be read, or a row is damaged.
+    pub fn try_actor_state(
+        &self,
+        actor: &ActorKey,
+        limit: RowLimit,
         reach: ScanReach,
         now: Timestamp,
     ) -> Result<CacheLookup<Option<Vec<StateRow>>>, Error> {
         let clock = now.max(self.live.clock());
         let range = keyspace::actor_range(self.state.row_prefix(), actor);
-        let mut pairs = Vec::new();
-        let mut bytes = 0;
-        let mut is_small = true;
-        let ended = self.current()?.visit_short(StateTable::State, range, reach, &mut |key, row| {
-            bytes += row.len();
-            is_small = pairs.len() < max_keys && bytes <= max_bytes;
-            if is_small {
-                pairs.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(row)));
-            }
-            is_small
-        })?;
-        ended.try_map(|()| is_small.then(|| visible_rows(pairs, clock)).transpose())
+
+        let mut rows = BoundedRows::new(limit);
+        let ended =
+            self.current()?.visit_short(StateTable::State, range, reach, &mut |key, row| rows.push(key, row))?;
+        ended.try_map(|()| rows.into_visible(clock))
     }
 
     /// One reminder with its data; `None`: the actor has none of this name.
@@ -472,15 +497,44 @@ fn visible_value(row: Option<Bytes>, clock: Timestamp) -> Result<Option<StateVal
     Ok(value.filter(|value| visible(value, clock)))
 }
 
-fn visible_rows(pairs: Vec<KeyValue>, clock: Timestamp) -> Result<Vec<StateRow>, Error> {
-    let mut rows = Vec::with_capacity(pairs.len());
-    for (key, row) in pairs {
-        if let Some(value) = visible_value(Some(row), clock)? {
-            let (_, actor, key) = keyspace::parse_actor_state(&key)?;
-            rows.push(StateRow { actor, key, value });
-        }
+/// Collects the state rows of a scan, up to a limit.
+struct BoundedRows {
+    limit: RowLimit,
+    pairs: Vec<KeyValue>,
+    bytes: usize,
+    is_over_limit: bool,
+}
+
+impl BoundedRows {
+    fn new(limit: RowLimit) -> Self {
+        Self { limit, pairs: Vec::new(), bytes: 0, is_over_limit: false }
     }
-    Ok(rows)
+
+    /// Returns whether the scan should go on.
+    fn push(&mut self, key: &[u8], row: &[u8]) -> bool {
+        self.bytes += row.len();
+        self.is_over_limit = self.pairs.len() >= self.limit.rows || self.bytes > self.limit.bytes;
+        if !self.is_over_limit {
+            self.pairs.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(row)));
+        }
+        !self.is_over_limit
+    }
+
+    /// Returns the rows that have not expired at `clock`, or `None` if the scan has exceeded the limit.
+    fn into_visible(self, clock: Timestamp) -> Result<Option<Vec<StateRow>>, Error> {
+        if self.is_over_limit {
+            return Ok(None);
+        }
+
+        let mut rows = Vec::with_capacity(self.pairs.len());
+        for (key, row) in self.pairs {
+            if let Some(value) = visible_value(Some(row), clock)? {
+                let (_, actor, key) = keyspace::parse_actor_state(&key)?;
+                rows.push(StateRow { actor, key, value });
+            }
+        }
+        Ok(Some(rows))
+    }
 }
 
 /// The part of `all` after the key `after`.

@@ -1,11 +1,12 @@
 //! What a reader shows and what it hides.
 
 use callboard_machine::partition::{ClaimCommand, PartitionResponse};
+use callboard_storage::{CacheLookup, OpenOptions, ScanReach};
 use callboard_types::ReplicaId;
 
 use super::*;
 use crate::state::reader::SCAN_BYTES;
-use crate::{ActorQuery, DueCursor};
+use crate::{ActorQuery, DueCursor, RowLimit};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -278,5 +279,30 @@ async fn effects_are_reported_in_order_and_after_their_rows() {
         matches!(&effects[1..], [PartitionEffect::ReminderSet { .. }, PartitionEffect::ReminderGone { .. }]),
         "{effects:?}"
     );
+    groups.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deleted_keys_end_a_short_scan_of_an_actor_but_not_a_complete_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let groups = start(callboard_storage::open(dir.path(), &OpenOptions::default()).unwrap(), 1).await;
+    let partition = first(&groups);
+    let lease = claim(&partition).await;
+    let tom = actor("tom");
+
+    let mice = || (0..1_000).map(|number| format!("mouse-{number}"));
+    let all = mice().chain(["food".to_owned(), "toy".to_owned()]);
+    apply(&partition, &lease, tom.clone(), all.map(|key| upsert(&key, "1")).collect()).await;
+    apply(&partition, &lease, tom.clone(), mice().map(|key| ActorOp::Delete { key }).collect()).await;
+
+    let reader = partition.reader();
+    let limit = RowLimit { rows: 2, bytes: 100 };
+    assert_eq!(reader.try_actor_state(&tom, limit, ScanReach::Disk, NOW).unwrap(), CacheLookup::Miss);
+    let rows = reader.actor_state(&tom, limit, NOW).unwrap().unwrap();
+    assert_eq!(Vec::from_iter(rows.iter().map(|row| &row.key)), ["food", "toy"]);
+
+    for too_low in [RowLimit { rows: 1, ..limit }, RowLimit { bytes: 1, ..limit }] {
+        assert_eq!(reader.actor_state(&tom, too_low, NOW).unwrap(), None);
+    }
     groups.shutdown().await;
 }

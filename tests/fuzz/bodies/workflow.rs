@@ -36,9 +36,12 @@ pub fn workflow_answer(data: &[u8]) {
     }
     let description = InstanceDescription::of(&key, &rows).unwrap().unwrap();
     assert!(is_terminal(description.state.workflow_status()) || !description.waits.is_empty());
-    for place in ["meta", "history-1", "inbox-1", "outbox-1", "receipts"] {
+    // Bytes behind a row add events to it, or replace its fields.
+    let places = ["meta", "history-000000000000", "inbox-000000000000", "outbox-1", "receipts"];
+    let appended = places.map(|place| (place, [rows.get(place).map_or(&[][..], |row| row), data].concat()));
+    for (place, row) in places.map(|place| (place, data.to_vec())).into_iter().chain(appended) {
         let mut forged = rows.clone();
-        forged.insert(place.to_owned(), data.to_vec().into());
+        forged.insert(place.to_owned(), row.into());
         if let Ok(mut instance) = WorkflowInstance::load(key.clone(), &forged, 1) {
             instance.on_alarm(now);
             let _ = instance.change(InstanceChange::decode(data).unwrap_or_default(), now);

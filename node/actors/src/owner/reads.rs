@@ -13,7 +13,9 @@ use callboard_base::clock;
 use callboard_config::ReadMode;
 use callboard_engine::actor::carried_state::{MAX_CARRIED_BYTES, MAX_CARRIED_KEYS};
 use callboard_machine::partition::{CommandRejection, PartitionCommand, PartitionResponse, StateValue, StoredReminder};
-use callboard_raft::{ActorQuery, ActorRow, OwnerLease, PartitionReader, PartitionReplica, ProposeError, StateRow};
+use callboard_raft::{
+    ActorQuery, ActorRow, OwnerLease, PartitionReader, PartitionReplica, ProposeError, RowLimit, StateRow,
+};
 use callboard_storage::{CacheLookup, ScanReach};
 use callboard_types::{ActorKey, Timestamp};
 
@@ -53,15 +55,20 @@ impl OwnerReads {
 
     /// All values of an actor. `None` if it is not small, or if the store would need long to find that out.
     pub async fn small_state(&self, actor: &ActorKey) -> Result<Option<Vec<StateRow>>, Error> {
-        const LIMITS: (usize, usize) = (MAX_CARRIED_KEYS, MAX_CARRIED_BYTES);
+        const LIMIT: RowLimit = RowLimit { rows: MAX_CARRIED_KEYS, bytes: MAX_CARRIED_BYTES };
         let from_disk = move || {
             let actor = actor.clone();
-            move |reader: &PartitionReader| match reader.small_state(&actor, LIMITS, ScanReach::Disk, clock::wall())? {
+            move |reader: &PartitionReader| match reader.try_actor_state(
+                &actor,
+                LIMIT,
+                ScanReach::Disk,
+                clock::wall(),
+            )? {
                 CacheLookup::Hit(rows) => Ok(rows),
                 CacheLookup::Miss => Ok(None),
             }
         };
-        self.get(move |reader| reader.small_state(actor, LIMITS, ScanReach::Memory, clock::wall()), from_disk).await
+        self.get(move |reader| reader.try_actor_state(actor, LIMIT, ScanReach::Memory, clock::wall()), from_disk).await
     }
 
     pub async fn reminder(&self, actor: &ActorKey, name: &str) -> Result<Option<StoredReminder>, Error> {

@@ -50,6 +50,8 @@ kinds! {
     Deadlock = "deadlock", critical: true;
     /// An ingress refuses all requests.
     IngressDown = "ingress-down", critical: true;
+    /// The rows of a workflow instance cannot be decoded, or do not fit together.
+    WorkflowDamaged = "workflow-damaged", critical: true;
     /// There is no recent sign of a registered node.
     NodeDown = "node-down", critical: false;
     /// A node is up, but has not sent its report.

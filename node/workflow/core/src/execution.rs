@@ -54,12 +54,24 @@ impl Execution {
     ///
     /// The rows are not as an instance has written them.
     pub fn load(key: &InstanceKey, rows: &InstanceRows) -> Result<Option<Self>, DamagedInstance> {
-        let Some(meta) = rows.get(rows::META_KEY) else { return Ok(None) };
         let past = rows::events_of(rows, rows::HISTORY)?;
         let inbox = rows::events_of(rows, rows::INBOX)?;
+        let Some(meta) = rows.get(rows::META_KEY) else {
+            // A purge deletes the events together with the meta row.
+            return if past.is_empty() && inbox.is_empty() { Ok(None) } else { Err(DamagedInstance) };
+        };
+        let meta: InstanceMeta = rows::decode(meta)?;
+
+        // A replay of a history without its last steps would run their activities again.
+        let is_complete = rows::numbered(rows, rows::HISTORY).count() as u64 == meta.history_rows;
         let start = past.iter().chain(&inbox).find_map(start_of).ok_or(DamagedInstance)?.clone();
+        let started = start.workflow_instance.as_ref().and_then(|instance| instance.execution_id.as_ref());
+        if !is_complete || started != Some(&meta.execution_id) {
+            return Err(DamagedInstance);
+        }
+
         let propagated = rows.get(rows::PROPAGATED_KEY).map(rows::decode).transpose()?;
-        let mut execution = Self::empty(key, rows::decode(meta)?, start, propagated);
+        let mut execution = Self::empty(key, meta, start, propagated);
         execution.stored_history = past.len();
         execution.stored_inbox = inbox.len();
         past.into_iter().for_each(|event| execution.history.push(event));

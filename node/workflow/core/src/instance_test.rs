@@ -10,11 +10,13 @@ use callboard_types::Timestamp;
 
 use crate::description::WaitReason;
 use crate::events::{NEVER, event, from_wire, to_wire};
+use crate::instance::WorkflowInstance;
 use crate::limits::{MAX_APPS, MAX_INBOX_EVENTS, MAX_INSTANCE_BYTES, MAX_OPEN_TASKS};
 use crate::notes::ExecutionSpan;
 use crate::refusal::InstanceRefusalKind as Kind;
 use crate::requests::{Insistence, InstanceChange, InstanceOperation, InstancePrecondition, TaskResult};
 use crate::rerun;
+use crate::rows::{HISTORY, INBOX, InstanceRows, META_KEY, row_key};
 use crate::stage_test::*;
 
 const SOON: Timestamp = Timestamp::from_secs(2_000);
@@ -365,4 +367,33 @@ fn a_rerun_repeats_its_task_and_those_that_were_open() {
     assert!(stage.stored("b").needs_turn());
     assert_eq!(stage.deliver("b")[0].target.id, "b:0001");
     assert_eq!(stage.alarm("b"), Some(SOON));
+}
+
+#[test]
+fn an_instance_is_damaged_if_its_rows_have_a_gap_or_belong_to_two_executions() {
+    let mut stage = WorkflowStage::new();
+    for id in 0..3 {
+        stage.turn("a", vec![activity(id)]);
+        stage.finish("a", id);
+    }
+    stage.ask("a", raise("go")).unwrap();
+    stage.ask("b", start()).unwrap();
+    stage.turn("b", vec![activity(0)]);
+
+    let sound = stage.rows("a");
+    let is_damaged = |rows: &InstanceRows| WorkflowInstance::load(key("a"), rows, 0).is_err();
+    assert!(!is_damaged(&sound));
+
+    for lost in [META_KEY.to_owned(), row_key(HISTORY, 0), row_key(HISTORY, 1), row_key(HISTORY, 2), row_key(INBOX, 0)]
+    {
+        let mut rows = sound.clone();
+        rows.remove(&lost).unwrap();
+        assert!(is_damaged(&rows), "without {lost}");
+        rows.insert(lost.clone(), Default::default());
+        assert!(is_damaged(&rows), "with an empty {lost}");
+    }
+
+    let mut mixed = sound;
+    mixed.insert(row_key(HISTORY, 0), stage.rows("b")[&row_key(HISTORY, 0)].clone());
+    assert!(is_damaged(&mixed));
 }

@@ -124,6 +124,11 @@ pub fn app_of<'a>(namespace: &str, actor_type: &'a str) -> Option<&'a str> {
     actor_type.strip_suffix(TYPE_END)?.strip_prefix(&type_start(namespace))
 }
 
+/// Returns the first key that sorts after this one.
+pub fn behind_id(key: &ActorKey) -> ActorKey {
+    ActorKey { actor_id: format!("{}\0", key.actor_id).into(), ..key.clone() }
+}
+
 /// As in Dapr, unless that would be a type of jobs, as in the namespace `job`.
 fn type_start(namespace: &str) -> String {
     let start = format!("{RESERVED_TYPES}{namespace}.");

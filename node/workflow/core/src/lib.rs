@@ -14,6 +14,7 @@
 //!   family        tells a child from a stranger that has its id, and terminates children
 //!   rows, stored  the bytes on disk, and the operations that bring them up to date
 //!   keys, index   where the rows, the wake-ups and the entries for a search are
+//!   damage        the mark of an instance whose rows cannot be loaded
 //!   rerun         the history of a copy that repeats a task
 //!   description   what an instance waits for
 //!   notes         what becomes a span or a metric
@@ -21,6 +22,7 @@
 //! ```
 
 mod actions;
+pub mod damage;
 pub mod description;
 pub mod events;
 pub mod execution;

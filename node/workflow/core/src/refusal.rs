@@ -6,6 +6,8 @@ use callboard_proto::taskhub::{OrchestrationStatus, TaskFailureDetails};
 use callboard_types::ErrorClass;
 
 use crate::events::{access_denied, failure, is_terminal};
+use crate::keys::InstanceKey;
+use crate::rows::DamagedInstance;
 
 /// The request has changed nothing.
 #[derive(Clone, PartialEq, Eq, prost::Message, thiserror::Error)]
@@ -40,6 +42,8 @@ pub enum InstanceRefusalKind {
     Denied = 7,
     /// The id belongs to another execution than the sender has seen.
     Replaced = 8,
+    /// The rows of the instance cannot be loaded. The only change that it takes is a forced purge.
+    Damaged = 9,
 }
 
 impl InstanceRefusalKind {
@@ -59,6 +63,13 @@ impl InstanceRefusal {
     pub fn child_runs(id: &str, child: &str) -> Self {
         let why = format!("child workflow '{child}': orchestration has not yet completed");
         InstanceRefusalKind::AlreadyExists.because(format!("cannot recreate workflow with ID '{id}': {why}"))
+    }
+
+    /// The rows of an instance cannot be loaded. The text names it, because a list or a tree has many.
+    pub fn damaged(InstanceKey { app, id, .. }: &InstanceKey) -> Self {
+        const PURGE: &str = "`callboard workflows purge --force`";
+        let why = format!("'{id}' of the app {app}: {DamagedInstance}; restore it, or purge it by force ({PURGE})");
+        InstanceRefusalKind::Damaged.because(why)
     }
 
     pub(crate) fn stalled() -> Self {

@@ -198,11 +198,16 @@ pub(crate) fn numbered<'a>(rows: &'a InstanceRows, prefix: &'a str) -> impl Iter
     rows.iter().filter_map(move |(key, row)| Some((key.strip_prefix(prefix)?.parse().ok()?, row)))
 }
 
-/// The events of the history or the inbox.
+/// Decodes the events of the history or the inbox. Their rows are numbered from 0 without a gap, and none is empty.
 pub(crate) fn events_of(rows: &InstanceRows, prefix: &str) -> Result<Vec<HistoryEvent>, DamagedInstance> {
     let mut events = Vec::new();
-    for (_, row) in numbered(rows, prefix) {
-        events.extend(decode::<EventList>(row)?.events);
+    for number in 0..numbered(rows, prefix).count() as u64 {
+        let row = rows.get(&row_key(prefix, number)).ok_or(DamagedInstance)?;
+        let list: EventList = decode(row)?;
+        if list.events.is_empty() {
+            return Err(DamagedInstance);
+        }
+        events.extend(list.events);
     }
     Ok(events)
 }

@@ -17,11 +17,11 @@ use callboard_workflow_core::keys::InstanceKey;
 use callboard_workflow_core::refusal::{InstanceRefusal, InstanceRefusalKind};
 use callboard_workflow_core::requests::{Insistence, InstanceChange, InstanceOperation, InstancePrecondition};
 use callboard_workflow_core::rows::InstanceRows;
-use futures_util::future::{BoxFuture, try_join_all};
+use futures_util::future::{BoxFuture, join_all, try_join_all};
 use prost::Message;
 
 use crate::access::{AccessRefusal, WorkflowAccess};
-use crate::error::{Error, damaged};
+use crate::error::Error;
 use crate::protocol::{InstanceAsk, InstanceCall, InstanceReply, SERVICE, WorkflowStateRead};
 
 /// Instances of a tree that are read or purged at the same time.
@@ -46,6 +46,14 @@ struct TreeMember {
     status: OrchestrationStatus,
 }
 
+impl TreeMember {
+    /// A damaged root shows neither its name nor its children, and may still run.
+    fn damaged_root(key: InstanceKey) -> Self {
+        let status = OrchestrationStatus::Running;
+        Self { key, name: String::new(), parent_execution: None, execution_id: String::new(), status }
+    }
+}
+
 impl InstanceClient {
     pub async fn state(&self, key: &InstanceKey, read: WorkflowStateRead) -> Result<Option<WorkflowState>, Error> {
         Ok(self.ask(key, InstanceAsk::State(read)).await?.state.map(|state| *state))
@@ -65,7 +73,11 @@ impl InstanceClient {
         let before = self.describe_alone(key).await?;
         let awaited: Vec<_> = before.awaited_children(&key.namespace).take(CHECKED_CHILDREN).collect();
         for (wait, child) in awaited {
-            let Ok(rows) = self.rows(&child).await else { break };
+            let rows = match self.rows(&child).await {
+                Ok(rows) => rows,
+                Err(error) if error.is_damage() => continue,
+                Err(_) => break,
+            };
             if will_report(&child, &rows, before.state.execution_id.as_deref().unwrap_or_default()) == Ok(false) {
                 // The result may have arrived between the two reads.
                 let mut after = self.describe_alone(key).await?;
@@ -85,7 +97,7 @@ impl InstanceClient {
             if !self.ask(key, InstanceAsk::Change(Box::new(change.clone()))).await?.check_children {
                 return Ok(());
             }
-            let mut members = self.tree(key, None).await?.into_iter().flatten();
+            let mut members = self.tree(key, None, Insistence::Normal).await?.into_iter().flatten();
             if let (Some(root), Some(InstanceOperation::Start(start))) = (members.next(), &mut change.operation) {
                 start.checked_execution = root.execution_id;
             }
@@ -103,15 +115,7 @@ impl InstanceClient {
         purge: &InstanceChange,
         access: &WorkflowAccess,
     ) -> Result<u32, Error> {
-        let tree = self.tree(root, purge.precondition.as_ref()).await;
-        // A damaged instance cannot name its children.
-        if tree.is_err()
-            && purge.insistence() == Insistence::Forced
-            && Execution::load(root, &self.rows(root).await?).is_err()
-        {
-            return self.change(root, purge.clone()).await.map(|()| 1);
-        }
-        let mut levels = tree?;
+        let mut levels = self.tree(root, purge.precondition.as_ref(), purge.insistence()).await?;
         if !purge.is_from_operator {
             keep_purgeable(&mut levels, access).await?;
         }
@@ -141,10 +145,14 @@ impl InstanceClient {
     }
 
     /// An instance and its descendants, by depth. A child is left out if it is purged, or if a stranger has its id.
+    ///
+    /// A damaged instance fails the walk, unless that is for a forced request. A damaged descendant is then left out,
+    /// because it cannot show that it belongs to this tree.
     async fn tree(
         &self,
         root: &InstanceKey,
         of_root: Option<&InstancePrecondition>,
+        insistence: Insistence,
     ) -> Result<Vec<Vec<TreeMember>>, Error> {
         let mut levels = Vec::new();
         let mut next = vec![(root.clone(), None::<String>)];
@@ -153,9 +161,13 @@ impl InstanceClient {
             let mut level = Vec::new();
             for named in std::mem::take(&mut next).chunks(VISITED_AT_ONCE) {
                 let reads: Vec<_> = named.iter().map(|(key, _)| self.rows(key)).collect();
-                for (rows, (key, parent_execution)) in try_join_all(reads).await?.iter().zip(named.iter().cloned()) {
-                    let loaded = Execution::load(&key, rows).map_err(|_| Error::Actors(damaged(&key.actor()).into()));
-                    let Some(execution) = loaded? else { continue };
+                for (rows, (key, parent_execution)) in join_all(reads).await.into_iter().zip(named.iter().cloned()) {
+                    if insistence == Insistence::Forced && rows.as_ref().is_err_and(Error::is_damage) {
+                        level.extend(parent_execution.is_none().then(|| TreeMember::damaged_root(key)));
+                        continue;
+                    }
+
+                    let Some(execution) = Execution::load(&key, &rows?)? else { continue };
                     if parent_execution.is_some() && parent_execution.as_deref() != execution.parent_execution() {
                         continue;
                     }

@@ -1,8 +1,7 @@
 //! Why an operation on an instance has failed.
 
-use callboard_actors::owner::Error as OwnerError;
-use callboard_types::{ActorKey, ErrorClass};
-use callboard_workflow_core::refusal::InstanceRefusal;
+use callboard_types::ErrorClass;
+use callboard_workflow_core::refusal::{InstanceRefusal, InstanceRefusalKind};
 use callboard_workflow_core::rows::DamagedInstance;
 
 /// The error of [`Workflows`](crate::Workflows).
@@ -24,15 +23,15 @@ impl Error {
             Self::Actors(error) => error.class(),
         }
     }
+
+    /// Whether the instance has refused the request because it is damaged.
+    pub(crate) fn is_damage(&self) -> bool {
+        matches!(self, Self::Refused(refusal) if refusal.kind() == InstanceRefusalKind::Damaged)
+    }
 }
 
 impl From<DamagedInstance> for Error {
     fn from(damage: DamagedInstance) -> Self {
-        Self::Actors(OwnerError::Storage(damage.to_string()).into())
+        Self::Refused(InstanceRefusalKind::Damaged.because(damage))
     }
-}
-
-/// Names a damaged instance, because a list or a tree has many.
-pub(crate) fn damaged(ActorKey { actor_type, actor_id, .. }: &ActorKey) -> OwnerError {
-    OwnerError::Storage(format!("'{actor_id}' of {actor_type}: {DamagedInstance}; restore it, or purge it by force"))
 }

@@ -27,7 +27,7 @@ use crate::client::InstanceClient;
 use crate::error::Error;
 use crate::owner::WorkflowContext;
 use crate::protocol::{SERVICE, WorkflowStateRead};
-use crate::search::InstanceSearch;
+use crate::search::{InstanceSearch, WorkflowProblems};
 use crate::telemetry::{InstanceTelemetry, NoteForwarder};
 use crate::workers::{ActivityResult, Workers};
 
@@ -53,6 +53,7 @@ pub struct WorkflowParts {
 /// The workflows of one node. Clones share them. A change is durable when its method returns.
 ///
 /// Besides the errors that a method names, each one fails if the owner cannot be reached, or cannot read or commit.
+/// A damaged instance refuses each change but a forced purge, and each read that needs its damaged rows.
 #[derive(Clone)]
 pub struct Workflows {
     context: Arc<WorkflowContext>,
@@ -66,7 +67,10 @@ impl Workflows {
     /// Runs the instances of all partitions that this node owns, from now on.
     pub fn new(WorkflowParts { actors, workers, questions, live, telemetry, tasks }: WorkflowParts) -> Self {
         let room = Arc::default();
-        let search = InstanceSearch::new(actors.clone(), workers.clone(), Arc::clone(&room), tasks.problems().clone());
+        let suspects = Arc::default();
+        let problems = WorkflowProblems::new(workers.clone(), Arc::clone(&room), tasks.problems().clone());
+        let search = InstanceSearch::new(actors.clone(), problems, Arc::clone(&suspects));
+
         let context = Arc::new(WorkflowContext {
             client: InstanceClient(actors.clone()),
             workers,
@@ -74,6 +78,7 @@ impl Workflows {
             notes: NoteForwarder::new(telemetry.clone(), questions, tasks.clone()),
             telemetry,
             message_lanes: Default::default(),
+            suspects,
             room,
             commits: AtomicU64::new(0),
             tasks,

@@ -19,9 +19,11 @@ mod client;
 mod error;
 mod handle;
 mod lanes;
+mod load;
 mod owner;
 mod protocol;
 pub mod search;
+mod suspects;
 mod telemetry;
 pub mod workers;
 

@@ -28,7 +28,7 @@ pub(crate) enum InstanceAsk {
     /// Reads a few rows.
     #[prost(message, tag = "5")]
     State(WorkflowStateRead),
-    /// Reads all rows. The caller decodes them.
+    /// Reads all rows. A damaged instance refuses this.
     #[prost(message, tag = "6")]
     Rows(()),
 }

@@ -3,6 +3,7 @@
 //! Each owner answers with the first matches of its partition, and the node that asks merges them. A cursor is a position
 //! in an order that all partitions share, so it stays valid when they move or split.
 
+mod damage;
 mod problems;
 mod scan;
 mod service;
@@ -16,7 +17,6 @@ use bytes::Bytes;
 use callboard_actors::Actors;
 use callboard_actors::owner::Error as OwnerError;
 use callboard_actors::protocol::ServiceRequest;
-use callboard_base::problems::NodeProblems;
 use callboard_proto::calls::workflow_search::Listing;
 use callboard_proto::calls::{WorkflowMatch, WorkflowMatches, WorkflowSearch};
 use callboard_types::Timestamp;
@@ -25,11 +25,10 @@ use callboard_workflow_core::keys::{InstanceKey, WorkflowApp};
 use callboard_workflow_core::requests::InstancePrecondition;
 use prost::Message;
 
-use self::problems::WorkflowProblems;
+pub(crate) use self::problems::WorkflowProblems;
 use self::scan::MAX_PAGE;
 use self::service::SearchService;
-use crate::owner::InstanceRoom;
-use crate::workers::Workers;
+use crate::suspects::SuspectsByEpoch;
 
 const SERVICE: &str = "workflow-search";
 
@@ -108,8 +107,8 @@ pub struct InstanceSearch {
 
 impl InstanceSearch {
     /// From now on, the owners of this node answer searches, and list the instances that cannot go on as problems.
-    pub(crate) fn new(actors: Actors, workers: Workers, room: Arc<InstanceRoom>, problems: NodeProblems) -> Self {
-        let service = Arc::new(SearchService(Arc::new(WorkflowProblems::new(workers, room, problems))));
+    pub(crate) fn new(actors: Actors, problems: WorkflowProblems, suspects: Arc<SuspectsByEpoch>) -> Self {
+        let service = Arc::new(SearchService::new(problems, suspects));
         actors.add_service(SERVICE, &service);
         Self { actors, _service: service }
     }

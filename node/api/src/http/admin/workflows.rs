@@ -216,7 +216,7 @@ fn failed(error: Error) -> ApiError {
     };
     match refusal.kind() {
         Kind::NotFound | Kind::NoSuchEvent => ApiError::new(ApiCode::NotFound, refusal.message),
-        Kind::AlreadyExists | Kind::NotCompleted | Kind::Stalled | Kind::Denied | Kind::Replaced => {
+        Kind::AlreadyExists | Kind::NotCompleted | Kind::Stalled | Kind::Denied | Kind::Replaced | Kind::Damaged => {
             ApiError::new(ApiCode::Conflict, refusal.message)
         }
         Kind::Invalid => ApiError::bad_request(refusal),

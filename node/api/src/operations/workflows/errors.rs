@@ -59,6 +59,7 @@ impl From<Error> for WorkflowCallError {
             }
             InstanceRefusalKind::Invalid => Code::InvalidArgument,
             InstanceRefusalKind::Denied => Code::PermissionDenied,
+            InstanceRefusalKind::Damaged => Code::DataLoss,
             InstanceRefusalKind::Busy => {
                 return Self::Common(ApiError::new(ApiCode::TooManyRequests, refusal.message).retry_after(SOON));
             }

@@ -11,6 +11,7 @@ use super::room::InstanceRoom;
 use crate::access::WorkflowAccess;
 use crate::client::InstanceClient;
 use crate::lanes::KeyedLanes;
+use crate::suspects::SuspectsByEpoch;
 use crate::telemetry::{InstanceTelemetry, NoteForwarder};
 use crate::workers::Workers;
 
@@ -43,6 +44,7 @@ pub(crate) struct WorkflowContext {
     pub access: WorkflowAccess,
     pub telemetry: Arc<InstanceTelemetry>,
     pub notes: Arc<NoteForwarder>,
+    pub suspects: Arc<SuspectsByEpoch>,
     pub room: Arc<InstanceRoom>,
     pub message_lanes: KeyedLanes<(WorkflowApp, MessageLane), MESSAGES_OF_APP>,
     pub tasks: Tasks,

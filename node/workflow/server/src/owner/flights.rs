@@ -307,8 +307,10 @@ async fn deliver(
 }
 
 fn outcome_of(error: Error) -> MessageOutcome {
+    // A damaged target may be restored, and then needs the message.
+    let may_succeed_later = |kind| matches!(kind, InstanceRefusalKind::Busy | InstanceRefusalKind::Damaged);
     match error {
-        Error::Refused(refusal) if refusal.kind() != InstanceRefusalKind::Busy => MessageOutcome::Refused(refusal),
+        Error::Refused(refusal) if !may_succeed_later(refusal.kind()) => MessageOutcome::Refused(refusal),
         Error::Refused(_) | Error::Actors(_) => MessageOutcome::Failed,
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! A wake-up stays due for as long as its work is open. While the instance is in memory, the wake-up is held. An instance
 //! leaves memory with open work for two reasons, and each fires the wake-ups again when it ends: the workers cannot do
-//! the work, or the work is postponed for lack of room or after an error.
+//! the work, or the work is postponed for lack of room or after an error. The wake-ups and the alarm of a damaged instance
+//! are held until an import writes it.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -18,7 +19,7 @@ use callboard_machine::partition::{ActorOp, PartitionEffect};
 use callboard_proto::taskhub::WorkflowState;
 use callboard_telemetry::traces::repeated::RepeatedLine;
 use callboard_types::{ActorKey, Timestamp};
-use callboard_workflow_core::instance::WorkflowInstance;
+use callboard_workflow_core::damage::DamageMark;
 use callboard_workflow_core::keys::{InstanceKey, WorkflowApp};
 use callboard_workflow_core::limits::{MAX_INBOX_EVENTS, MAX_OPEN_TASKS};
 use callboard_workflow_core::refusal::{InstanceRefusal, InstanceRefusalKind};
@@ -33,8 +34,9 @@ use super::context::WorkflowContext;
 use super::room::{RoomCharge, RoomPurpose};
 use super::runner::{EpochInstances, InstanceMail, InstanceRunner, copy_of, unknown_outcome};
 use super::stalls::KnownStalls;
-use super::store::InstanceStore;
+use super::store::{InstanceFailure, InstanceStore};
 use super::waiters::StatusWaiters;
+use crate::load::InstanceLoad;
 use crate::protocol::{InstanceAsk, InstanceCall, InstanceReply, WorkflowStateRead};
 
 /// Requests that wait for the task of one instance.
@@ -63,7 +65,8 @@ struct ResidentInstance {
 
 impl OwnerService for WorkflowContext {
     fn begin(self: Arc<Self>, epoch: OwnedEpoch) -> Arc<dyn EpochService> {
-        let store = InstanceStore::new(epoch);
+        let suspects = self.suspects.get(&epoch);
+        let store = InstanceStore::new(epoch, suspects);
         Arc::new(PartitionWorkflows {
             context: Arc::downgrade(&self),
             shared: EpochInstances { store, waiters: StatusWaiters::new(), postponed: watch::Sender::default() },
@@ -105,13 +108,17 @@ impl EpochService for PartitionWorkflows {
         Box::pin(async move {
             let InstanceCall { namespace, app, id, ask } = InstanceCall::decode(body).unwrap_or_default();
             let key = InstanceKey::new(namespace, app, id);
-            let reply = match ask.filter(|_| self.shared.store.epoch.range().contains(&key.actor())) {
-                Some(InstanceAsk::Change(change)) => self.change(key, change).await?,
-                Some(InstanceAsk::State(read)) => self.state(&key, read).await?,
-                Some(InstanceAsk::Rows(())) => {
-                    InstanceReply { rows: self.shared.store.rows(&key.actor()).await?.0, ..Default::default() }
-                }
-                None => InstanceRefusalKind::Invalid.because("the owner cannot read the request").into(),
+            let outcome = match ask.filter(|_| self.shared.store.epoch.range().contains(&key.actor())) {
+                Some(InstanceAsk::Change(change)) => self.change(key.clone(), change).await.map_err(Into::into),
+                Some(InstanceAsk::State(read)) => self.state(&key, read).await,
+                Some(InstanceAsk::Rows(())) => self.rows(&key).await,
+                None => Ok(InstanceRefusalKind::Invalid.because("the owner cannot read the request").into()),
+            };
+
+            let reply = match outcome {
+                Ok(reply) => reply,
+                Err(InstanceFailure::Damaged(_)) => InstanceRefusal::damaged(&key).into(),
+                Err(InstanceFailure::Owner(error)) => return Err(error),
             };
             Ok(HeldAnswer::within_limit(reply.encode_to_vec().into()).unwrap_or_else(|_| busy().encode_to_vec().into()))
         })
@@ -132,6 +139,9 @@ impl EpochService for PartitionWorkflows {
         if let Some(resident) = residents.get(&key) {
             resident.evicted.cancel();
         }
+
+        // The import leaves a wake-up as it is if that has not changed. It may be held for the former rows.
+        self.shared.postpone(key.workflow_app());
     }
 }
 
@@ -155,20 +165,27 @@ impl PartitionWorkflows {
         reply.await.map_err(|_| unknown_outcome())?
     }
 
-    /// Deletes rows that no task can load. Searches and firings then delete their companions.
+    /// Deletes rows that no task can load. Searches and firings then delete their other companions.
     async fn delete_if_damaged(&self, key: &InstanceKey) -> Result<bool, Error> {
-        let (rows, revision) = self.shared.store.rows(&key.actor()).await?;
-        let is_damaged = WorkflowInstance::load(key.clone(), &rows, 0).is_err();
+        let InstanceLoad { instance, revision, .. } = self.shared.store.load(key).await?;
+        let is_damaged = instance.is_err();
         if is_damaged {
-            self.shared.store.commit(&key.actor(), revision, vec![ActorOp::DeleteActor], Vec::new()).await?;
+            let mark = DamageMark::delete(key);
+            self.shared.store.commit(&key.actor(), revision, vec![ActorOp::DeleteActor], vec![mark]).await?;
             self.shared.waiters.announce(key, || None);
         }
         Ok(is_damaged)
     }
 
-    async fn state(&self, key: &InstanceKey, mut read: WorkflowStateRead) -> Result<InstanceReply, Error> {
+    async fn rows(&self, key: &InstanceKey) -> Result<InstanceReply, InstanceFailure> {
+        let InstanceLoad { rows, instance, .. } = self.shared.store.load(key).await?;
+        instance?;
+        Ok(InstanceReply { rows, ..InstanceReply::default() })
+    }
+
+    async fn state(&self, key: &InstanceKey, mut read: WorkflowStateRead) -> Result<InstanceReply, InstanceFailure> {
         let waiter = read.awaited.map(|_| self.shared.waiters.join(key));
-        let mut state = self.shared.store.state(&key.actor()).await?.map(Box::new);
+        let mut state = self.shared.store.state(key).await?.map(Box::new);
         if let Some(mut waiter) = waiter {
             let deadline = clock::runtime() + LONG_POLL;
             while !state.as_ref().is_some_and(|state| read.awaited().is_reached(state.workflow_status())) {
@@ -181,7 +198,7 @@ impl PartitionWorkflows {
                 let Some(waiter) = &mut waiter else { return Ok(busy()) };
                 tokio::select! {
                     biased;
-                    () = self.ended.cancelled() => return Err(self.shared.store.try_again()),
+                    () = self.ended.cancelled() => return Err(self.shared.store.try_again().into()),
                     next = waiter.next() => state = next,
                     () = tokio::time::sleep_until(deadline) => break,
                 }
@@ -195,8 +212,16 @@ impl PartitionWorkflows {
 
     async fn ring(self: Arc<Self>, key: InstanceKey, due: Timestamp) -> FiringOutcome {
         let (sender, reply) = oneshot::channel();
-        let is_committed = self.post(key, InstanceMail::Alarm(due, sender)) && matches!(reply.await, Ok(Ok(_)));
-        if is_committed { FiringOutcome::Done } else { FiringOutcome::Again }
+        if !self.post(key, InstanceMail::Alarm(due, sender)) {
+            return FiringOutcome::Again;
+        }
+
+        match reply.await {
+            Ok(Ok(InstanceReply { refusal: None, .. })) => FiringOutcome::Done,
+            // Only a damaged instance refuses its alarm.
+            Ok(Ok(InstanceReply { refusal: Some(_), .. })) => FiringOutcome::Held,
+            Ok(Err(_)) | Err(_) => FiringOutcome::Again,
+        }
     }
 
     async fn wake(self: Arc<Self>, key: InstanceKey, worker_app: WorkflowApp) -> FiringOutcome {
@@ -269,24 +294,30 @@ impl PartitionWorkflows {
         evicted: CancellationToken,
     ) {
         let store = &self.shared.store;
-        let error = match evicted.run_until_cancelled(Box::pin(self.run_until_idle(&key, &mut mails, charge))).await {
+        let failure = match evicted.run_until_cancelled(Box::pin(self.run_until_idle(&key, &mut mails, charge))).await {
             Some(Ok(())) => return,
-            None | Some(Err(Error::Unknown(_))) => {
+            None | Some(Err(InstanceFailure::Owner(Error::Unknown(_)))) => {
                 self.ended.run_until_cancelled(Box::pin(store.settle(&key.actor()))).await;
-                store.try_again()
+                store.try_again().into()
             }
-            Some(Err(error)) => error,
+            Some(Err(failure)) => failure,
         };
-        if !matches!(error, Error::NotServing(_))
+        if !matches!(failure, InstanceFailure::Owner(Error::NotServing(_)))
             && let Some(left_out) = self.failures.note()
         {
-            tracing::warn!(app = &*key.app, id = &*key.id, %error, left_out, "a workflow cannot take its next step");
+            tracing::warn!(app = &*key.app, id = &*key.id, error = %failure, left_out, "a workflow cannot take its next step");
         }
+
         self.residents.lock().remove(&key);
-        self.shared.postpone(key.workflow_app());
-        while let Ok(mail) = mails.try_recv() {
-            if let InstanceMail::Change(_, sender) = mail {
-                let _ = sender.send(Err(copy_of(&error)));
+        match failure {
+            InstanceFailure::Damaged(_) => refuse_as_damaged(&key, &mut mails),
+            InstanceFailure::Owner(error) => {
+                self.shared.postpone(key.workflow_app());
+                while let Ok(mail) = mails.try_recv() {
+                    if let InstanceMail::Change(_, sender) = mail {
+                        let _ = sender.send(Err(copy_of(&error)));
+                    }
+                }
             }
         }
     }
@@ -296,7 +327,7 @@ impl PartitionWorkflows {
         key: &InstanceKey,
         mails: &mut mpsc::Receiver<InstanceMail>,
         charge: RoomCharge,
-    ) -> Result<(), Error> {
+    ) -> Result<(), InstanceFailure> {
         let context = self.context.upgrade().ok_or_else(|| self.shared.store.try_again())?;
         self.stalls.lock().forget(key);
         let mut runner = InstanceRunner::load(context, &self.shared, key.clone(), charge).await?;
@@ -310,6 +341,20 @@ impl PartitionWorkflows {
                     self.stalls.lock().remember(key, tried);
                 }
                 return Ok(());
+            }
+        }
+    }
+}
+
+/// Empties the mailbox of an instance that cannot be loaded. Nothing is tried again, because it would fail again.
+fn refuse_as_damaged(key: &InstanceKey, mails: &mut mpsc::Receiver<InstanceMail>) {
+    while let Ok(mail) = mails.try_recv() {
+        match mail {
+            InstanceMail::Change(_, sender) | InstanceMail::Alarm(_, sender) => {
+                let _ = sender.send(Ok(InstanceRefusal::damaged(key).into()));
+            }
+            InstanceMail::WakeUp(_, sender) => {
+                let _ = sender.send(FiringOutcome::Held);
             }
         }
     }

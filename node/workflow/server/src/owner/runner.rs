@@ -26,9 +26,9 @@ use tokio::time::Instant;
 use super::context::WorkflowContext;
 use super::flights::{FlightEnd, InstanceFlights};
 use super::room::{RoomCharge, RoomPurpose};
-use super::store::InstanceStore;
+use super::store::{InstanceFailure, InstanceStore};
 use super::waiters::StatusWaiters;
-use crate::error::damaged;
+use crate::load::InstanceLoad;
 use crate::protocol::InstanceReply;
 
 /// How long a change waits for a turn with which it can share its commit.
@@ -85,10 +85,11 @@ impl<'a> InstanceRunner<'a> {
         shared: &'a EpochInstances,
         key: InstanceKey,
         charge: RoomCharge,
-    ) -> Result<Self, Error> {
+    ) -> Result<Self, InstanceFailure> {
+        let InstanceLoad { instance, revision, .. } = shared.store.load(&key).await?;
+        let instance = instance?;
         let actor = key.actor();
-        let (rows, revision) = shared.store.rows(&actor).await?;
-        let instance = WorkflowInstance::load(key.clone(), &rows, rand::random()).map_err(|_| damaged(&actor))?;
+
         Ok(Self {
             workers: context.workers.directory(),
             flights: InstanceFlights::new(context.clone(), key.clone(), instance.execution()),

@@ -1,36 +1,50 @@
 //! Reads and commits the rows of instances, under the lease of one epoch. What the store has in memory is read at once.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_actors::owner::{Error, OwnedEpoch};
 use callboard_base::clock;
 use callboard_machine::partition::{ActorOp, CommandRejection, StateValue};
 use callboard_proto::taskhub::WorkflowState;
+use callboard_raft::RowLimit;
 use callboard_storage::{CacheLookup, ScanReach};
 use callboard_types::ActorKey;
-use callboard_workflow_core::rows::{InstanceMeta, InstanceRows, META_KEY};
+use callboard_workflow_core::execution::Execution;
+use callboard_workflow_core::keys::InstanceKey;
+use callboard_workflow_core::rows::{DamagedInstance, InstanceMeta, META_KEY};
 use prost::Message;
 use tokio::sync::Semaphore;
 
-use crate::error::damaged;
+use crate::load::InstanceLoad;
+use crate::suspects::DamageSuspects;
 
-/// An instance with at most so many rows and bytes is read without a blocking thread.
-const SMALL: (usize, usize) = (64, 64 << 10);
-/// No instance has more.
-const LARGEST: (usize, usize) = (10_000, 48 << 20);
-/// Reads of larger instances at one time.
-const LARGE_READS: usize = 2;
+/// An instance up to this size is read without a blocking thread, if the store has it in memory.
+const SMALL: RowLimit = RowLimit { rows: 64, bytes: 64 << 10 };
+/// Loads on blocking threads at one time.
+const BLOCKING_LOADS: usize = 2;
 /// The pause before the log is asked again after an unknown outcome.
 const SETTLE_AGAIN: Duration = Duration::from_millis(200);
 
+/// Why the owner cannot serve an instance.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum InstanceFailure {
+    /// Another attempt would fail in the same way.
+    #[error(transparent)]
+    Damaged(#[from] DamagedInstance),
+    #[error(transparent)]
+    Owner(#[from] Error),
+}
+
 pub(super) struct InstanceStore {
     pub epoch: OwnedEpoch,
-    large_reads: Semaphore,
+    suspects: Arc<DamageSuspects>,
+    blocking_loads: Semaphore,
 }
 
 impl InstanceStore {
-    pub fn new(epoch: OwnedEpoch) -> Self {
-        Self { epoch, large_reads: Semaphore::new(LARGE_READS) }
+    pub fn new(epoch: OwnedEpoch, suspects: Arc<DamageSuspects>) -> Self {
+        Self { epoch, suspects, blocking_loads: Semaphore::new(BLOCKING_LOADS) }
     }
 
     /// Nothing has happened, and the router tries again.
@@ -38,38 +52,47 @@ impl InstanceStore {
         Error::NotServing(self.epoch.partition())
     }
 
-    /// All rows at one moment, and the revision of the meta row.
-    pub async fn rows(&self, actor: &ActorKey) -> Result<(InstanceRows, Option<u64>), Error> {
-        self.epoch.check_not_held(actor)?;
-        let mut found = self.epoch.reader().small_state(actor, SMALL, ScanReach::Memory, clock::wall()).ok();
-        if !matches!(found, Some(CacheLookup::Hit(Some(_)))) {
-            let _permit = self.large_reads.acquire().await;
-            let actor = actor.clone();
-            let now = clock::wall();
-            found = Some(self.epoch.read(move |rows| rows.small_state(&actor, LARGEST, ScanReach::Disk, now)).await?);
-        }
+    /// Reads and decodes all rows of an instance at one moment. A damaged one becomes a listed problem.
+    pub async fn load(&self, key: &InstanceKey) -> Result<InstanceLoad, Error> {
+        let actor = key.actor();
+        self.epoch.check_not_held(&actor)?;
+
+        let load = match self.epoch.reader().try_actor_state(&actor, SMALL, ScanReach::Memory, clock::wall()) {
+            Ok(CacheLookup::Hit(Some(rows))) => InstanceLoad::from_rows(key, rows),
+            Ok(CacheLookup::Hit(None) | CacheLookup::Miss) | Err(_) => {
+                let _permit = self.blocking_loads.acquire().await;
+                let key = key.clone();
+                self.epoch.read(move |reader| InstanceLoad::read(reader, &key)).await?
+            }
+        };
         self.epoch.check()?;
-        let Some(CacheLookup::Hit(Some(rows))) = found else { return Err(damaged(actor)) };
-        let revision = rows.iter().find(|row| row.key == META_KEY).map(|row| row.value.revision);
-        Ok((rows.into_iter().map(|row| (row.key, row.value.value)).collect(), revision))
+
+        if load.instance.is_err() {
+            self.suspects.add(&actor);
+        }
+        Ok(load)
     }
 
-    /// What clients see. It takes three rows at most.
-    pub async fn state(&self, actor: &ActorKey) -> Result<Option<WorkflowState>, Error> {
-        self.epoch.check_not_held(actor)?;
-        let mut tried = None;
-        while let Some(row) = self.row(actor, META_KEY.to_owned()).await? {
-            let is_newer = tried.replace(row.revision) != Some(row.revision);
-            let meta = InstanceMeta::decode(row.value).ok().filter(|_| is_newer).ok_or_else(|| damaged(actor))?;
+    /// Reads what clients see. That usually takes three rows at most.
+    pub async fn state(&self, key: &InstanceKey) -> Result<Option<WorkflowState>, InstanceFailure> {
+        let actor = key.actor();
+        self.epoch.check_not_held(&actor)?;
+
+        if let Some(row) = self.row(&actor, META_KEY.to_owned()).await?
+            && let Ok(meta) = InstanceMeta::decode(row.value)
+        {
             let mut rows = Vec::new();
-            for key in meta.state_keys() {
-                rows.push(self.row(actor, key).await?.map(|row| row.value).unwrap_or_default());
+            for row_key in meta.state_keys() {
+                rows.push(self.row(&actor, row_key).await?.map(|row| row.value).unwrap_or_default());
             }
             if let Some(state) = meta.state_from(&rows) {
                 return Ok(Some(state));
             }
         }
-        Ok(None)
+
+        // The instance does not exist, a commit has replaced its rows between two reads, or they are damaged.
+        let instance = Box::pin(self.load(key)).await?.instance?;
+        Ok(instance.execution().map(Execution::state))
     }
 
     /// The revision of the meta row.

@@ -1,6 +1,6 @@
-//! Lists stalled instances, and work without a worker or without memory, as problems.
+//! Lists damaged and stalled instances, and work without a worker or without memory, as problems.
 //!
-//! The first two are read from the rows, so they outlive a restart and follow their partition. A partition without open
+//! All but the last are read from the rows, so they outlive a restart and follow their partition. A partition without open
 //! work is read once in its epoch.
 
 use std::collections::BTreeMap;
@@ -12,17 +12,27 @@ use callboard_base::clock;
 use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 use callboard_telemetry::traces::repeated::RepeatedLine;
 use callboard_types::{Epoch, PartitionId, Timestamp};
-use callboard_workflow_core::keys::WorkflowApp;
+use callboard_workflow_core::damage::DamageMark;
+use callboard_workflow_core::keys::{InstanceKey, WorkflowApp};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::scan::scan;
+use super::damage::{self, MarkedInstances};
+use super::scan::PartitionScanner;
 use crate::owner::InstanceRoom;
 use crate::workers::Workers;
 
 const CHECK_EVERY: Duration = Duration::from_secs(3);
 /// A worker that reconnects within this time was no problem.
 const ABSENT_FOR: Duration = Duration::from_secs(5);
+
+/// The kinds of problems that this module lists.
+const KINDS: [ProblemKind; 4] = [
+    ProblemKind::WorkflowDamaged,
+    ProblemKind::WorkflowsStalled,
+    ProblemKind::WorkflowsWithoutMemory,
+    ProblemKind::WorkflowsWithoutWorker,
+];
 
 /// The problems of all partitions that this node owns.
 pub struct WorkflowProblems {
@@ -48,23 +58,33 @@ impl WorkflowProblems {
     }
 
     /// Keeps the problems of a partition current, until it is dropped.
-    pub async fn watch(&self, epoch: &OwnedEpoch, new_work: &Notify) {
+    pub(super) async fn watch(&self, scanner: &PartitionScanner, new_work: &Notify) {
+        let epoch = &scanner.epoch;
         let _watched = WatchedEpoch(self, epoch);
+        let mut marked = MarkedInstances::new();
         loop {
             clock::next_beat(CHECK_EVERY).await;
-            let found = scan(epoch, |scan| Ok((scan.stalled()?, scan.awaited()?))).await;
+            let known = marked.clone();
+            let found =
+                scanner.scan(move |scan| Ok((damage::marked(scan, &known)?, scan.stalled()?, scan.awaited()?))).await;
             // The other errors say that the partition moves, or is being restored.
             if let Err(Error::Storage(error)) = &found
                 && let Some(left_out) = self.failures.note()
             {
                 tracing::warn!(%error, left_out, "the problems of workflows cannot be read");
             }
-            let Ok((stalled, awaited)) = found else { continue };
-            let absent = awaited.iter().filter_map(|(app, since)| self.without_worker(app, *since));
-            let stalls = stalled.iter().map(|(app, since)| stall(app).since(*since));
-            let full = if awaited.is_empty() { Vec::new() } else { self.room.full_apps() };
-            self.report(epoch, stalls.chain(absent).chain(full.iter().map(without_memory)).collect());
-            if stalled.is_empty() && awaited.is_empty() {
+            let Ok((now_marked, stalled, awaited)) = found else { continue };
+            marked = now_marked;
+
+            let mut problems: Vec<_> = marked.iter().filter_map(|(key, mark)| Some(damaged(key, (*mark)?))).collect();
+            problems.extend(stalled.iter().map(|(app, since)| stall(app).since(*since)));
+            problems.extend(awaited.iter().filter_map(|(app, since)| self.without_worker(app, *since)));
+            if !awaited.is_empty() {
+                problems.extend(self.room.full_apps().iter().map(without_memory));
+            }
+            self.report(epoch, problems);
+
+            if marked.is_empty() && stalled.is_empty() && awaited.is_empty() {
                 new_work.notified().await;
             }
         }
@@ -90,15 +110,24 @@ impl WorkflowProblems {
         let mut found = self.found.lock();
         found.insert((epoch.partition(), epoch.epoch()), problems);
         found.retain(|_, problems| !problems.is_empty());
-        for kind in
-            [ProblemKind::WorkflowsStalled, ProblemKind::WorkflowsWithoutMemory, ProblemKind::WorkflowsWithoutWorker]
-        {
+        for kind in KINDS {
             let mut all: Vec<_> = found.values().flatten().filter(|problem| problem.kind == kind).collect();
             all.sort_by_key(|problem| (&problem.subject, problem.since));
             all.dedup_by_key(|problem| &problem.subject);
             self.list.set(kind, all.into_iter().cloned());
         }
     }
+}
+
+fn damaged(InstanceKey { namespace, app, id }: &InstanceKey, mark: DamageMark) -> Problem {
+    let what =
+        format!("the workflow {id:?} of the app {app} in the namespace {namespace} is damaged, and cannot go on");
+    let purge = format!("callboard workflows purge ID --app-id {app} --namespace {namespace} --force");
+    let advice = format!("restore it as `callboard help workflows` shows, or delete it with `{purge}`");
+
+    Problem::new(ProblemKind::WorkflowDamaged, what, advice)
+        .about(format!("{namespace}/{app}/{id}"))
+        .since(Timestamp::from_micros(mark.found_at))
 }
 
 fn stall(WorkflowApp { namespace, app }: &WorkflowApp) -> Problem {

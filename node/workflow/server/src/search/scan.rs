@@ -2,69 +2,104 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::Arc;
 
 use callboard_actors::owner::{Error as OwnerError, OwnedEpoch};
 use callboard_machine::partition::ActorOp;
 use callboard_proto::calls::workflow_search::Listing;
 use callboard_proto::calls::{WorkflowMatch, WorkflowSearch};
 use callboard_proto::taskhub::OrchestrationStatus;
-use callboard_raft::PartitionReader;
-use callboard_storage::{CacheLookup, Error, ScanReach};
+use callboard_raft::{PartitionReader, RowLimit};
+use callboard_storage::Error;
 use callboard_types::{ActorKey, COMPANIONS_NAMESPACE, Timestamp};
 use callboard_workflow_core::events::is_terminal;
 use callboard_workflow_core::index::{ENTRY_KEY, groups_of_app, groups_of_status};
-use callboard_workflow_core::instance::WorkflowInstance;
-use callboard_workflow_core::keys::{InstanceKey, WAKE_TYPES, WAKE_UP, WorkflowApp};
+use callboard_workflow_core::keys::{InstanceKey, WAKE_TYPES, WAKE_UP, WorkflowApp, behind_id};
 use callboard_workflow_core::rows::{InstanceMeta, META_KEY};
 use futures_util::future::join_all;
 use prost::Message;
+
+use crate::load::InstanceLoad;
+use crate::suspects::DamageSuspects;
 
 /// The most items of a page.
 pub const MAX_PAGE: usize = 1_024;
 /// If fewer ids begin with a prefix, a search reads those instances instead of the index.
 const FEW_IDS: usize = 2_000;
 /// How many keys are read at a time. A problem takes its beginning from so many instances.
-const STEP: usize = 128;
-/// How many outdated companions one scan deletes.
+pub const STEP: usize = 128;
+/// How many companions one scan repairs.
 const MAX_REPAIRS: usize = 256;
 /// An instance with more rows or bytes keeps an outdated wake-up until that fires.
-const CHECKED_SIZE: (usize, usize) = (256, 256 << 10);
+const CHECKED_SIZE: RowLimit = RowLimit { rows: 256, bytes: 256 << 10 };
 const STALLED: i32 = OrchestrationStatus::Stalled as i32;
 
 /// The best matches so far, by position.
 type BestMatches = BTreeMap<String, WorkflowMatch>;
 
-/// One read of a partition. It deletes the outdated companions that it meets ("read repair").
+/// Runs the scans of one epoch.
+pub struct PartitionScanner {
+    pub epoch: OwnedEpoch,
+    pub suspects: Arc<DamageSuspects>,
+}
+
+/// One read of a partition. It corrects the companions that it finds outdated ("read repair").
 pub struct InstanceScan<'a> {
-    reader: &'a PartitionReader,
+    pub reader: &'a PartitionReader,
+    suspects: &'a DamageSuspects,
     repairs: Vec<CompanionRepair>,
 }
 
-/// Deletes a companion's row, if the `meta` row of its instance still has this revision.
+/// Changes a companion's row, if the `meta` row of its instance still has this revision.
 struct CompanionRepair {
     instance: ActorKey,
     revision: Option<u64>,
-    deletion: (ActorKey, ActorOp),
+    change: (ActorKey, ActorOp),
 }
 
-/// Runs `read` on a blocking thread, and then commits the repairs.
-pub async fn scan<R: Send + 'static>(
-    epoch: &OwnedEpoch,
-    read: impl FnOnce(&mut InstanceScan<'_>) -> Result<R, Error> + Send + 'static,
-) -> Result<R, OwnerError> {
-    // Only a restore of all data holds this key.
-    epoch.check_not_held(&groups("").start)?;
-    let read = |reader: &PartitionReader| {
-        let mut scan = InstanceScan { reader, repairs: Vec::new() };
-        Ok((read(&mut scan)?, scan.repairs))
-    };
-    let (found, repairs) = epoch.read(read).await?;
-    let commit = |CompanionRepair { instance, revision, deletion }| {
-        epoch.commit_with(instance, vec![ActorOp::Expect { key: META_KEY.to_owned(), revision }], vec![deletion])
-    };
-    // The next scan repeats a repair that fails.
-    join_all(Vec::from_iter(repairs.into_iter().map(commit))).await;
-    Ok(found)
+impl PartitionScanner {
+    /// Runs `read` on a blocking thread, and then commits the repairs. The next scan repeats a repair that fails.
+    pub async fn scan<R: Send + 'static>(
+        &self,
+        read: impl FnOnce(&mut InstanceScan<'_>) -> Result<R, Error> + Send + 'static,
+    ) -> Result<R, OwnerError> {
+        let (found, repairs) = self.read(read).await?;
+        let _ = self.commit(repairs).await;
+        Ok(found)
+    }
+
+    /// Works like [`Self::scan`], but fails if a repair fails.
+    pub async fn repair<R: Send + 'static>(
+        &self,
+        read: impl FnOnce(&mut InstanceScan<'_>) -> Result<R, Error> + Send + 'static,
+    ) -> Result<R, OwnerError> {
+        let (found, repairs) = self.read(read).await?;
+        self.commit(repairs).await?;
+        Ok(found)
+    }
+
+    async fn read<R: Send + 'static>(
+        &self,
+        read: impl FnOnce(&mut InstanceScan<'_>) -> Result<R, Error> + Send + 'static,
+    ) -> Result<(R, Vec<CompanionRepair>), OwnerError> {
+        // Only a restore of all data holds this key.
+        self.epoch.check_not_held(&groups("").start)?;
+
+        let suspects = self.suspects.clone();
+        let read = move |reader: &PartitionReader| {
+            let mut scan = InstanceScan { reader, suspects: &suspects, repairs: Vec::new() };
+            Ok((read(&mut scan)?, scan.repairs))
+        };
+        self.epoch.read(read).await
+    }
+
+    /// Tries all repairs, and returns the first error.
+    async fn commit(&self, repairs: Vec<CompanionRepair>) -> Result<(), OwnerError> {
+        let commit = |CompanionRepair { instance, revision, change }| {
+            self.epoch.commit_with(instance, vec![ActorOp::Expect { key: META_KEY.to_owned(), revision }], vec![change])
+        };
+        join_all(Vec::from_iter(repairs.into_iter().map(commit))).await.into_iter().collect()
+    }
 }
 
 impl InstanceScan<'_> {
@@ -127,10 +162,10 @@ impl InstanceScan<'_> {
 
     /// Whether the rows show that an instance has no work for an app. Messages and activities may outlive its end.
     fn has_no_work(&self, key: &InstanceKey, app: &str) -> Result<bool, Error> {
-        let found = self.reader.small_state(&key.actor(), CHECKED_SIZE, ScanReach::Disk, Timestamp::default())?;
-        let CacheLookup::Hit(Some(rows)) = found else { return Ok(false) };
-        let rows = rows.into_iter().map(|row| (row.key, row.value.value)).collect();
-        Ok(WorkflowInstance::load(key.clone(), &rows, 0).is_ok_and(|instance| !instance.wake_ups().contains(app)))
+        let Some(rows) = self.reader.actor_state(&key.actor(), CHECKED_SIZE, Timestamp::default())? else {
+            return Ok(false);
+        };
+        Ok(InstanceLoad::from_rows(key, rows).instance.is_ok_and(|instance| !instance.wake_ups().contains(app)))
     }
 
     /// The apps that may have matches.
@@ -240,13 +275,22 @@ impl InstanceScan<'_> {
 
     /// The `meta` row and its revision. One that cannot be decoded must not hide the other instances.
     fn meta(&self, key: &InstanceKey) -> Result<(Option<InstanceMeta>, Option<u64>), Error> {
-        let row = self.reader.state(&key.actor(), META_KEY, Timestamp::default())?;
-        Ok(row.map_or((None, None), |row| (InstanceMeta::decode(row.value).ok(), Some(row.revision))))
+        let Some(row) = self.reader.state(&key.actor(), META_KEY, Timestamp::default())? else {
+            return Ok((None, None));
+        };
+
+        // An empty row decodes, too.
+        let meta = InstanceMeta::decode(row.value).ok().filter(|meta| !meta.execution_id.is_empty());
+        if meta.is_none() {
+            self.suspects.add(&key.actor());
+        }
+        Ok((meta, Some(row.revision)))
     }
 
-    fn repair(&mut self, key: &InstanceKey, revision: Option<u64>, deletion: (ActorKey, ActorOp)) {
+    /// Changes a companion after the scan, unless the `meta` row of its instance has another revision by then.
+    pub fn repair(&mut self, key: &InstanceKey, revision: Option<u64>, change: (ActorKey, ActorOp)) {
         if self.repairs.len() < MAX_REPAIRS {
-            self.repairs.push(CompanionRepair { instance: key.actor(), revision, deletion });
+            self.repairs.push(CompanionRepair { instance: key.actor(), revision, change });
         }
     }
 }
@@ -276,15 +320,11 @@ fn allows(only: Option<&str>, name: &str) -> bool {
 }
 
 /// The companions whose groups begin with this text.
-fn groups(start: &str) -> Range<ActorKey> {
+pub fn groups(start: &str) -> Range<ActorKey> {
     ActorKey::new(COMPANIONS_NAMESPACE, start, "")
         ..ActorKey::new(COMPANIONS_NAMESPACE, format!("{start}{}", char::MAX), "")
 }
 
-fn behind_type(key: &ActorKey) -> ActorKey {
+pub fn behind_type(key: &ActorKey) -> ActorKey {
     ActorKey::new(key.namespace.clone(), format!("{}\0", key.actor_type), "")
-}
-
-fn behind_id(key: &ActorKey) -> ActorKey {
-    ActorKey { actor_id: format!("{}\0", key.actor_id).into(), ..key.clone() }
 }

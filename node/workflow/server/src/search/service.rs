@@ -1,36 +1,101 @@
-//! The search at the owner of a partition.
+//! The search at the owner of a partition. It also keeps the problems of that partition current.
 
+use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_actors::owner::{EpochService, Error, OwnedEpoch, OwnerService};
 use callboard_machine::partition::PartitionEffect;
 use callboard_proto::calls::{WorkflowMatches, WorkflowSearch};
+use callboard_types::ActorKey;
 use futures_util::future::BoxFuture;
 use prost::Message;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 
+use super::damage::{self, CheckedRange};
 use super::problems::WorkflowProblems;
-use super::scan::scan;
+use super::scan::PartitionScanner;
+use crate::suspects::SuspectsByEpoch;
 
-pub struct SearchService(pub Arc<WorkflowProblems>);
+/// How long suspects wait for their check. It gathers those of an import, and is the backoff after an error.
+const CHECK_DELAY: Duration = Duration::from_secs(1);
+
+/// What the partitions of a node share.
+pub struct SearchService {
+    problems: Arc<WorkflowProblems>,
+    suspects: Arc<SuspectsByEpoch>,
+    /// One permit, so that the check of a large restore takes one thread of the node.
+    checks: Arc<Semaphore>,
+}
 
 struct PartitionSearch {
-    epoch: OwnedEpoch,
+    scanner: PartitionScanner,
     problems: Arc<WorkflowProblems>,
-    /// Notified when an instance gets work for a worker.
+    /// Notified when an instance gets work for a worker, or is found damaged.
     new_work: Notify,
+    checks: Arc<Semaphore>,
+}
+
+impl SearchService {
+    pub fn new(problems: WorkflowProblems, suspects: Arc<SuspectsByEpoch>) -> Self {
+        Self { problems: Arc::new(problems), suspects, checks: Arc::new(Semaphore::new(1)) }
+    }
 }
 
 impl OwnerService for SearchService {
     fn begin(self: Arc<Self>, epoch: OwnedEpoch) -> Arc<dyn EpochService> {
-        Arc::new(PartitionSearch { epoch, problems: self.0.clone(), new_work: Notify::new() })
+        Arc::new(PartitionSearch {
+            scanner: PartitionScanner { suspects: self.suspects.get(&epoch), epoch },
+            problems: self.problems.clone(),
+            new_work: Notify::new(),
+            checks: self.checks.clone(),
+        })
+    }
+}
+
+impl PartitionSearch {
+    /// Checks all suspects for damage, until it is dropped.
+    async fn check_suspects(&self) {
+        let suspects = &self.scanner.suspects;
+        loop {
+            suspects.added().await;
+            tokio::time::sleep(CHECK_DELAY).await;
+
+            for range in suspects.take() {
+                if let Err(unchecked) = self.check_range(range).await {
+                    suspects.add_range(unchecked);
+                }
+            }
+        }
+    }
+
+    /// Returns the rest of the range if a step fails, for example during a restore or on a full disk.
+    async fn check_range(&self, mut range: Range<ActorKey>) -> Result<(), Range<ActorKey>> {
+        while !range.is_empty() {
+            let _permit = self.checks.acquire().await;
+            let step = range.clone();
+            let checked = self.scanner.repair(|scan| damage::check_range(scan, step)).await;
+            let CheckedRange { unchecked, has_damage } = checked.map_err(|_| range)?;
+
+            if has_damage {
+                self.new_work.notify_one();
+            }
+            range = unchecked;
+        }
+        Ok(())
     }
 }
 
 impl EpochService for PartitionSearch {
     fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
-        Box::pin(async move { self.problems.watch(&self.epoch, &self.new_work).await })
+        Box::pin(async move {
+            tokio::join!(self.problems.watch(&self.scanner, &self.new_work), self.check_suspects());
+        })
+    }
+
+    fn imported(&self, actor: &ActorKey) {
+        self.scanner.suspects.add(actor);
     }
 
     fn applied(&self, effects: &[PartitionEffect]) {
@@ -45,7 +110,7 @@ impl EpochService for PartitionSearch {
     fn answer(self: Arc<Self>, body: Bytes) -> BoxFuture<'static, Result<Bytes, Error>> {
         Box::pin(async move {
             let search = WorkflowSearch::decode(body).map_err(|error| Error::Storage(error.to_string()))?;
-            let matches = scan(&self.epoch, move |scan| scan.answer(&search)).await?;
+            let matches = self.scanner.scan(move |scan| scan.answer(&search)).await?;
             Ok(WorkflowMatches { matches }.encode_to_vec().into())
         })
     }

@@ -1,0 +1,99 @@
+//! The instances that wait for a check for damage, which the search service of their partition makes.
+//!
+//! An instance is a suspect when it could not be loaded, and when a restore or an import has written it. The second
+//! matters for an instance that waits for an event: nothing else may load it for days.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::{Arc, Weak};
+
+use callboard_actors::owner::OwnedEpoch;
+use callboard_types::{ActorKey, Epoch, PartitionId};
+use callboard_workflow_core::keys::behind_id;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+/// More ranges become one that spans them all. Its check then also loads the instances in between.
+const MAX_RANGES: usize = 1_024;
+
+/// Gives the two services of an epoch the same [`DamageSuspects`]: one adds them, and the other checks them.
+#[derive(Default)]
+pub struct SuspectsByEpoch(Mutex<BTreeMap<(PartitionId, Epoch), Weak<DamageSuspects>>>);
+
+/// The suspects of one partition in one epoch, as ranges of keys.
+#[derive(Default)]
+pub struct DamageSuspects {
+    /// The end of each range, by its start.
+    ranges: Mutex<BTreeMap<ActorKey, ActorKey>>,
+    added: Notify,
+}
+
+impl SuspectsByEpoch {
+    pub fn get(&self, epoch: &OwnedEpoch) -> Arc<DamageSuspects> {
+        let mut epochs = self.0.lock();
+        epochs.retain(|_, suspects| suspects.strong_count() > 0);
+
+        let known = epochs.entry((epoch.partition(), epoch.epoch())).or_default();
+        let suspects = known.upgrade().unwrap_or_default();
+        *known = Arc::downgrade(&suspects);
+        suspects
+    }
+}
+
+impl DamageSuspects {
+    /// Asks for a check of the instance that has this key.
+    pub fn add(&self, instance: &ActorKey) {
+        self.add_range(instance.clone()..behind_id(instance));
+    }
+
+    pub fn add_range(&self, Range { start, end }: Range<ActorKey>) {
+        let mut ranges = self.ranges.lock();
+        let end = ranges.remove(&start).into_iter().fold(end, Ord::max);
+        ranges.insert(start, end);
+
+        if ranges.len() > MAX_RANGES {
+            let span = ranges.keys().next().cloned().zip(ranges.values().max().cloned());
+            *ranges = span.into_iter().collect();
+        }
+        self.added.notify_one();
+    }
+
+    /// Waits until there may be suspects.
+    pub async fn added(&self) {
+        self.added.notified().await;
+    }
+
+    pub fn take(&self) -> Vec<Range<ActorKey>> {
+        let ranges = std::mem::take(&mut *self.ranges.lock());
+        ranges.into_iter().map(|(start, end)| start..end).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn instance(number: usize) -> ActorKey {
+        ActorKey::new("default", "shop", format!("{number:05}"))
+    }
+
+    #[test]
+    fn a_few_suspects_stay_apart() {
+        let suspects = DamageSuspects::default();
+        [9, 1, 9].into_iter().for_each(|number| suspects.add(&instance(number)));
+
+        assert_eq!(suspects.take(), [1, 9].map(|number| instance(number)..behind_id(&instance(number))));
+        assert_eq!(suspects.take(), []);
+    }
+
+    #[test]
+    fn any_number_of_suspects_is_bounded_and_none_is_lost() {
+        let suspects = DamageSuspects::default();
+        let all: Vec<_> = (0..3 * MAX_RANGES).map(|number| instance(number * 7_919 % 10_007)).collect();
+        all.iter().chain(&all[..10]).for_each(|key| suspects.add(key));
+
+        let ranges = suspects.take();
+        assert!(ranges.len() <= MAX_RANGES);
+        assert!(all.iter().all(|key| ranges.iter().any(|range| range.contains(key))));
+    }
+}
