@@ -54,6 +54,7 @@ cases![
     a_scan_keeps_to_its_range_and_limit,
     row_prefixes_do_not_leak_into_each_other,
     ingested_pairs_are_there_and_survive_a_flush_and_a_crash,
+    ingested_pairs_survive_a_crash_that_takes_earlier_writes,
     ingesting_refuses_keys_that_do_not_rise_and_passes_errors_on,
 ];
 
@@ -481,6 +482,20 @@ fn ingested_pairs_are_there_and_survive_a_flush_and_a_crash(engine: &mut dyn Con
     check(&*stores.state);
     engine.crash(stores);
     check(&*engine.open().state);
+}
+
+/// No caller may rely on this, but each must expect it.
+fn ingested_pairs_survive_a_crash_that_takes_earlier_writes(engine: &mut dyn ConformanceEngine) {
+    let stores = engine.open();
+    let mut batch = StateBatch::default();
+    put(&mut batch, StateTable::System, "a", "written");
+    stores.state.write(batch).unwrap();
+    stores.state.ingest(StateTable::State, &mut ok_pairs(0..1)).unwrap();
+    engine.crash(stores);
+
+    let state = engine.open().state;
+    assert_eq!(rows(&*state, StateTable::State), [pair("k00000", "ingested")]);
+    assert_eq!(rows(&*state, StateTable::System), []);
 }
 
 fn ingesting_refuses_keys_that_do_not_rise_and_passes_errors_on(engine: &mut dyn ConformanceEngine) {

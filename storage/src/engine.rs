@@ -230,12 +230,13 @@ pub fn block_in_place<T>(wait: impl FnOnce() -> T) -> T {
     }
 }
 
-/// The result of a read that may not use the disk.
+/// The result of a read that gives up instead of waiting for the disk, or of working for long.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CacheLookup<T> {
-    /// What a read from the disk would return, too.
+    /// What a complete read would return, too.
     Hit(T),
-    /// Only the disk has the answer.
+    /// The read has given up. This says nothing about the rows, and the same read may give up every time. A caller that
+    /// needs the rows must fall back to [`StateView::get`] or [`StateView::visit`].
     Miss,
 }
 
@@ -253,7 +254,7 @@ impl<T> CacheLookup<T> {
     }
 }
 
-/// Where [`StateView::visit_short`] may look for rows.
+/// Where [`StateDb::visit_short`] may look for rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ScanReach {
     /// The call does not block.
@@ -270,14 +271,6 @@ pub trait StateView: Send + Sync {
     ///
     /// The store cannot be read.
     fn get(&self, table: StateTable, key: &[u8]) -> Result<Option<Bytes>, Error>;
-    /// As [`StateView::get`], but the store on disk answers only from its memory. Other stores and views always hit.
-    ///
-    /// # Errors
-    ///
-    /// The store cannot be read.
-    fn get_cached(&self, table: StateTable, key: &[u8]) -> Result<CacheLookup<Option<Bytes>>, Error> {
-        self.get(table, key).map(CacheLookup::Hit)
-    }
     /// Gives the pairs of `range` to `take` in key order, until it returns `false`. Copies nothing, because values may
     /// be large. `take` must not call the store.
     ///
@@ -290,21 +283,6 @@ pub trait StateView: Send + Sync {
         range: Range<Bytes>,
         take: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), Error>;
-    /// As [`StateView::visit`], but the store on disk gives up with a miss if it needs more than `reach`, or if it must
-    /// pass many deleted rows. `take` has then seen only some of the pairs. Other stores and views always hit.
-    ///
-    /// # Errors
-    ///
-    /// The store cannot be read.
-    fn visit_short(
-        &self,
-        table: StateTable,
-        range: Range<Bytes>,
-        _reach: ScanReach,
-        take: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<CacheLookup<()>, Error> {
-        self.visit(table, range, take).map(CacheLookup::Hit)
-    }
     /// Pairs of `range` in descending key order, at most `limit`.
     ///
     /// # Errors
@@ -376,6 +354,27 @@ pub trait StateView: Send + Sync {
 
 /// The state store. Writes are not synced, and a flush makes them durable atomically.
 pub trait StateDb: StateView + 'static {
+    /// Reads the value of one key without blocking. It is a miss if the store would need the disk.
+    ///
+    /// # Errors
+    ///
+    /// The store cannot be read.
+    fn get_cached(&self, table: StateTable, key: &[u8]) -> Result<CacheLookup<Option<Bytes>>, Error>;
+    /// Scans like [`StateView::visit`], but gives up if that is not cheap.
+    ///
+    /// It is a miss if the store needs more than `reach`. With any reach, it is a miss if the scan must pass many
+    /// tombstones, which stay until a compaction. `take` has then seen only the first pairs, or none.
+    ///
+    /// # Errors
+    ///
+    /// The store cannot be read.
+    fn visit_short(
+        &self,
+        table: StateTable,
+        range: Range<Bytes>,
+        reach: ScanReach,
+        take: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<CacheLookup<()>, Error>;
     /// Writes a batch atomically. It is visible at once and durable after the next [`StateDb::flush`].
     ///
     /// An async task may call this. While the store stalls its writes, the call waits, but the other tasks go on.

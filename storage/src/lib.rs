@@ -34,7 +34,7 @@ pub use engine::{
     StateDb, StateTable, StateView, StorePair, block_in_place,
 };
 pub use error::{Error, damaged_places, forget_damaged_places};
-pub use memory::{CommitFault, FaultPlan, LogCheckpoint, MemoryDisk};
+pub use memory::{CommitFault, DiskFault, FaultPlan, LogCheckpoint, MemoryDisk, StoreChances};
 pub use rocks::{MARK_FILE, OpenOptions, clear, is_made, is_outdated, open};
 pub use sync_times::SyncTimes;
 pub use writer::{CommitBatch, CommitCallback, LogCommitter, LogWriter, OnFatal, WriterConfig, WriterStats};

@@ -7,21 +7,36 @@
 //! test can crash between submission and commit. A [`CommitFault`] makes a chosen commit fail.
 //! [`MemoryDisk::kill`] differs from a crash only in that it keeps the marks that were not synced.
 //!
-//! This engine has no time (expired rows stay until they are deleted), no memory limit, and no partly written batches.
-//! Batches of RocksDB are atomic, and the tests of `rocks` check that.
+//! By default the state store is predictable: each read hits, and only a flush makes a write durable. RocksDB is not.
+//! [`MemoryDisk::randomize`] adds the outcomes of a healthy RocksDB, and [`MemoryDisk::set_fault`] those of a failing disk.
+//!
+//! This engine has no memory limit, no write stalls, and no partly written batches. A stall changes no result. Batches
+//! of RocksDB are atomic, and the tests of `rocks` check that.
+
+mod chances;
+mod faults;
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::{Bound, Range};
 use std::sync::Arc;
+use std::sync::atomic::AtomicI64;
 
 use bytes::Bytes;
 use callboard_types::GroupId;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
+use self::chances::RandomChoices;
+pub use self::chances::StoreChances;
+pub use self::faults::DiskFault;
+use self::faults::DiskHealth;
+use crate::expiry::ExpiryFilter;
 use crate::{
-    Error, KeyValue, LogDb, LogEntry, LogSlot, LogWrite, MarkDb, MarkWords, ReplicaClock, StateBatch, StateDb,
-    StateTable, StateView, StorePair,
+    CacheLookup, Error, KeyValue, LogDb, LogEntry, LogSlot, LogWrite, MarkDb, MarkWords, ReplicaClock, ScanReach,
+    StateBatch, StateDb, StateTable, StateView, StorePair, keyspace,
 };
+
+/// With [`MemoryDisk::randomize`], flushed rows take this many times less space than their keys and values.
+const COMPRESSION_RATIO: u64 = 3;
 
 /// A failure of a log commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -72,6 +87,9 @@ struct DiskData {
     state: TableCopies,
     flushed: TableCopies,
     unflushed_bytes: u64,
+    /// `None`: the state store is predictable.
+    choices: Option<RandomChoices>,
+    health: DiskHealth,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -104,8 +122,25 @@ impl MemoryDisk {
     /// Opens the stores. They are valid until the next crash.
     pub fn open(&self) -> StorePair {
         let crashes = self.disk.data.lock().crashes;
-        let handle = Arc::new(MemoryStores { disk: self.disk.clone(), crashes });
+        // This engine has no wall clock, so only the clocks of the logs keep an expired row.
+        let expiry = ExpiryFilter::new(Arc::new(AtomicI64::new(i64::MAX)));
+        let handle = Arc::new(MemoryStores { disk: self.disk.clone(), crashes, expiry });
         StorePair { log: handle.clone(), marks: handle.clone(), state: handle, paired: true }
+    }
+
+    /// Lets the state store do at random what a healthy RocksDB does: see [`StoreChances`].
+    pub fn randomize(&self, chances: StoreChances) {
+        self.disk.data.lock().choices = Some(RandomChoices::new(chances));
+    }
+
+    /// Makes the disk fail from now on, also after a crash. `None` repairs it.
+    pub fn set_fault(&self, fault: Option<DiskFault>) {
+        self.disk.data.lock().health.set_fault(fault);
+    }
+
+    /// Returns the fault that the disk has.
+    pub fn fault(&self) -> Option<DiskFault> {
+        self.disk.data.lock().health.fault()
     }
 
     /// Simulates a power failure: data that was not synced or flushed is lost, and all open stores return errors.
@@ -181,6 +216,23 @@ impl DiskData {
         self.held = HeldStore::Flowing;
         self.state = self.flushed.clone();
         self.unflushed_bytes = 0;
+        self.health.end_process();
+    }
+
+    fn misses(&mut self) -> bool {
+        self.choices.as_mut().is_some_and(RandomChoices::misses)
+    }
+
+    /// Flushes and compacts, as RocksDB does when a write buffer is full. The caller of the write does not notice it.
+    fn work_in_background(&mut self, expiry: &ExpiryFilter) {
+        if self.health.flush().is_err() {
+            return;
+        }
+
+        if self.health.compact() {
+            self.state.table_mut(StateTable::State).retain(|key, row| !expiry.is_over(key, row));
+        }
+        self.flushed = self.state.clone();
     }
 
     fn apply_log(&mut self, writes: &[(GroupId, LogWrite)]) {
@@ -240,20 +292,45 @@ impl TableCopies {
         self.table(table).range((Bound::Included(range.start), Bound::Excluded(end)))
     }
 
-    fn get(&self, table: StateTable, key: &[u8]) -> Option<Bytes> {
-        self.table(table).get(key).cloned()
-    }
-
-    fn visit(&self, table: StateTable, range: Range<Bytes>, take: &mut dyn FnMut(&[u8], &[u8]) -> bool) {
-        for (key, value) in self.range(table, range) {
-            if !take(key, value) {
-                return;
-            }
+    fn get(&self, health: &DiskHealth, table: StateTable, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        if health.unreadable(table, &(Bytes::copy_from_slice(key)..keyspace::after(key))).is_some() {
+            return Err(health.read_error());
         }
+        Ok(self.table(table).get(key).cloned())
     }
 
-    fn scan_back(&self, table: StateTable, range: Range<Bytes>, limit: usize) -> Vec<KeyValue> {
-        self.range(table, range).rev().take(limit).map(|(key, value)| (key.clone(), value.clone())).collect()
+    fn visit(
+        &self,
+        health: &DiskHealth,
+        table: StateTable,
+        range: Range<Bytes>,
+        take: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<(), Error> {
+        let unreadable = health.unreadable(table, &range);
+        let end = unreadable.as_ref().map_or(range.end, |keys| keys.start.clone());
+
+        let wants_more = self.range(table, range.start..end).all(|(key, value)| take(key, value));
+        if wants_more && unreadable.is_some() { Err(health.read_error()) } else { Ok(()) }
+    }
+
+    fn scan_back(
+        &self,
+        health: &DiskHealth,
+        table: StateTable,
+        range: Range<Bytes>,
+        limit: usize,
+    ) -> Result<Vec<KeyValue>, Error> {
+        let unreadable = health.unreadable(table, &range);
+        let start = unreadable.as_ref().map_or(range.start, |keys| keys.end.clone());
+
+        let rows = self.range(table, start..range.end).rev().take(limit);
+        let rows: Vec<_> = rows.map(|(key, value)| (key.clone(), value.clone())).collect();
+        if rows.len() < limit && unreadable.is_some() { Err(health.read_error()) } else { Ok(rows) }
+    }
+
+    /// The bytes of the keys and values in a range.
+    fn bytes(&self, table: StateTable, range: Range<Bytes>) -> u64 {
+        self.range(table, range).map(|(key, value)| (key.len() + value.len()) as u64).sum()
     }
 }
 
@@ -261,12 +338,19 @@ impl TableCopies {
 struct MemoryStores {
     disk: Arc<DiskState>,
     crashes: CrashCount,
+    expiry: ExpiryFilter,
 }
 
 impl MemoryStores {
     fn data(&self, action: &'static str) -> Result<MutexGuard<'_, DiskData>, Error> {
         let data = self.disk.data.lock();
         if data.crashes == self.crashes { Ok(data) } else { Err(crashed(action)) }
+    }
+
+    fn readable_log(&self, action: &'static str) -> Result<MutexGuard<'_, DiskData>, Error> {
+        let data = self.data(action)?;
+        data.health.read_log()?;
+        Ok(data)
     }
 }
 
@@ -311,7 +395,7 @@ impl LogDb for MemoryStores {
     }
 
     fn entries(&self, group: GroupId, range: Range<u64>, max_bytes: usize) -> Result<Vec<LogEntry>, Error> {
-        let data = self.data("read log entries")?;
+        let data = self.readable_log("read log entries")?;
         let mut found = Vec::new();
         let mut bytes = 0;
         let entries = data.log.get(&group).filter(|_| range.start < range.end);
@@ -326,18 +410,18 @@ impl LogDb for MemoryStores {
     }
 
     fn last(&self, group: GroupId) -> Result<Option<LogEntry>, Error> {
-        let data = self.data("read the last log entry")?;
+        let data = self.readable_log("read the last log entry")?;
         let last = data.log.get(&group).and_then(|log| log.entries.last_key_value());
         Ok(last.map(|(&index, bytes)| LogEntry { index, bytes: bytes.clone() }))
     }
 
     fn slot(&self, group: GroupId, slot: LogSlot) -> Result<Option<Bytes>, Error> {
-        let data = self.data("read a log slot")?;
+        let data = self.readable_log("read a log slot")?;
         Ok(data.log.get(&group).and_then(|log| log.slots.get(&slot).cloned()))
     }
 
     fn groups(&self) -> Result<Vec<GroupId>, Error> {
-        let data = self.data("list the groups of the log")?;
+        let data = self.readable_log("list the groups of the log")?;
         let mut groups: Vec<GroupId> = data
             .log
             .iter()
@@ -374,7 +458,8 @@ impl MarkDb for MemoryStores {
 
 impl StateView for MemoryStores {
     fn get(&self, table: StateTable, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        Ok(self.data("read state")?.state.get(table, key))
+        let data = self.data("read state")?;
+        data.state.get(&data.health, table, key)
     }
 
     fn visit(
@@ -383,41 +468,98 @@ impl StateView for MemoryStores {
         range: Range<Bytes>,
         take: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), Error> {
-        self.data("scan state")?.state.visit(table, range, take);
-        Ok(())
+        let data = self.data("scan state")?;
+        data.state.visit(&data.health, table, range, take)
     }
 
     fn scan_back(&self, table: StateTable, range: Range<Bytes>, limit: usize) -> Result<Vec<KeyValue>, Error> {
-        Ok(self.data("scan state")?.state.scan_back(table, range, limit))
+        let data = self.data("scan state")?;
+        data.state.scan_back(&data.health, table, range, limit)
     }
 }
 
 impl StateDb for MemoryStores {
+    fn get_cached(&self, table: StateTable, key: &[u8]) -> Result<CacheLookup<Option<Bytes>>, Error> {
+        if self.data("read state")?.misses() {
+            return Ok(CacheLookup::Miss);
+        }
+        self.get(table, key).map(CacheLookup::Hit)
+    }
+
+    fn visit_short(
+        &self,
+        table: StateTable,
+        range: Range<Bytes>,
+        _reach: ScanReach,
+        take: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<CacheLookup<()>, Error> {
+        let gives_up_after = self.data("scan state")?.choices.as_mut().and_then(RandomChoices::rows_before_miss);
+        let Some(mut rows_left) = gives_up_after else {
+            return self.visit(table, range, take).map(CacheLookup::Hit);
+        };
+
+        // If the range has fewer rows, the tombstones are behind the last one.
+        let mut outcome = CacheLookup::Miss;
+        self.visit(table, range, &mut |key, value| {
+            if rows_left == 0 {
+                return false;
+            }
+            rows_left -= 1;
+
+            let wants_more = take(key, value);
+            if !wants_more {
+                outcome = CacheLookup::Hit(());
+            }
+            wants_more
+        })?;
+        Ok(outcome)
+    }
+
     fn write(&self, batch: StateBatch) -> Result<(), Error> {
         let mut data = self.data("write state")?;
+        data.health.write()?;
         data.unflushed_bytes += batch.bytes();
         data.state.write(batch);
+
+        if data.choices.as_mut().is_some_and(RandomChoices::flushes) {
+            data.work_in_background(&self.expiry);
+        }
         Ok(())
     }
 
     fn flush(&self) -> Result<(), Error> {
         let mut data = self.data("flush state")?;
+        data.health.flush()?;
         data.flushed = data.state.clone();
         data.unflushed_bytes = 0;
         Ok(())
+    }
+
+    fn mark_damaged(&self, is_damaged: bool) {
+        if let Ok(mut data) = self.data("mark the state as damaged") {
+            data.health.mark_damaged(is_damaged);
+        }
+    }
+
+    fn is_damaged(&self) -> bool {
+        self.disk.data.lock().health.is_damaged()
     }
 
     fn unflushed_bytes(&self) -> u64 {
         self.disk.data.lock().unflushed_bytes
     }
 
-    /// This engine has no compaction, so it needs no clocks.
-    fn set_clocks(&self, _clocks: Vec<ReplicaClock>) {}
-
-    fn view(&self) -> Result<Box<dyn StateView>, Error> {
-        Ok(Box::new(MemoryView(self.data("take a view of the state")?.state.clone())))
+    fn set_clocks(&self, clocks: Vec<ReplicaClock>) {
+        self.expiry.set_clocks(clocks);
     }
 
+    fn view(&self) -> Result<Box<dyn StateView>, Error> {
+        let data = self.data("take a view of the state")?;
+        let files = data.choices.is_some().then(|| data.flushed.clone());
+        Ok(Box::new(MemoryView { rows: data.state.clone(), files, health: data.health.clone() }))
+    }
+
+    /// As in RocksDB, the pairs are durable at once. Earlier writes are flushed only if they overlap with them.
     fn ingest(&self, table: StateTable, pairs: &mut dyn Iterator<Item = Result<KeyValue, Error>>) -> Result<(), Error> {
         let mut batch = StateBatch::default();
         for pair in pairs {
@@ -427,17 +569,37 @@ impl StateDb for MemoryStores {
             }
             batch.put(table, key, value);
         }
-        self.data("ingest state")?.state.write(batch);
+
+        let mut data = self.data("ingest state")?;
+        let Some(((_, first, _), (_, last, _))) = batch.puts.first().zip(batch.puts.last()) else { return Ok(()) };
+        data.health.flush()?;
+
+        let span = first.clone()..keyspace::after(last);
+        if data.state.range(table, span.clone()).ne(data.flushed.range(table, span)) {
+            data.flushed = data.state.clone();
+        }
+        data.flushed.write(batch.clone());
+        data.state.write(batch);
         Ok(())
+    }
+
+    /// Checks both stores.
+    fn verify(&self, _go_on: &mut dyn FnMut(u64) -> bool) -> Result<(), Error> {
+        self.data("verify the stores")?.health.verify()
     }
 }
 
 /// A copy of the state. It stays valid after a crash, because it can only contain data that was read before.
-struct MemoryView(TableCopies);
+struct MemoryView {
+    rows: TableCopies,
+    /// The flushed rows, if the store is randomized. Only they count for a size then.
+    files: Option<TableCopies>,
+    health: DiskHealth,
+}
 
 impl StateView for MemoryView {
     fn get(&self, table: StateTable, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        Ok(self.0.get(table, key))
+        self.rows.get(&self.health, table, key)
     }
 
     fn visit(
@@ -446,12 +608,18 @@ impl StateView for MemoryView {
         range: Range<Bytes>,
         take: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), Error> {
-        self.0.visit(table, range, take);
-        Ok(())
+        self.rows.visit(&self.health, table, range, take)
     }
 
     fn scan_back(&self, table: StateTable, range: Range<Bytes>, limit: usize) -> Result<Vec<KeyValue>, Error> {
-        Ok(self.0.scan_back(table, range, limit))
+        self.rows.scan_back(&self.health, table, range, limit)
+    }
+
+    fn stored_bytes(&self, table: StateTable, range: Range<Bytes>) -> Result<u64, Error> {
+        Ok(match &self.files {
+            Some(files) => files.bytes(table, range) / COMPRESSION_RATIO,
+            None => self.rows.bytes(table, range),
+        })
     }
 }
 

@@ -4,7 +4,9 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use callboard_machine::partition::PartitionResponse;
-use callboard_storage::{Error, KeyValue, ReplicaClock, StateBatch, StateDb, StateTable, StateView};
+use callboard_storage::{
+    CacheLookup, Error, KeyValue, ReplicaClock, ScanReach, StateBatch, StateDb, StateTable, StateView,
+};
 use openraft::storage::RaftLogStorage;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
@@ -46,6 +48,20 @@ impl StateView for Late {
 }
 
 impl StateDb for Late {
+    fn get_cached(&self, table: StateTable, key: &[u8]) -> Result<CacheLookup<Option<Bytes>>, Error> {
+        self.db.get_cached(table, key)
+    }
+
+    fn visit_short(
+        &self,
+        table: StateTable,
+        range: Range<Bytes>,
+        reach: ScanReach,
+        take: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<CacheLookup<()>, Error> {
+        self.db.visit_short(table, range, reach, take)
+    }
+
     fn write(&self, batch: StateBatch) -> Result<(), Error> {
         drop(tokio::task::block_in_place(|| self.stall.blocking_lock()));
         self.db.write(batch)

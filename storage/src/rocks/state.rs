@@ -202,10 +202,6 @@ impl StateView for RocksState {
         self.inner.get(table, key)
     }
 
-    fn get_cached(&self, table: StateTable, key: &[u8]) -> Result<CacheLookup<Option<Bytes>>, Error> {
-        self.inner.get_cached(table, key)
-    }
-
     fn visit(
         &self,
         table: StateTable,
@@ -213,6 +209,16 @@ impl StateView for RocksState {
         take: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), Error> {
         self.inner.visit(table, range, take)
+    }
+
+    fn scan_back(&self, table: StateTable, range: Range<Bytes>, limit: usize) -> Result<Vec<KeyValue>, Error> {
+        self.inner.scan_back(table, range, limit)
+    }
+}
+
+impl StateDb for RocksState {
+    fn get_cached(&self, table: StateTable, key: &[u8]) -> Result<CacheLookup<Option<Bytes>>, Error> {
+        self.inner.get_cached(table, key)
     }
 
     fn visit_short(
@@ -225,12 +231,6 @@ impl StateView for RocksState {
         self.inner.visit_short(table, range, reach, take)
     }
 
-    fn scan_back(&self, table: StateTable, range: Range<Bytes>, limit: usize) -> Result<Vec<KeyValue>, Error> {
-        self.inner.scan_back(table, range, limit)
-    }
-}
-
-impl StateDb for RocksState {
     fn write(&self, batch: StateBatch) -> Result<(), Error> {
         let bytes = batch.bytes();
         let written = match self.write_at_once(self.write_batch(&batch, bytes)?) {

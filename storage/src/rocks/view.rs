@@ -67,13 +67,6 @@ impl StateView for RocksStateInner {
         found(self.db.get_cf_opt(self.family(table), key, &self.read))
     }
 
-    fn get_cached(&self, table: StateTable, key: &[u8]) -> Result<CacheLookup<Option<Bytes>>, Error> {
-        match self.db.get_cf_opt(self.family(table), key, &self.cached_read) {
-            Err(error) if error.kind() == ErrorKind::Incomplete => Ok(CacheLookup::Miss),
-            row => found(row).map(CacheLookup::Hit),
-        }
-    }
-
     fn visit(
         &self,
         table: StateTable,
@@ -83,7 +76,20 @@ impl StateView for RocksStateInner {
         visit(&range, take, |read| self.db.raw_iterator_cf_opt(self.family(table), read))
     }
 
-    fn visit_short(
+    fn scan_back(&self, table: StateTable, range: Range<Bytes>, limit: usize) -> Result<Vec<KeyValue>, Error> {
+        scan_back(&range, limit, |read| self.db.raw_iterator_cf_opt(self.family(table), read))
+    }
+}
+
+impl RocksStateInner {
+    pub fn get_cached(&self, table: StateTable, key: &[u8]) -> Result<CacheLookup<Option<Bytes>>, Error> {
+        match self.db.get_cf_opt(self.family(table), key, &self.cached_read) {
+            Err(error) if error.kind() == ErrorKind::Incomplete => Ok(CacheLookup::Miss),
+            row => found(row).map(CacheLookup::Hit),
+        }
+    }
+
+    pub fn visit_short(
         &self,
         table: StateTable,
         range: Range<Bytes>,
@@ -95,10 +101,6 @@ impl StateView for RocksStateInner {
             Err(error) if error.kind() == ErrorKind::Incomplete => Ok(CacheLookup::Miss),
             ended => ended.map(CacheLookup::Hit).map_err(|error| Error::io("scan state", error)),
         }
-    }
-
-    fn scan_back(&self, table: StateTable, range: Range<Bytes>, limit: usize) -> Result<Vec<KeyValue>, Error> {
-        scan_back(&range, limit, |read| self.db.raw_iterator_cf_opt(self.family(table), read))
     }
 }
 

@@ -20,6 +20,7 @@ use crate::app::{APP_PORT, ORPHAN_TIMEOUT, SimApp};
 use crate::clients::{Clients, Operation};
 use crate::machine::process::Process;
 use crate::machine::{self, ClockError, Host, OUTSIDE, disk, network, now};
+use crate::plan::Scenario;
 use crate::request::{self, API_PORT, Response};
 use crate::world::World;
 
@@ -79,6 +80,7 @@ fn resources_flag(retention: Duration) -> String {
 impl SimCluster {
     pub fn new(world: Arc<World>) -> Self {
         disk::KEPT_ENTRIES.store(world.plan.kept_entries, Ordering::Relaxed);
+        disk::STORE_CHANCES.get_or_init(|| world.plan.store);
         let drift = || world.dice(|dice| dice.below(41) as i64 - 20) * i64::from(world.plan.has_bad_clocks);
         let machine = |_| Machine { clock: ClockError { drift: drift(), offset: 0 }, ..Machine::default() };
         let machines = (0..=world.plan.nodes + world.plan.gateways).map(machine).collect();
@@ -118,10 +120,13 @@ impl SimCluster {
         let flags = self.machines[host].flags.iter().map(String::as_str);
         let commits = plan.commits_at_turn_end.then(|| format!("--commit-at-turn-end={}", crate::app::ACTOR_TYPE));
         let resources = plan.retention.map(resources_flag);
+        // Corrupt data that no request reads is found only by this check.
+        let data_check = (plan.scenario == Scenario::FailingDisk).then_some("--data-check-interval=10s");
         let argv = usual
             .split(' ')
             .chain(commits.as_deref())
             .chain(resources.as_deref())
+            .chain(data_check)
             .chain(flags)
             .map(OsString::from)
             .collect();

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use callboard_storage::StoreChances;
 use callboard_types::{ActorKey, PartitionId, PartitionMap};
 
 use crate::app::ACTOR_TYPE;
@@ -20,6 +21,7 @@ pub enum Scenario {
     PartialPartition,
     ClosedPeerPort,
     HangingDisk,
+    FailingDisk,
     LostEndOfLog,
     EmptyFounder,
     LostMajority,
@@ -67,6 +69,24 @@ impl EventLoad {
 /// with that of the scenarios.
 const DELAYS: [u64; 11] = [0, 0, 0, 10, 0, 0, 0, 75, 0, 0, 30];
 
+/// The probabilities of a miss and of a background flush: see [`StoreChances`]. A store that always misses is one whose
+/// rows are all behind many tombstones. Their number has no common factor with that of the scenarios or the delays.
+const STORE_CHANCES: [(f64, f64); 13] = [
+    (0.02, 0.01),
+    (0.0, 0.0),
+    (0.3, 0.001),
+    (0.02, 0.1),
+    (1.0, 0.0),
+    (0.0, 0.01),
+    (0.1, 0.0),
+    (0.02, 0.001),
+    (0.0, 0.1),
+    (0.1, 0.01),
+    (0.3, 0.1),
+    (1.0, 0.01),
+    (0.02, 0.0),
+];
+
 /// Any so many seeds in a row have all scenarios.
 const SCENARIOS: [Scenario; 16] = {
     use Scenario::*;
@@ -83,7 +103,7 @@ const SCENARIOS: [Scenario; 16] = {
         EmptyFounder,
         Storm,
         HangingDisk,
-        Storm,
+        FailingDisk,
         OneMayFail,
         ClosedPeerPort,
         LostMajority,
@@ -108,6 +128,8 @@ pub struct Plan {
     pub reads: &'static str,
     /// Logs keep this many applied entries; 0: as many as usual.
     pub kept_entries: u64,
+    /// What the state stores do at random. Each machine adds its number to the seed.
+    pub store: StoreChances,
     /// What each message between two nodes takes at least, for the whole run.
     pub delay: Duration,
     /// Each partition has one at least, and so has each half after the first two doublings.
@@ -174,6 +196,7 @@ impl Plan {
             };
             (0..).map(|number| format!("cat-{number}")).filter(is_in).take(per_partition)
         });
+        let (miss, background_flush) = STORE_CHANCES[seed as usize % STORE_CHANCES.len()];
         let plan = Self {
             scenario,
             nodes,
@@ -184,6 +207,7 @@ impl Plan {
             replicas,
             reads: if dice.one_in(6) { "index" } else { "lease" },
             kept_entries: if dice.one_in(2) { dice.between(1, 40) } else { 0 },
+            store: StoreChances { seed: seed << 16, miss, background_flush },
             delay: Duration::from_millis(DELAYS[seed as usize % DELAYS.len()]),
             actors: actors.collect(),
             clients: if is_of_ports { 1 } else { dice.between(3, 8) },

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use callboard_storage::{DiskFault, StateTable, keyspace};
 use serde_json::Value;
 
 use crate::cluster::{Ending, SimCluster, each_of};
@@ -49,6 +50,7 @@ pub fn run(cluster: &mut SimCluster) -> Verdict {
         Scenario::ClosedPorts(closed) => partition(cluster, &hosts, closed_ports(cluster, &hosts, closed)),
         Scenario::ClosedPeerPort => closed_peer_port(cluster, &hosts),
         Scenario::HangingDisk => hanging_disk(cluster, &hosts),
+        Scenario::FailingDisk => failing_disk(cluster, &hosts),
         Scenario::LostEndOfLog => lost_end_of_log(cluster),
         Scenario::EmptyFounder => empty_founder(cluster),
         Scenario::LostMajority => lost_majority(cluster),
@@ -320,6 +322,48 @@ fn hanging_disk(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
     }
     fault.end(cluster);
     Ok(())
+}
+
+/// The disk of one node fails. Calls may fail meanwhile, and the node may end, but no acknowledged write is lost.
+///
+/// After I/O errors, an operator repairs the disk and restarts the node. A node with corrupt data must replace it by itself.
+fn failing_disk(cluster: &mut SimCluster, hosts: &[Host]) -> Verdict {
+    let world = cluster.world.clone();
+    let host = *world.dice(|dice| dice.pick(hosts)).expect("a node");
+    let all_rows = keyspace::prefix_range(1).start..keyspace::prefix_range(u64::MAX).end;
+    let faults = [
+        DiskFault::ReadsFail,
+        DiskFault::FlushesFail,
+        DiskFault::CorruptRows(StateTable::State, all_rows.clone()),
+        DiskFault::CorruptRows(StateTable::Reminder, all_rows),
+        DiskFault::CorruptLog,
+    ];
+    let fault = world.dice(|dice| dice.pick(&faults)).expect("a fault").clone();
+
+    tracing::info!("the disk of node {host} fails: {fault:?}");
+    cluster.machines[host].may_refuse = true;
+    let failing = disk::with(host, |disk| disk.stores.clone());
+    failing.set_fault(Some(fault.clone()));
+    if world.dice(|dice| dice.one_in(3)) {
+        // The start meets the fault, too.
+        cluster.end(host, Ending::Kill);
+        restart(cluster, host);
+    }
+    cluster.pass(world.dice(|dice| dice.millis(2_000, 8_000)))?;
+
+    if matches!(fault, DiskFault::ReadsFail | DiskFault::FlushesFail) {
+        cluster.end(host, Ending::Kill);
+        failing.set_fault(None);
+        restart(cluster, host);
+    } else {
+        let has_new_stores = |_: &SimCluster| disk::with(host, |disk| disk.stores.fault().is_none());
+        if !cluster.pass_until(SETTLES_WITHIN, has_new_stores)? {
+            return Err(format!("node {host} keeps its corrupt data: {fault:?}"));
+        }
+    }
+
+    cluster.machines[host].may_refuse = false;
+    settle(cluster)
 }
 
 /// A and C acknowledge writes without B. C loses them with the end of its log, and starts with B before A.

@@ -1,14 +1,17 @@
 //! The disk of each machine: the product's engine in memory, and the time that a sync takes.
 //!
+//! The engine gives up reads and flushes by itself, as RocksDB does. The plan of a run says how often.
+//!
 //! The small files of a data directory are real ones. They are never lost.
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use callboard_storage::simulated::SimulatedEngine;
-use callboard_storage::{CommitBatch, Error, LogCommitter, MemoryDisk, StorePair};
+use callboard_storage::{CommitBatch, Error, LogCommitter, MemoryDisk, StoreChances, StorePair};
 use parking_lot::Mutex;
 
 use super::{Host, current, now};
@@ -16,6 +19,8 @@ use super::{Host, current, now};
 static DISKS: Mutex<BTreeMap<Host, Disk>> = Mutex::new(BTreeMap::new());
 /// See [`SimulatedEngine::kept_entries`]; 0: as many as usual.
 pub static KEPT_ENTRIES: AtomicU64 = AtomicU64::new(0);
+/// See [`Plan::store`](crate::plan::Plan::store).
+pub static STORE_CHANCES: OnceLock<StoreChances> = OnceLock::new();
 
 #[derive(Default)]
 pub struct Disk {
@@ -67,7 +72,9 @@ impl SimulatedEngine for CurrentDisk {
         let is_new = std::fs::create_dir(dir.join("state")).is_ok();
         Ok(with(current(), |disk| {
             if is_new {
+                let chances = *STORE_CHANCES.get().expect("the cluster sets them");
                 disk.stores = MemoryDisk::new();
+                disk.stores.randomize(StoreChances { seed: chances.seed + current() as u64, ..chances });
             }
             disk.stores.open()
         }))
