@@ -42,7 +42,7 @@ pub(super) fn failure(error_type: &str, error_message: String) -> TaskFailureDet
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TaskId(pub i32);
 
-/// An activity or a child workflow.
+/// An activity, a child workflow, or an event for another instance.
 #[derive(Debug, Clone)]
 #[must_use]
 pub struct Work {
@@ -59,6 +59,12 @@ impl Work {
     pub fn child(name: &str, input: Value) -> Self {
         let child = CreateChildWorkflowAction { name: name.to_owned(), input: encode(&input), ..Default::default() };
         Self { action: Action::CreateChildWorkflow(child), app: None }
+    }
+
+    /// Sends an event without data to another instance. It has no result to wait for.
+    pub fn event(id: &str, name: &str) -> Self {
+        let instance = Some(WorkflowInstance { instance_id: id.to_owned(), execution_id: None });
+        Self { action: Action::SendEvent(SendEventAction { instance, name: name.to_owned(), data: None }), app: None }
     }
 
     /// A worker of this app runs it.

@@ -7,7 +7,7 @@ use callboard_proto::taskhub::{
 use callboard_tests::node::{Node, Setup, document};
 use callboard_tests::slots::Slot;
 use callboard_tests::wait::{TIMEOUT, eventually};
-use callboard_tests::workflows::{Program, TaskHub};
+use callboard_tests::workflows::{Program, TaskHub, Work};
 use serde_json::{Value, json};
 use tonic::Code;
 
@@ -20,6 +20,17 @@ fn policy(operations: &[&str]) -> String {
     let workflows = json!([{"name": "echo", "operations": ["schedule"]}, {"name": "wa*", "operations": operations}]);
     let rule = json!({"callers": [{"appID": "shop"}], "workflows": workflows, "activities": [{"name": "echo"}]});
     document("WorkflowAccessPolicy", "guard", json!({"rules": [rule]}))
+}
+
+/// `queued-parent` starts a child at `bank` in the place of an ended instance, after an event for that instance.
+///
+/// A terminated parent gives up a start that finds no node of its app. This start is not tried before the event has left.
+fn shop_program() -> Program {
+    Program::samples().workflow("queued-parent", |flow, id| {
+        let id = id.as_str().expect("the id of the child");
+        flow.begin(Work::event(id, "first").at("bank"));
+        flow.run(Work::child("wait", Value::Null).id(id).at("bank"))
+    })
 }
 
 /// It claims to come from `bank` itself.
@@ -39,7 +50,7 @@ async fn an_app_reaches_only_what_the_policy_of_another_allows_and_no_other_name
         own_node(gateway().env("NAMESPACE", "other")),
     );
     assert_eq!(guarded.metadata().await["workflowAccessPolicies"], json!([{"name": "guard"}]));
-    let _shop_worker = shop.worker(&Program::samples()).await;
+    let _shop_worker = shop.worker(&shop_program()).await;
     let _bank_worker = bank.worker(&Program::samples()).await;
     bank.start("sleep", "secret", json!(HOUR)).await.unwrap();
 
@@ -66,12 +77,12 @@ async fn an_app_reaches_only_what_the_policy_of_another_allows_and_no_other_name
     assert_eq!(refused(shop.app("bank").get("secret").await, "no node of the app 'bank'"), Code::Unavailable);
     shop.start("parent", "early", json!({"name": "chain", "app": "bank"})).await.unwrap();
     // The start of this child leaves together with its termination, and the policy allows only the start.
-    shop.start("parent", "both", json!({"name": "wait", "app": "bank"})).await.unwrap();
+    shop.start("queued-parent", "both", json!("ended:0000")).await.unwrap();
     shop.terminate("both").await.unwrap();
     guarded.write_resource("policy.yaml", &policy(&["schedule"]));
     guarded.start_again();
     assert!(shop.failure("early").await.contains(DENIED), "the child has waited for the policy");
-    bank.reaches("both:0000", OrchestrationStatus::Running).await;
+    bank.reaches("ended:0000", OrchestrationStatus::Running).await;
 }
 
 async fn workflows_obey_the_policy(shop: &TaskHub, bank: &TaskHub) {
