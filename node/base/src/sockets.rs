@@ -144,6 +144,12 @@ impl TcpStream {
         self.of_system().is_some_and(|socket| matches!(socket.peek(&mut [MaybeUninit::uninit()]), Ok(0)))
     }
 
+    /// Whether the other side has reset the connection after closing it, which no read reports. It does that if more data
+    /// arrives.
+    pub fn is_reset_after_end(&self) -> bool {
+        self.of_system().is_some_and(|socket| matches!(socket.take_error(), Ok(Some(_))))
+    }
+
     /// Lets the kernel detect a peer that has disappeared.
     pub fn keep_alive(&self, probes: &TcpKeepalive) {
         // This fails only on a broken socket, which the next read or write reports.

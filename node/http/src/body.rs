@@ -224,6 +224,11 @@ impl Body {
         }
     }
 
+    /// Whether [`Self::as_full`] has the body.
+    pub(crate) fn is_full(&self) -> bool {
+        matches!(self.kind, BodyKind::Empty | BodyKind::Full(_))
+    }
+
     /// Reads the whole body, of at most `limit` bytes. A body of one chunk is not copied.
     ///
     /// # Errors

@@ -14,6 +14,7 @@ use callboard_tests::wait::{Gate, TIMEOUT, eventually, stays};
 use http::StatusCode;
 use serde_json::json;
 use tokio::io::AsyncReadExt;
+use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
 
 use super::*;
@@ -148,6 +149,40 @@ async fn a_request_is_not_repeated_if_the_app_closes_the_connection_after_it() {
     assert!(error.to_string().starts_with("error invoking app channel: "));
     assert_eq!(count.load(Ordering::SeqCst), 1);
     rig.end().await;
+}
+
+#[tokio::test]
+async fn a_request_counts_as_not_sent_if_an_app_that_shuts_down_has_not_read_it() {
+    let large: &str = "b".repeat(5_000).leak();
+    for (body, reads, closes_port, is_unsent) in
+        [("b", false, true, true), ("b", true, true, false), ("b", false, false, false), (large, false, true, false)]
+    {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let config = AppConfig { read_config: false, ..AppConfig::new(listener.local_addr().unwrap().port()) };
+        let rig = AppChannelRig::new(Tasks::new(), config);
+
+        let app = async {
+            // The node also connects only to check the port.
+            let mut stream = loop {
+                let (stream, _) = listener.accept().await.unwrap();
+                let mut method = [0; 3];
+                if stream.peek(&mut method).await.is_ok() && method == *b"PUT" {
+                    break stream;
+                }
+            };
+            if reads {
+                read_request(&mut stream).await.unwrap();
+            }
+            let listener = (!closes_port).then_some(listener);
+            drop(stream);
+            listener
+        };
+        let (answer, _listener) = tokio::join!(rig.channel.call_if(put("/x", body), OPEN), app);
+
+        let error = answer.unwrap_err();
+        assert_eq!(matches!(error, Error::NotSent(_)), is_unsent, "{reads}, {closes_port}: {error:?}");
+        rig.end().await;
+    }
 }
 
 #[tokio::test]

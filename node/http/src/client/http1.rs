@@ -10,7 +10,11 @@
 //! [`PoolLimits::connections`] are in use at a time, and further callers wait ([`Http1Pool::with_queue`]). A new
 //! connection is opened only if none is idle.
 //!
-//! Source: RFC 9112, section 9.3, on persistent connections and on requests that may be sent again.
+//! An app that shuts down closes its port, and all connections on which it has not read a request. A request may just have
+//! arrived on one of them. It counts as not sent if that can be told ([`ExchangeStart::looks_unread`]).
+//!
+//! Sources: RFC 9112, section 9.3, on persistent connections and on requests that may be sent again. RFC 1122, section
+//! 4.2.2.13, on closing a connection with unread data.
 
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
@@ -222,14 +226,30 @@ impl Http1Pool {
                 // Boxed, because dialling is rare and would make the future of each call larger.
                 None => Box::pin(self.connect()).await?,
             };
+            let start = ExchangeStart::of(&request, &connection.meter);
             match exchange(&mut connection, request, gate).await {
                 Ok(response) => return Ok(self.answered(response, connection, permit)),
                 Err(ExchangeFailure { error: SendError::NotSent(_), unsent: Some(unsent) }) if !is_new => {
                     request = *unsent;
                 }
+                Err(ExchangeFailure { error: lost @ SendError::Lost(_), .. })
+                    if start.looks_unread(&connection.meter) =>
+                {
+                    return Err(Box::pin(self.shutdown_error()).await.unwrap_or(lost));
+                }
                 Err(ExchangeFailure { error, .. }) => return Err(error),
             }
         }
+    }
+
+    /// The refusal of a new connection, if the server has closed its port. An external server does not count, because a load
+    /// balancer in front of it may reset a connection whose request it has passed on.
+    async fn shutdown_error(&self) -> Option<SendError> {
+        if self.address().is_external {
+            return None;
+        }
+        let refusal = self.address().connect().await.err()?;
+        matches!(refusal, DialError::Refused(_)).then_some(refusal.into())
     }
 
     /// Waits until one more connection may be in use.
@@ -351,6 +371,38 @@ const WARM_FOR: Duration = Duration::from_millis(1);
 
 /// How many bytes a connection reads ahead.
 const READ_BUFFER: usize = 64 * 1024;
+
+/// A server takes a request of this many bytes in one read. It is the smallest read buffer of the SDKs' servers (Go, Kestrel).
+const ONE_READ: u64 = 4_096;
+/// A server that shuts down resets an unread request within this time. It aborts running ones only later.
+const RESET_WITHIN: Duration = Duration::from_secs(2);
+
+/// The state of a connection before a request.
+struct ExchangeStart {
+    at: Instant,
+    written: u64,
+    read: u64,
+    /// Head and body go out together.
+    is_one_write: bool,
+}
+
+impl ExchangeStart {
+    fn of(request: &Request<Body>, meter: &ByteMeter) -> Self {
+        let is_one_write = request.body().is_full();
+        Self { at: clock::monotonic(), written: meter.written(), read: meter.read(), is_one_write }
+    }
+
+    /// Whether the connection has ended like one whose request the server has not read.
+    ///
+    /// The kernel resets a connection that is closed with unread data, and ends any other one in order, also after a crash. A
+    /// server has read all of a small request or nothing, so it has not begun with this one. The exception is a server that
+    /// aborts a request on purpose. So the caller also checks that the server has closed its port.
+    fn looks_unread(&self, meter: &ByteMeter) -> bool {
+        let is_one_read = self.is_one_write && meter.written() - self.written <= ONE_READ;
+        let is_prompt = clock::monotonic().saturating_since(self.at) <= RESET_WITHIN;
+        meter.is_reset() && meter.read() == self.read && is_one_read && is_prompt
+    }
+}
 
 struct ExchangeFailure {
     error: SendError,

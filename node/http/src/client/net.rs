@@ -182,10 +182,12 @@ fn tls_text(error: &io::Error) -> String {
     }
 }
 
-/// Counts the bytes that were written to a connection.
+/// Counts the bytes of a connection, and notes a reset.
 #[derive(Debug, Default)]
 pub struct ByteMeter {
     written: AtomicU64,
+    read: AtomicU64,
+    is_reset: AtomicBool,
     /// While it is true, reads without data ask the kernel whether the other side has closed the connection. The
     /// runtime notices that a little later, especially on a busy machine.
     asks_kernel: AtomicBool,
@@ -194,6 +196,14 @@ pub struct ByteMeter {
 impl ByteMeter {
     pub(crate) fn written(&self) -> u64 {
         self.written.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn read(&self) -> u64 {
+        self.read.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_reset(&self) -> bool {
+        self.is_reset.load(Ordering::Relaxed)
     }
 
     pub(crate) fn ask_kernel(&self, asks: bool) {
@@ -214,11 +224,16 @@ enum ClientIo {
 
 impl AsyncRead for ClientStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let before = buf.filled().len();
         let read = match &mut self.io {
             ClientIo::Tcp(tcp) => Pin::new(tcp).poll_read(cx, buf),
             ClientIo::Tls(tls) => Pin::new(tls).poll_read(cx, buf),
         };
-        let has_ended = read.is_pending() && self.meter.asks_kernel.load(Ordering::Relaxed) && self.has_ended();
+        if let Poll::Ready(result) = &read {
+            self.note_read(result, buf.filled().len() - before);
+        }
+
+        let has_ended = read.is_pending() && self.meter.asks_kernel.load(Ordering::Relaxed) && self.tcp().has_ended();
         if has_ended { Poll::Ready(Ok(())) } else { read }
     }
 }
@@ -276,13 +291,20 @@ impl ClientStream {
         (Self { io, meter: meter.clone() }, meter)
     }
 
-    /// Whether the other side has closed the connection, and everything that it had sent was read.
-    fn has_ended(&self) -> bool {
-        let tcp = match &self.io {
+    fn tcp(&self) -> &TcpStream {
+        match &self.io {
             ClientIo::Tcp(tcp) => tcp,
             ClientIo::Tls(tls) => tls.get_ref().0,
-        };
-        tcp.has_ended()
+        }
+    }
+
+    fn note_read(&self, result: &io::Result<()>, bytes: usize) {
+        let is_reset = result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ConnectionReset);
+        if bytes > 0 {
+            self.meter.read.fetch_add(bytes as u64, Ordering::Relaxed);
+        } else if is_reset || self.tcp().is_reset_after_end() {
+            self.meter.is_reset.store(true, Ordering::Relaxed);
+        }
     }
 
     fn count(&self, wrote: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
