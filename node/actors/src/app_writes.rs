@@ -2,7 +2,7 @@
 //!
 //! Each such write carries the fencing token of the actor's activation. The owner refuses the token of an activation
 //! that has been replaced. A write whose answer may get lost also has a number: the log answers a repeated number as it
-//! did the first time.
+//! did the first time. A write that a hand-over has overtaken is sent again under the activation's new token.
 //!
 //! A write gets that token only if it cannot come from a handler whose turn was cut off
 //! ([`callboard_engine::actor::handlers`]).
@@ -120,7 +120,7 @@ impl AppWrites {
     }
 
     /// Writes while the node stops. If the actor's activation has already ended, the app may still save its state, as
-    /// long as no other app can have had the actor. A turn that was cut off may not, because it runs again.
+    /// long as no other app can have had the actor. A turn that was cut off may not.
     async fn save_at_end(
         &self,
         actor: &ActorKey,
@@ -198,17 +198,30 @@ impl AppWrites {
         ops: Vec<ActorOp>,
         now: Timestamp,
     ) -> impl Future<Output = Result<(), Error>> + use<> {
-        let WriteTicket { author, write_guard, .. } = ticket;
-        let (router, actor) = (self.router.clone(), actor.clone());
-        // A write without a number has its owner on this node, so no state comes with the turns of its token.
-        let host = author.number.map(|_| self.host.clone());
+        let WriteTicket { mut author, instance, write_guard } = ticket;
+        let router = self.router.clone();
+        let host = self.host.clone();
+        let actor = actor.clone();
         self.tasks.carry("write", async move {
-            let result = router.call_owner(&actor, ActorRequest::Commit { author: Some(author), ops, now }).await;
-            if let Some(host) = host {
-                host.write_answered(&actor, author.token, answer_of(&result));
+            let _write_guard = write_guard;
+            let mut request = ActorRequest::Commit { author: Some(author), ops, now };
+            loop {
+                let result = router.route(&actor, &mut request).await;
+                // A write without a number has its owner on this node, so no state comes with the turns of its token.
+                if author.number.is_some() {
+                    host.write_answered(&actor, author.token, answer_of(&result));
+                }
+
+                // The partition may have been handed over. The write has had no effect then, and the instance has a token of
+                // the next owner. Each further attempt needs another hand-over.
+                let is_fenced = matches!(result, Err(Error::Owner(OwnerError::Fenced)));
+                let renewed = is_fenced.then(|| host.renewed_token(&actor, instance, author.token)).flatten();
+                let (Some((token, number)), ActorRequest::Commit { author: sent, .. }) = (renewed, &mut request) else {
+                    return result;
+                };
+                author = WriteAuthor { token, number: Some(number), ..author };
+                *sent = Some(author);
             }
-            drop(write_guard);
-            result
         })
     }
 

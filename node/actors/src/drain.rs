@@ -40,8 +40,8 @@ pub(crate) struct ActorDrain<'a> {
 }
 
 impl ActorDrain<'_> {
-    /// Waits for running turns, half of `grace` at most. If only owners on other nodes still have turns in this app, it
-    /// waits for them until `turns_by`. Then starts no more turns, and ends every activation with a `DELETE` to the app
+    /// Waits for running turns, half of `grace` at most. Turns of owners on other nodes, in this app or handed over
+    /// to them, have until `turns_by`. Then starts no more turns, and ends every activation with a `DELETE` to the app
     /// within the rest of `grace`. Returns false if the time was not enough.
     pub async fn run(&self, grace: Duration, turns_by: Instant) -> bool {
         let now = clock::monotonic();
@@ -53,6 +53,7 @@ impl ActorDrain<'_> {
         if self.wait_until(half, |_host, counts| counts.running == 0 && counts.waiting == 0).await {
             self.finish_turns(turns_by).await;
         }
+        self.finish_handed_turns(turns_by).await;
         let now = clock::monotonic();
         self.wait_for_successors(now.saturating_add(SUCCESSOR_WAIT.min(end.saturating_since(now) / 2))).await;
         self.stop.close();
@@ -81,6 +82,16 @@ impl ActorDrain<'_> {
                 return;
             }
         }
+    }
+
+    /// Waits for the turns that other owners have inherited, because their responses pass through this node. Cuts off those
+    /// that still run at `by`.
+    async fn finish_handed_turns(&self, by: Instant) {
+        let handed = self.owners.handed_turns();
+        while !handed.is_empty() && clock::monotonic() < by {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        handed.cut_all();
     }
 
     /// Waits until this node knows the next owner of each partition that it has handed over, and until the owners have

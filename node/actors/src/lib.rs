@@ -48,9 +48,12 @@
 //! A node reads the list of the actors that its app may hold before it serves. So its start takes longer with many
 //! actors.
 //!
-//! When a node stops, turns have nine tenths of its grace time. Other calls wait only in pauses, because a
-//! running turn may need one of them (`node/engine/src/actor/drain.rs`, `CallPauses`). Each partition moves when its
-//! own turns have ended. The partitions of a shared store move together.
+//! A partition moves with its running turns. A busy one may never have a moment without a turn, and holding its calls back
+//! would block the turns that wait for them. The node that has dispatched a turn still relays its response, so if that node
+//! stops, the turn has nine tenths of its grace time.
+//!
+//! The next holder of a shared store starts only when the last one has ended, so it cannot inherit turns. There, calls
+//! wait in pauses until no turn runs (`node/engine/src/actor/drain.rs`, `CallPauses`).
 
 // The future of a request nests router, owner and log, which is deeper than the default allows.
 #![recursion_limit = "256"]

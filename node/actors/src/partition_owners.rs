@@ -8,16 +8,19 @@ use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_engine::actor::drain::DrainCause;
 use callboard_machine::partition::PartitionEffect;
 use callboard_network::node_client::NodeClient;
+use callboard_proto::calls as wire;
 use callboard_raft::{ApplyObserver, HeldPartitions, PartitionReplica};
 use callboard_types::{NodeId, PartitionId};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
-use crate::owner::{HandoverNotice, OwnerContext, OwnerServices, OwnerState, PartitionOwner};
-use crate::protocol::convert;
+use crate::owner::{HandedTurns, OwnerContext, OwnerServices, OwnerState, PartitionOwner};
+use crate::protocol::convert_handover;
 
-/// The next owner gets the message of a hand-over within this time, or the activations end.
-const HANDOVER_LIMIT: Duration = Duration::from_millis(500);
+/// How long the next owner has to accept a hand-over. Calls go on meanwhile.
+const OFFER_LIMIT: Duration = Duration::from_secs(1);
+/// How long calls wait for the next owner to confirm the notice of a hand-over.
+const NOTICE_LIMIT: Duration = Duration::from_secs(2);
 
 /// Handle of the owners; clones share them. As the [`ApplyObserver`] of the logs, it passes applied effects to the
 /// owners.
@@ -26,6 +29,7 @@ pub struct PartitionOwners {
     by_partition: Arc<RwLock<BTreeMap<PartitionId, Arc<PartitionOwner>>>>,
     /// What other crates do in each epoch.
     pub(crate) services: OwnerServices,
+    handed_turns: HandedTurns,
 }
 
 impl PartitionOwners {
@@ -50,7 +54,10 @@ impl PartitionOwners {
         any.map(|owner| owner.waiting_reminders()).unwrap_or_default()
     }
 
-    /// Runs [`PartitionOwner::hand_over`], and sends its notice to the node `to`. Without a replica, only `transfer` runs.
+    /// Ends this node's epoch of the partition, sends the notice to the node `to`, and runs `transfer`, which makes that node
+    /// the leader. Without an epoch, only `transfer` runs.
+    ///
+    /// `None`: that node has not accepted the offer, or has not confirmed the notice. This node goes on instead.
     pub async fn hand_over<R>(
         &self,
         partition: PartitionId,
@@ -58,16 +65,28 @@ impl PartitionOwners {
         cause: DrainCause,
         links: &Arc<dyn NodeClient>,
         transfer: impl Future<Output = R>,
-    ) -> R {
-        let Some(owner) = self.get(partition) else { return transfer.await };
-        let announce = async |handed: &HandoverNotice| {
-            let message = convert::encode_handover(partition, handed);
-            let told = links.ask(to, &message, HANDOVER_LIMIT).await;
-            if let Err(error) = told {
-                tracing::info!(%partition, %error, "the next owner does not know of the hand-over: activations end");
+    ) -> Option<R> {
+        let Some(owner) = self.get(partition) else { return Some(transfer.await) };
+        let _no_jobs = owner.finish_jobs(cause).await;
+        if let Err(error) = links.ask(to, &wire::HandoverOffer { partition: partition.0 }, OFFER_LIMIT).await {
+            tracing::debug!(%partition, %to, %error, "the next owner has not accepted the hand-over");
+            return None;
+        }
+
+        let ended = owner.end_epoch(cause).await;
+        if let Some(notice) = &ended.notice {
+            let message = convert_handover::encode_notice(partition, notice);
+            if let Err(error) = links.ask(to, &message, NOTICE_LIMIT).await {
+                tracing::info!(%partition, %to, %error, "the next owner has not confirmed the hand-over: the partition stays");
+                return None;
             }
-        };
-        owner.hand_over(cause, announce, transfer).await
+        }
+        Some(transfer.await)
+    }
+
+    /// The turns that this node has dispatched, and that other owners have inherited.
+    pub fn handed_turns(&self) -> &HandedTurns {
+        &self.handed_turns
     }
 
     /// Drops all owners, so that the store can close.

@@ -9,7 +9,8 @@ use callboard_types::{Epoch, PartitionId};
 
 use crate::host::service::HostService;
 use crate::owner::host_client::HostClient;
-use crate::protocol::{HostLeaseEnd, convert};
+use crate::owner::{HandedTurns, PartitionOwner};
+use crate::protocol::{HostLeaseEnd, convert_handover, failure};
 use crate::runtime::Actors;
 
 /// Adds what actor calls need: the requests to owners, and the requests of owners to their hosts.
@@ -23,7 +24,10 @@ pub fn serve(handlers: PeerHandlers, host: HostService, hosts: HostClient, actor
         .serve_from(&host, HostService::retoken)
         .serve(&host, HostService::quiet)
         .serve(&host, answer_hosted)
-        .serve(&actors, answer_handover)
+        .serve(&(actors.clone(), host.clone()), answer_offer)
+        .serve(&(actors.clone(), host.clone()), answer_handover)
+        .serve(actors.owners().handed_turns(), answer_outcome)
+        .serve(actors.owners().handed_turns(), answer_verdict)
         .serve_from(&(actors.clone(), host), answer_seal)
         .serve_from(&(actors.clone(), hosts), answer_ping)
 }
@@ -32,11 +36,44 @@ async fn answer_hosted(host: Arc<HostService>, _: wire::HostedQuery) -> Result<w
     Ok(host.hosted())
 }
 
-async fn answer_handover(actors: Actors, notice: wire::HandoverNotice) -> Result<wire::Nothing, PeerFailure> {
-    let (partition, handed) = convert::decode_handover(notice);
-    let owner =
-        actors.owners().get(partition).ok_or_else(|| PeerFailure::rejected("the partition is not held here"))?;
-    owner.expect_handover(handed);
+async fn answer_offer(
+    (actors, host): (Actors, Arc<HostService>),
+    offer: wire::HandoverOffer,
+) -> Result<wire::Nothing, PeerFailure> {
+    if host.host.is_draining() {
+        return Err(PeerFailure::rejected("this node stops"));
+    }
+    // The registry has a log, but no actors.
+    let partition = PartitionId(offer.partition);
+    if partition != PartitionId::REGISTRY {
+        owner_of(&actors, partition)?;
+    }
+    Ok(wire::Nothing {})
+}
+
+async fn answer_handover(
+    (actors, host): (Actors, Arc<HostService>),
+    notice: wire::HandoverNotice,
+) -> Result<wire::Nothing, PeerFailure> {
+    let (partition, notice) = convert_handover::decode_notice(host.cluster, notice)?;
+    owner_of(&actors, partition)?.expect_handover(notice);
+    Ok(wire::Nothing {})
+}
+
+fn owner_of(actors: &Actors, partition: PartitionId) -> Result<Arc<PartitionOwner>, PeerFailure> {
+    actors.owners().get(partition).ok_or_else(|| PeerFailure::rejected("the partition is not held here"))
+}
+
+async fn answer_outcome(handed: HandedTurns, turn: wire::AwaitTurn) -> Result<wire::TurnOutcome, PeerFailure> {
+    Ok(match handed.outcome(turn.number).await {
+        Some((actor, outcome)) => convert_handover::encode_outcome(&actor, &outcome),
+        None => wire::TurnOutcome { end: wire::turn_outcome::End::Cut.into(), ..wire::TurnOutcome::default() },
+    })
+}
+
+async fn answer_verdict(handed: HandedTurns, verdict: wire::TurnVerdict) -> Result<wire::Nothing, PeerFailure> {
+    let error = verdict.error.map(|error| failure::decode(error).0);
+    handed.conclude(verdict.number, error.map_or(Ok(()), Err));
     Ok(wire::Nothing {})
 }
 

@@ -1,7 +1,7 @@
 //! The router: sends a request about an actor to the actor's owner, on this node or with one forward to another node.
 //!
 //! [`ActorRouter::call_owner`] retries a request that certainly had no effect until its time is up. It never retries a
-//! request that may have had an effect, unless the request is idempotent. The rule itself is pure code in
+//! request that may have had an effect, unless the request is idempotent or has an idempotency key. The rule itself is pure code in
 //! `node/engine/src/placement/router.rs`.
 //!
 //! The router looks up owners in the [`OwnerCache`], which may be out of date. A wrong entry does no harm: the node
@@ -187,10 +187,18 @@ impl ActorRouter {
     where
         R: TryFrom<ActorResponse, Error = OwnerError>,
     {
+        self.route(actor, &mut request).await
+    }
+
+    /// Like [`call_owner`](Self::call_owner), for a caller that needs the request again.
+    pub(crate) async fn route<R>(&self, actor: &ActorKey, request: &mut ActorRequest) -> Result<R, Error>
+    where
+        R: TryFrom<ActorResponse, Error = OwnerError>,
+    {
         if actor.is_of_service() && !matches!(request, ActorRequest::Service(_) | ActorRequest::Import { .. }) {
             return Err(Error::Invalid(format!("the actor type {:?} is reserved for workflows", actor.actor_type)));
         }
-        if has_foreign_shard(actor, &request, self.partitions.map()) {
+        if has_foreign_shard(actor, request, self.partitions.map()) {
             return Err(Error::Invalid("a write names a shard of another partition".to_owned()));
         }
         let limits =
@@ -199,25 +207,25 @@ impl ActorRouter {
         let mut route = RoutedCall::new(limits, request.turn().and_then(|turn| turn.caller_deadline), began);
         let (mut tries, mut may_be_written, mut was_cut) = (0, false, false);
         loop {
-            self.check_not_closed(actor, &request)?;
-            if let ActorRequest::Turn(turn) = &mut request {
+            self.check_not_closed(actor, request)?;
+            if let ActorRequest::Turn(turn) = &mut *request {
                 let last_host = self.is_last_host(actor).then_some(self.node);
                 if turn.last_host != last_host {
                     Arc::make_mut(turn).last_host = last_host;
                 }
             }
-            let partition = self.partition_for(actor, &request);
-            if matches!(&request, ActorRequest::Service(request) if self.partitions.has_split(request.range)) {
+            let partition = self.partition_for(actor, request);
+            if matches!(request, ActorRequest::Service(request) if self.partitions.has_split(request.range)) {
                 return Err(OwnerError::NotServing(partition).into());
             }
             let target = self.next_target(partition, tries);
             tries += 1;
             let answer = match &target {
                 RouteTarget::Local(owner) => match owner.wait_until_serving().await {
-                    Ok(state) => state.requests.answer(actor, &request).await,
+                    Ok(state) => state.requests.answer(actor, request).await,
                     Err(error) => Err(error),
                 },
-                RouteTarget::Remote(node) => self.forward(*node, partition, actor, &request).await,
+                RouteTarget::Remote(node) => self.forward(*node, partition, actor, request).await,
                 RouteTarget::Unknown => Err(OwnerError::NotServing(partition)),
             };
             let error = match answer {
@@ -225,26 +233,24 @@ impl ActorRouter {
                 Err(error) => error,
             };
             self.counters.failed(&error);
-            // The turn had begun before a planned move cut it off, so the call may wait for a turn once more.
-            if let (OwnerError::Cut(_), ActorRequest::Turn(turn)) = (&error, &mut request) {
-                let has_flag = self.catalog.last_config(actor).is_some_and(|config| config.commit_at_turn_end);
-                if !has_flag && !turn.needs_gate() {
-                    turn.report_second_run(self.tasks.problems());
-                }
-                (*turn, was_cut) = (Arc::new(turn.again()), true);
+            // The turn had begun, so a call that may run again has its whole time to wait for the next one.
+            if let (OwnerError::Cut, ActorRequest::Turn(turn)) = (&error, &mut *request) {
+                *turn = Arc::new(turn.again());
+                was_cut = true;
             }
-            let error = if was_cut { after_cut(error) } else { error };
             route.set_host_wait(self.host_wait(actor));
-            let decision = route.failed(failure_of(&error, &request), began, clock::monotonic());
+            let decision = route.failed(failure_of(&error, request), began, clock::monotonic());
             may_be_written |= request.is_write() && matches!(error, OwnerError::Unknown(_));
+            let is_quarantined = matches!(error, OwnerError::Quarantined);
             let error = if may_be_written { after_lost_answer(error) } else { error };
+            let error = if was_cut { after_cut(error) } else { error };
             match decision {
                 RetryDecision::Final => return Err(error.into()),
                 RetryDecision::TimeUp => return Err(self.final_error(actor, error)),
                 RetryDecision::Retry if self.tasks.is_stopping() => return Err(self.final_error(actor, error)),
                 RetryDecision::Retry => {}
             }
-            if matches!(error, OwnerError::Quarantined) {
+            if is_quarantined {
                 Box::pin(tokio::time::sleep(QUARANTINE_PAUSE)).await;
             }
             self.pause(&target).await;
@@ -371,7 +377,7 @@ impl ActorRouter {
             }
             LinkError::Refused { error: Some(error), .. } => {
                 let (error, owner) = failure::decode(error);
-                if matches!(error, OwnerError::NotServing(_) | OwnerError::Cut(_)) {
+                if matches!(error, OwnerError::NotServing(_)) {
                     self.owner_cache.invalidate(partition, to);
                     if let Some(owner) = owner.filter(|owner| *owner != to) {
                         self.owner_cache.update(partition, Epoch::NONE, owner);
@@ -509,13 +515,14 @@ impl ActorRouter {
 fn failure_of(error: &OwnerError, request: &ActorRequest) -> RouteFailure {
     match error {
         OwnerError::NotServing(_) => RouteFailure::NotOwner,
-        OwnerError::Cut(_) => RouteFailure::Cut,
+        OwnerError::Cut if request.turn().is_some_and(|turn| turn.key.is_some()) => RouteFailure::Cut,
         OwnerError::NoHost => RouteFailure::NoHost,
         OwnerError::Quarantined if request.timeout().is_some_and(|left| !left.is_zero()) => RouteFailure::Quarantined,
         OwnerError::App(AppError::NotSent(_) | AppError::Unhealthy)
         | OwnerError::Callback(CallbackRefusal::Unlisted) => RouteFailure::AppAway,
         OwnerError::Unknown(_) if request.is_idempotent() => RouteFailure::Unreachable,
         OwnerError::Refused(_)
+        | OwnerError::Cut
         | OwnerError::Quarantined
         | OwnerError::NoTurn(..)
         | OwnerError::Deadlock(_)
@@ -544,13 +551,13 @@ fn after_lost_answer(error: OwnerError) -> OwnerError {
     OwnerError::Unknown(format!("the first attempt got no answer; the last one: {error}").into())
 }
 
-/// The error of a call whose first turn was cut off. A deadlock promises that the call had no effect, but that turn may
-/// have had one.
+/// The error of a call that has run again after a cut. Most errors promise that the call had no effect, but the first turn
+/// may have had one.
 fn after_cut(error: OwnerError) -> OwnerError {
-    if !matches!(error, OwnerError::Deadlock(_)) {
+    if matches!(error, OwnerError::Cut | OwnerError::Unknown(_) | OwnerError::Rejected(_)) {
         return error;
     }
-    OwnerError::Unknown(format!("a move cut the first attempt off; the last one: {error}").into())
+    OwnerError::Unknown(format!("the first attempt was cut off; the last one: {error}").into())
 }
 
 /// The log would store such events, and a second owner would deliver other events with the same positions.
@@ -563,8 +570,10 @@ fn has_foreign_shard(actor: &ActorKey, request: &ActorRequest, map: PartitionMap
 
 #[cfg(test)]
 mod tests {
+    use callboard_app::call::AppCall;
     use callboard_engine::actor::handlers::WriteOrigin;
     use callboard_machine::partition::CommandRejection;
+    use callboard_machine::partition::idempotency::IdempotencyKey;
     use callboard_types::{Activation, FencingToken, WriteNumber};
 
     use super::*;
@@ -581,9 +590,20 @@ mod tests {
     }
 
     #[test]
-    fn a_call_that_was_cut_off_before_its_deadlock_may_have_had_an_effect() {
-        assert!(matches!(after_cut(OwnerError::Deadlock("a -> a".to_owned())), OwnerError::Unknown(_)));
-        assert!(matches!(after_cut(OwnerError::NoHost), OwnerError::NoHost));
+    fn a_call_that_was_cut_off_may_have_had_an_effect_whatever_becomes_of_its_repetition() {
+        for error in [OwnerError::Deadlock("a -> a".to_owned()), OwnerError::NoHost] {
+            assert!(matches!(after_cut(error), OwnerError::Unknown(_)));
+        }
+    }
+
+    #[test]
+    fn only_a_call_with_an_idempotency_key_runs_again_after_a_cut() {
+        let key = IdempotencyKey { id: "7".into(), fingerprint: String::new(), window_micros: 1 };
+        for (key, failure) in [(Some(Box::new(key)), RouteFailure::Cut), (None, RouteFailure::Final)] {
+            let call = AppCall::callback(Default::default(), Vec::new());
+            let turn = ActorTurn { key, ..ActorTurn::call(ActorKey::new("default", "Cat", "felix"), call, None) };
+            assert_eq!(failure_of(&OwnerError::Cut, &ActorRequest::Turn(Arc::new(turn))), failure);
+        }
     }
 
     #[test]

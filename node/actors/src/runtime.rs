@@ -324,7 +324,7 @@ impl Actors {
     ///
     /// # Errors
     ///
-    /// [`Error::Orphan`] if that turn was cut off. Its events must not be stored.
+    /// [`Error::Orphan`] if that turn was cut off, whenever it commits. Its events must not be stored.
     pub fn gated_turn_of(&self, span: SpanContext) -> Result<Option<ActorKey>, Error> {
         Ok(self.inner.host.handlers().gated_turn(span)?)
     }

@@ -16,8 +16,8 @@ use parking_lot::Mutex;
 use prost::Message;
 
 use crate::host::sessions::PING_EVERY;
-use crate::owner::{HandoverNotice, StoreHandover};
-use crate::protocol::convert;
+use crate::owner::{OwnerState, StoreHandover};
+use crate::protocol::convert_handover;
 use crate::runtime::Actors;
 
 /// The file in which the last holder has described the partitions that it has quiesced.
@@ -33,13 +33,22 @@ const PING_DELAY: Duration = Duration::from_millis(100);
 pub async fn hand_over(actors: &Actors, dir: &Path, by: Instant, limit: Duration) {
     let handed = Mutex::new(BTreeMap::new());
     let owners = actors.owners().all();
-    let quiesced = join_all(owners.iter().map(|owner| {
-        let announce = async |notice: &HandoverNotice| drop(handed.lock().insert(owner.id(), notice.clone()));
-        owner.hand_over(DrainCause::Shutdown { by }, announce, async { owner.retire() })
-    }));
+    let quiesced = async {
+        OwnerState::at_rest(&actors.owners().serving(), by).await;
+        let retired = owners.iter().map(|owner| async {
+            let ended = owner.hand_over(DrainCause::Shutdown { by }).await;
+            owner.retire();
+            // No turn can go on: this node closes its links before the next one starts.
+            let at_rest = ended.notice.filter(|notice| notice.turns.is_empty());
+            handed.lock().extend(at_rest.map(|notice| (owner.id(), notice)));
+        });
+        join_all(retired).await;
+    };
     if tokio::time::timeout(limit, quiesced).await.is_err() {
         tracing::info!("some partitions of the shared store are not handed over: their active actors end");
     }
+    actors.owners().handed_turns().cut_all();
+
     let handover = StoreHandover { partitions: handed.into_inner(), types: actors.configured_types() };
     if let Err(error) = write_handover(dir, &handover) {
         tracing::warn!(%error, "the state of the partitions cannot be written down: active actors end");
@@ -62,11 +71,11 @@ pub fn take_handover(path: &Path) -> io::Result<StoreHandover> {
     fs::remove_file(&file)?;
     // If this cannot be read, the active actors end, which is always safe.
     let handover = checked::open_bytes(&bytes).and_then(|bytes| wire::StoreHandover::decode(bytes).ok());
-    Ok(handover.map(convert::decode_store_handover).unwrap_or_default())
+    Ok(handover.map(convert_handover::decode_store_handover).unwrap_or_default())
 }
 
 fn write_handover(path: &Path, handover: &StoreHandover) -> io::Result<()> {
-    fs::write(path.join(HANDED), checked::seal_bytes(convert::encode_store_handover(handover).encode_to_vec()))
+    fs::write(path.join(HANDED), checked::seal_bytes(convert_handover::encode_store_handover(handover).encode_to_vec()))
 }
 
 #[cfg(test)]
@@ -76,16 +85,13 @@ mod tests {
     use callboard_types::{Epoch, PartitionId};
 
     use super::*;
-    use crate::owner::DrainOutcome;
+    use crate::owner::HandoverNotice;
 
     #[test]
     fn the_handover_of_a_holder_is_read_once() {
         let dir = tempfile::tempdir().unwrap();
-        let notice = |epoch| HandoverNotice {
-            epoch: Epoch(epoch),
-            drain: DrainOutcome::Drained,
-            expired: ExpiredHosts::default(),
-        };
+        let notice =
+            |epoch| HandoverNotice { epoch: Epoch(epoch), expired: ExpiredHosts::default(), turns: Vec::new() };
         let partitions = BTreeMap::from([(PartitionId(0), notice(3)), (PartitionId(9), notice(70_000))]);
         let types = [(("default".into(), "Cat".into()), ActorTypeConfig::default())].into();
         let handover = StoreHandover { partitions, types };

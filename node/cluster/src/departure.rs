@@ -77,14 +77,16 @@ pub struct RemainingData {
     pub led: usize,
     /// Rows of the table that still name this node.
     pub placed: usize,
+    /// Turns that have begun here, run on under other owners, and need this node for their responses.
+    pub turns: usize,
     /// The registry does not know the node any more.
     pub left: bool,
 }
 
 impl RemainingData {
-    /// Whether the node is drained: it has no replica, and is to get none.
+    /// Whether the node is drained: it has no replica, is to get none, and its stop would cut no turn off.
     pub fn is_empty(&self) -> bool {
-        self.held == 0 && self.placed == 0
+        self.held == 0 && self.placed == 0 && self.turns == 0
     }
 }
 
@@ -174,7 +176,7 @@ impl NodeDeparture {
             let _ = tokio::time::timeout(SEEN_WITHIN, meta.wait_for(|state| !state.nodes.contains_key(&node))).await;
         }
         let placed = placed(&self.joined.meta.state());
-        Ok(RemainingData { held: 0, led: 0, placed, left })
+        Ok(RemainingData { held: 0, led: 0, placed, turns: 0, left })
     }
 
     /// False: the node had the mark before.
@@ -271,6 +273,7 @@ impl NodeDeparture {
             held: statuses.len(),
             led: statuses.iter().filter(|status| GroupStatus::is_leader(status)).count(),
             placed: state.placement_rows().filter(|(_, row)| row.on(self.joined.node()).is_some()).count(),
+            turns: self.joined.owners().handed_turns(),
             left: *self.left.borrow(),
         }
     }
@@ -316,9 +319,10 @@ mod tests {
 
     #[test]
     fn a_node_is_empty_without_replicas_and_rows() {
-        let holding = |held, placed| RemainingData { held, led: 0, placed, left: false };
+        let holding = |held, placed| RemainingData { held, led: 0, placed, turns: 0, left: false };
         assert!(holding(0, 0).is_empty());
         assert!(!holding(1, 0).is_empty(), "a replica is still on its disk");
         assert!(!holding(0, 1).is_empty(), "the table still gives it a replica");
+        assert!(!RemainingData { turns: 1, ..holding(0, 0) }.is_empty(), "a caller waits for a response through it");
     }
 }

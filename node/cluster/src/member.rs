@@ -317,8 +317,8 @@ impl ClusterMember {
         self.departure.unregister(limit).await;
     }
 
-    /// Tells the other nodes that this one stops, and hands over what it owns, within `limit`. Only partitions with running
-    /// turns may take longer: they move when these have ended, or at `turns_by`.
+    /// Tells the other nodes that this one stops, and hands over what it owns, within `limit`. Only partitions with work that
+    /// no other owner can take over may take longer: they move when that has ended, or at `turns_by`.
     pub async fn hand_over(&self, limit: Duration, turns_by: Instant) {
         self.gossip.publish(|me| me.phase = AnnouncedPhase::Draining);
         if !self.is_alone() {
@@ -333,7 +333,7 @@ impl ClusterMember {
         self.data_check.request_reset_if_needed().await;
     }
 
-    /// Resolves after `limit`, but not before the last partition with a running turn has had the time to move.
+    /// Resolves after `limit`, but not before the last busy partition has had the time to move.
     async fn hand_over_time(&self, limit: Duration, turns_by: Instant) {
         let mut end = clock::monotonic().saturating_add(limit);
         while clock::monotonic() < end {

@@ -27,6 +27,9 @@ pub trait LocalOwners: Send + Sync {
     /// Whether a turn runs in any partition.
     fn is_busy(&self) -> bool;
 
+    /// How many turns that other owners have inherited still need this node for their responses.
+    fn handed_turns(&self) -> usize;
+
     /// Tells the owner of a damaged copy whether a sound copy can take the partition.
     fn set_sound_copy(&self, partition: PartitionId, has_sound_copy: bool);
 
@@ -36,12 +39,12 @@ pub trait LocalOwners: Send + Sync {
     /// Sets back the clocks of logs that are ahead of this node's clock.
     async fn lower_log_clocks(&self);
 
-    /// Quiesces the partition, tells the node `to` its state, and runs `transfer`. No epoch begins here until that has ended.
+    /// Ends the epoch, hands its running turns to the node `to`, and runs `transfer`. No epoch begins here until that has ended.
     /// If this node does not own the partition, only `transfer` runs.
     ///
     /// # Errors
     ///
-    /// The error of `transfer`.
+    /// The error of `transfer`. [`ChangeError::TimedOut`] without a transfer if that node does not confirm the hand-over.
     async fn hand_over(
         &self,
         partition: PartitionId,

@@ -10,6 +10,7 @@
 //!
 //! [`GroupLeadership`] hands groups over: for the driver, and for a node that drains, stops, or has a bad clock or disk.
 
+mod backoff;
 mod changes;
 mod driver;
 mod gossiped;

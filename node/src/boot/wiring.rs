@@ -75,7 +75,7 @@ fn start_parts(
     let app = parts::start_app(&joined);
     let disk = parts::watch_disk(&joined);
     let host = parts::start_host(&joined, app.clone(), left);
-    let context = parts::owner_context(&starting, host, handover, disk.clone())?;
+    let context = parts::owner_context(&starting, host, handover, owners, disk.clone())?;
     let (actors, host_service, actor_gossip) = parts::start_actors(&joined, context, owners);
     let registry =
         ServiceRegistry::start(parts::registry_context(&joined, disk.clone()), parts::registry_settings(&joined)?);

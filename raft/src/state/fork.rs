@@ -33,6 +33,7 @@ pub fn write(
     tables.set_clock(parent.header.clock)?;
     tables.set_revision_offset(parent.header.revision_offset)?;
     tables.set_hold((*parent.header.hold).clone())?;
+    copy_intents(rows, state.prefixes().system, system_prefix)?;
 
     let begin = log_id(0, id.index);
     let membership = StoredMembership::new(Some(begin), membership.membership().clone());
@@ -41,5 +42,16 @@ pub fn write(
     rows.put(StateTable::System, keyspace::membership(system_prefix), membership.encode());
     rows.put(StateTable::System, keyspace::fork(GroupId::Partition(child), system_prefix), record.encode());
     rows.put(StateTable::System, keyspace::last_split(state.prefixes().system), id.encode());
+    Ok(())
+}
+
+/// Gives the child the intents of the parent, because running turns go on in both halves. The owner of each half deletes
+/// those of the other half's actors.
+fn copy_intents(rows: &mut WriteBatch, parent_prefix: u64, child_prefix: u64) -> Result<(), Error> {
+    let all = keyspace::intent(parent_prefix, 0, 0)..keyspace::intent(parent_prefix, u64::MAX, u64::MAX);
+    for (key, record) in rows.scan(StateTable::System, all, usize::MAX)? {
+        let (_, epoch, number) = keyspace::parse_intent(&key)?;
+        rows.put(StateTable::System, keyspace::intent(child_prefix, epoch, number), record);
+    }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! A partition splits by one entry of its log. Each half then has exactly its own actors, whatever happens to the other.
 
 use callboard_machine::meta::MetaCommand;
-use callboard_machine::partition::{PartitionResponse, SplitCommand};
+use callboard_machine::partition::{ActorOp, IntentId, PartitionResponse, SplitCommand};
 use callboard_storage::{StateBatch, StateTable, keyspace};
 use callboard_types::{GroupId, HashRange};
 
@@ -107,6 +107,24 @@ async fn in_both_halves_the_old_epoch_is_over_and_all_numbers_keep_rising() {
         let epoch = claim(&half).await.epoch();
         feed(&half, epoch, [cat.clone()].into(), "milk").await;
         assert!(epoch > old && numbers().0 > before.0 && numbers().1 > before.1, "{epoch:?} {before:?}");
+    }
+    groups.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn both_halves_have_the_intents_of_the_parent() {
+    let groups = start_in(&MemoryDisk::new(), 1).await;
+    let epoch = claim(&first(&groups)).await.epoch();
+    let id = IntentId { epoch, number: 3 };
+    let intent = ActorOp::Intent { id, record: Some("nap".into()) };
+    first(&groups).propose(command(epoch, actor("felix"), vec![intent])).await.unwrap();
+
+    split(&first(&groups), 2).await;
+    leading(&groups, 1).await;
+
+    for half in groups.partitions() {
+        let intents = half.reader().intents(id..IntentId { number: 4, ..id }).unwrap();
+        assert_eq!(intents, [(id, "nap".into())], "{}", half.id());
     }
     groups.shutdown().await;
 }

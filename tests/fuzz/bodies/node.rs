@@ -12,7 +12,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::{Buf, Bytes};
 use callboard::fuzzing::{BackupRecord, CommandChanges, MAX_APPS, importable_rows, members, read_manifest};
 use callboard_actors::host::activation_journal::ActivationJournal;
-use callboard_actors::protocol::{convert, load, scan};
+use callboard_actors::protocol::{convert, convert_handover, load, scan};
 use callboard_admin::AdminRequest;
 use callboard_admin::parameters::PageLimit;
 use callboard_admin::requests::ListActors;
@@ -296,8 +296,8 @@ pub fn actor_calls(data: &[u8]) {
     });
     crossed(data, |hosted| Some(convert::encode_hosted(&convert::decode_hosted(hosted))));
     crossed(data, |handing| {
-        let (partition, handed) = convert::decode_handover(handing);
-        Some(convert::encode_handover(partition, &handed))
+        let (partition, handed) = convert_handover::decode_notice(cluster, handing).ok()?;
+        Some(convert_handover::encode_notice(partition, &handed))
     });
     crossed(data, |scan| scan::decode_scan(scan).ok().map(|(partition, scan)| scan::encode_scan(partition, &scan)));
     if let Ok(actors) = load::decode_actors(Bytes::copy_from_slice(data)) {

@@ -10,26 +10,25 @@ use callboard_app::{AppChannel, AppView, Error as AppError};
 use callboard_base::clock;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_engine::actor::actor_config::{ActorTypeConfig, HostedTypes};
-use callboard_engine::actor::fence::{ADOPTED_WITHIN, CarriedRead, SealReport, SessionId, WriteAnswer, WriteToken};
+use callboard_engine::actor::fence::{
+    ADOPTED_WITHIN, CarriedRead, SealReport, SessionId, TokenRenewal, WriteAnswer, WriteToken,
+};
 use callboard_engine::actor::lease_wait::OwnershipChange;
 use callboard_os::memory_room::MemoryRoom;
 use callboard_proto::Any;
 use callboard_telemetry::stats::CallStats;
 use callboard_telemetry::traces::repeated::RepeatedLine;
-use callboard_types::{ActorKey, FencingToken, NodeId, PartitionId};
+use callboard_types::{ActorKey, FencingToken, NodeId, PartitionId, WriteNumber};
 use http::{HeaderMap, Response};
 use tokio::sync::watch;
 
 use super::handlers::AppHandlers;
-use super::instances::{HostedInstances, LockedHostTable};
+use super::instances::{GONE_WITHIN, HostedInstances, LockedHostTable};
 use super::left_actors::LeftActors;
 use super::removal::InstanceRemover;
 use super::timers::HostTimers;
 use crate::counters::HostCounters;
 use crate::protocol::handover::EpochSeal;
-
-/// How long to wait, after a connection to the app broke, for the news that the app has ended.
-const GONE_WITHIN: Duration = Duration::from_millis(250);
 
 static FAILED: RepeatedLine = RepeatedLine::new();
 
@@ -206,6 +205,23 @@ impl ActorHost {
         (table.fence.token_for_write(actor), table.fence.life(actor))
     }
 
+    /// Like [`Self::write_token`], if the actor still has this instance and that has got a token other than `former`.
+    pub(crate) fn renewed_token(
+        &self,
+        actor: &ActorKey,
+        instance: Option<u64>,
+        former: FencingToken,
+    ) -> Option<(FencingToken, WriteNumber)> {
+        let mut table = self.table();
+        if table.fence.life(actor) != instance {
+            return None;
+        }
+        match table.fence.token_for_write(actor) {
+            WriteToken::Token(token, number) if token != former => Some((token, number)),
+            WriteToken::Token(..) | WriteToken::Missing | WriteToken::Sealed => None,
+        }
+    }
+
     /// The write that got this token has ended. The caller still holds the lock.
     pub(crate) fn write_answered(&self, actor: &ActorKey, token: FencingToken, answer: WriteAnswer) {
         self.table().fence.write_answered(actor, token, answer);
@@ -231,19 +247,17 @@ impl ActorHost {
         let inherited = table.fence.succeed_ancestors(&seal.ancestors, seal.change);
         report.activations.extend(inherited.activations);
         report.running.extend(inherited.running);
+
+        for turn in report.running.iter().filter(|turn| table.fence.is_cut_off(&turn.actor)) {
+            self.handlers().cut_off(&turn.actor);
+        }
         report
     }
 
-    /// Gives an idle instance a token of the next owner. Returns false if the instance does not exist any more or
-    /// cannot continue; the owner then opens another one.
-    pub(crate) fn retoken(
-        &self,
-        actor: &ActorKey,
-        from: FencingToken,
-        to: FencingToken,
-        session: Option<SessionId>,
-    ) -> bool {
-        self.table().fence.retoken(actor, from, to, session)
+    /// Gives an instance a token of the next owner. Returns false if the instance does not exist any more or cannot
+    /// continue; the owner then opens another one.
+    pub(crate) fn retoken(&self, actor: &ActorKey, renewal: TokenRenewal, session: Option<SessionId>) -> bool {
+        self.table().fence.retoken(actor, renewal, session)
     }
 
     /// Marks the instances of an expired session or lease as doubtful, because the owner may have run their actors on

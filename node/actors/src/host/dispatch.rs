@@ -218,6 +218,7 @@ impl InFlightTurn {
             handler.end(&answer);
         }
         record.end(&answer);
+        let has_shut_down = answer.is_err() && instances.table().has_shut_down();
         let answer = answer.map(|response| self.mark_read(response));
         self.finished(match &answer {
             Err(
@@ -233,6 +234,7 @@ impl InFlightTurn {
             }
         });
         let answer = match (answer, app) {
+            (Err(AppError::Lost(_)), _) if has_shut_down => return Err(Error::Cut),
             (Err(AppError::Lost(why)), Some((before, app))) => Err(Box::pin(silent_or_gone(why, &before, app)).await),
             (answer, _) => answer,
         };

@@ -102,6 +102,11 @@ impl AppHandlers {
         self.list.lock().table.gated_turn(mark_of(span))
     }
 
+    /// See [`HandlerTable::cut_off`].
+    pub(super) fn cut_off(&self, actor: &ActorKey) {
+        self.list.lock().table.cut_off(actor);
+    }
+
     /// Notes in the file which quarantines are over. Returns the others.
     pub fn expire(&self) -> BTreeSet<ActorDigest> {
         self.change(|list| list.table.expire(self.now()))

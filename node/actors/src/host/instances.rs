@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use callboard_app::events::streams::ServedTypes;
 use callboard_app::{AppChannel, AppView};
+use callboard_base::clock;
 use callboard_engine::Instant;
 use callboard_engine::actor::fence::{ActivationFence, DispatchHeader, DispatchVerdict, RemovalProgress};
 use callboard_types::{ActorKey, PartitionId};
@@ -19,6 +20,9 @@ use tokio::sync::{Notify, watch};
 use super::activation_journal::{ActivationJournal, JournalWrite};
 use super::handlers::AppHandlers;
 use super::left_actors::LeftActors;
+
+/// After a connection to the app broke, the node knows within this time whether the app has ended.
+pub(super) const GONE_WITHIN: Duration = Duration::from_millis(250);
 
 /// The instances in this node's app, and the channel to them.
 pub(super) struct HostedInstances {
@@ -41,6 +45,8 @@ pub(super) struct HostTable {
     app_process: u64,
     /// The fence knows that this process has closed its port.
     app_closes: bool,
+    /// When a process of the app has closed its port while it ran requests. `None` once the next one has got an actor.
+    closed_at: Option<Instant>,
     /// The event streams that the fence knows of.
     streams: Arc<ServedTypes>,
     /// Actors for which a task waits until no turn of them runs.
@@ -85,6 +91,7 @@ impl HostedInstances {
             journal,
             app_process: 0,
             app_closes: false,
+            closed_at: None,
             streams: Arc::default(),
             watched_for_quiet: HashSet::new(),
             adopted_by: BTreeMap::new(),
@@ -96,7 +103,7 @@ impl HostedInstances {
     /// Asks the fence. A new actor is in the journal's file when this returns, so before its first request goes to the
     /// app.
     pub fn open(&self, actor: &ActorKey, dispatch: DispatchHeader<'_>) -> DispatchVerdict {
-        let HostTable { fence, journal, .. } = &mut *self.table();
+        let HostTable { fence, journal, closed_at, .. } = &mut *self.table();
         if dispatch.chain.is_some() {
             // Calls of one chain may run together, so this one could overtake the call that has added the actor.
             journal.wait_for_others();
@@ -104,6 +111,7 @@ impl HostedInstances {
         let verdict = fence.open(actor, dispatch);
         if let DispatchVerdict::Go { record: true, .. } = verdict {
             journal.add(actor, fence);
+            *closed_at = None;
         }
         verdict
     }
@@ -133,6 +141,7 @@ impl HostedInstances {
         }
         if closes && !table.app_closes {
             table.app_closes = true;
+            table.closed_at = Some(clock::monotonic());
             let gone = table.fence.app_closes();
             self.removed.notify_waiters();
             tracing::info!(actors = gone, "the app ends: its active actors without a turn are gone");
@@ -145,6 +154,11 @@ impl HostTable {
     /// The app no longer has an instance of the actor.
     pub fn note_removed(&mut self, actor: &ActorKey) {
         self.journal.remove(actor, &self.fence);
+    }
+
+    /// Whether the app was shutting down before it has lost a request. A crash closes the port, too, but at the same moment.
+    pub fn has_shut_down(&self) -> bool {
+        self.closed_at.is_some_and(|at| clock::monotonic().saturating_since(at) > GONE_WITHIN)
     }
 
     /// Marks instances as doubtful if their partition was handed over and the next owner has not taken them over in

@@ -112,6 +112,9 @@ impl InstanceRemover {
     /// Stops waiting for the running turns of the actor's instance.
     fn cut_off(&self, table: &mut HostTable, actor: &ActorKey) {
         table.fence.cut_off(actor);
+        if table.fence.is_cut_off(actor) {
+            self.instances.handlers.cut_off(actor);
+        }
         if table.watched_for_quiet.remove(actor) {
             self.instances.quiet.notify_waiters();
         }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use callboard_base::clock;
-use callboard_engine::actor::fence::{DeleteAnswer, SessionId};
+use callboard_engine::actor::fence::{DeleteAnswer, SessionId, TokenRenewal};
 use callboard_network::peer::{PeerFailure, PeerId};
 use callboard_proto::{Any, calls as wire};
 use callboard_types::{ClusterId, NodeId};
@@ -92,7 +92,7 @@ impl HostService {
         convert::encode_seal_report(&report, self.sessions.number(owner), clock::monotonic())
     }
 
-    /// Gives idle activations tokens of the next epoch, and says for each whether it continues.
+    /// Gives activations tokens of the next epoch, and says for each whether it continues.
     ///
     /// # Errors
     ///
@@ -106,10 +106,13 @@ impl HostService {
         let mut lives = Vec::with_capacity(message.tokens.len());
         for token in message.tokens {
             let actor = convert::decode_actor(token.actor)?;
-            let (old, new) =
-                (convert::decode_token(self.cluster, token.from)?, convert::decode_token(self.cluster, token.to)?);
-            self.sessions.adopted(session, new.partition);
-            lives.push(self.host.retoken(&actor, old, new, Some(session)));
+            let renewal = TokenRenewal {
+                from: convert::decode_token(self.cluster, token.from)?,
+                to: convert::decode_token(self.cluster, token.to)?,
+                is_in_turn: token.in_turn,
+            };
+            self.sessions.adopted(session, renewal.to.partition);
+            lives.push(self.host.retoken(&actor, renewal, Some(session)));
         }
         Ok(wire::Retokened { lives })
     }

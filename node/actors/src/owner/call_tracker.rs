@@ -11,7 +11,7 @@ use std::time::Duration;
 use callboard_base::clock;
 use callboard_engine::Instant;
 use callboard_engine::actor::deadlock::{LiveCall, LiveCallId, TurnMark};
-use callboard_engine::actor::mailbox::{ReentrancyId, TurnKind, TurnStart};
+use callboard_engine::actor::mailbox::{ReentrancyId, TurnId, TurnKind, TurnStart};
 use callboard_http::trace_context;
 use callboard_http::trace_context::SpanContext;
 use callboard_types::{ActorKey, NodeId, Timestamp};
@@ -46,8 +46,10 @@ struct CallRecords {
 struct CallRecord {
     actor: ActorKey,
     kind: TurnKind,
-    /// `None`: a deactivation or an exclusive write.
+    /// `None`: a deactivation, an exclusive write, or an inherited turn.
     turn: Option<Arc<ActorTurn>>,
+    /// What the former owner has known of an inherited turn.
+    inherited: Option<Box<LiveCall>>,
     arrived: (Instant, Timestamp),
     stage: CallStage,
     /// When the stage began.
@@ -66,6 +68,8 @@ enum CallStage {
     /// It may have reached an app, and waits to run again.
     Restarting,
     Running {
+        /// `None`: a deactivation or an exclusive write.
+        id: Option<TurnId>,
         host: Option<NodeId>,
         span: Option<SpanContext>,
         chain: Option<ReentrancyId>,
@@ -96,15 +100,37 @@ impl CallTracker {
         turn: Option<Arc<ActorTurn>>,
         arrived: (Instant, Timestamp),
     ) -> TrackedCall {
-        let stage = CallStage::Passing;
-        let hash = hash_of(actor);
-        let actor = actor.clone();
-        let record = CallRecord { actor, kind, turn, arrived, stage, since: arrived.0, is_logged: false, cycle: None };
+        self.insert(CallRecord { turn, ..CallRecord::new(actor, kind, arrived) })
+    }
+
+    /// Tracks a turn that the former owner has handed over with this description.
+    pub(super) fn inherit(
+        self: &Arc<Self>,
+        actor: &ActorKey,
+        start: &TurnStart,
+        description: Option<Box<LiveCall>>,
+    ) -> TrackedCall {
+        let age = description.as_ref().map_or(Duration::ZERO, |call| call.age());
+        let stage = CallStage::Running { id: Some(start.turn), host: start.host, span: None, chain: None };
+        let record = CallRecord::new(actor, start.kind, clock::both());
+        self.insert(CallRecord { inherited: description, stage, since: record.since.saturating_sub(age), ..record })
+    }
+
+    fn insert(self: &Arc<Self>, record: CallRecord) -> TrackedCall {
+        let hash = hash_of(&record.actor);
         let mut table = self.table.lock();
         table.serial += 1;
         let key = (hash, table.serial);
         table.by_key.insert(key, record);
         TrackedCall { tracker: self.clone(), key }
+    }
+
+    /// Describes a running turn for the next owner.
+    pub(super) fn describe_turn(&self, actor: &ActorKey, turn: TurnId) -> Option<LiveCall> {
+        let table = self.table.lock();
+        let is_wanted = |record: &CallRecord| matches!(record.stage, CallStage::Running { id, .. } if id == Some(turn));
+        let (serial, record) = table.of_actor(actor).find(|(_, record)| is_wanted(record))?;
+        Some(self.describe(serial, record))
     }
 
     /// Whether a turn has run for `age`, and a call has waited for as long behind it.
@@ -218,11 +244,15 @@ impl CallTracker {
             is_abandoned: turn.is_some_and(|turn| turn.left_behind.0.get().is_some()),
             ..LiveCall::default()
         };
+        if let Some(inherited) = &record.inherited {
+            return LiveCall { id: call.id, age_ms: call.age_ms, ..LiveCall::clone(inherited) };
+        }
+
         match &record.stage {
             CallStage::Passing | CallStage::Queued(_) => call,
             // It cannot be refused, so it must not be the victim of a cycle.
             CallStage::Restarting => LiveCall { cause: None, chain: None, ..call },
-            CallStage::Running { host, span, chain } => LiveCall {
+            CallStage::Running { host, span, chain, .. } => LiveCall {
                 host: host.map(|host| host.0),
                 host_app: host.and_then(|host| self.catalog.app_of(host)),
                 mark: span.map(mark),
@@ -258,6 +288,20 @@ impl CallRecords {
 }
 
 impl CallRecord {
+    fn new(actor: &ActorKey, kind: TurnKind, arrived: (Instant, Timestamp)) -> Self {
+        Self {
+            actor: actor.clone(),
+            kind,
+            turn: None,
+            inherited: None,
+            arrived,
+            stage: CallStage::Passing,
+            since: arrived.0,
+            is_logged: false,
+            cycle: None,
+        }
+    }
+
     /// Whether it waits or runs. `None`: neither.
     const fn waits(&self) -> Option<bool> {
         match self.stage {
@@ -268,6 +312,9 @@ impl CallRecord {
     }
 
     fn method(&self) -> String {
+        if let Some(inherited) = &self.inherited {
+            return inherited.method.clone();
+        }
         match self.kind {
             TurnKind::Deactivate => "(deactivate)".to_owned(),
             TurnKind::Exclusive => "(write)".to_owned(),
@@ -322,13 +369,14 @@ impl TrackedCall {
         // The handler of an earlier dispatch may still run, and its calls are not those of this turn.
         let taken = if matches!(record.stage, CallStage::Restarting) { SpanContext::of(headers) } else { turn.cause };
         let span = trace_context::mark_turn(headers, taken, rand::random);
-        let stage = CallStage::Running { host: Some(host), span: Some(span), chain: start.chain.clone() };
+        let stage =
+            CallStage::Running { id: Some(start.turn), host: Some(host), span: Some(span), chain: start.chain.clone() };
         (record.stage, record.since, record.is_logged) = (stage, now, false);
     }
 
     /// A deactivation or an exclusive write has its turn.
     pub fn runs(&self, host: Option<NodeId>) {
-        self.enter(CallStage::Running { host, span: None, chain: None });
+        self.enter(CallStage::Running { id: None, host, span: None, chain: None });
     }
 
     /// The call has lost its turn, and waits for another one.

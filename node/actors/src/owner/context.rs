@@ -15,6 +15,7 @@ use callboard_types::{ClusterId, NodeId, PartitionId};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
+use super::handed_turns::HandedTurns;
 use super::host_client::HostClient;
 use super::reminder_shares::ReminderShares;
 use crate::known_partitions::KnownPartitions;
@@ -44,6 +45,8 @@ pub struct OwnerContext {
     /// Notices of the process that held the store before this one. The first owner of each partition takes its notice.
     /// The parent of a split leaves one for its child.
     pub handovers: Arc<Mutex<BTreeMap<PartitionId, HandoverNotice>>>,
+    /// The turns that this node has dispatched, and that other owners have inherited.
+    pub handed_turns: HandedTurns,
     /// Bounds of mailboxes, turns and reminders, and how long requests are retried.
     pub limits: Arc<NodeLimits>,
     /// Whether a read relies on the lease alone, or asks a quorum.

@@ -1,9 +1,8 @@
-//! Lets the running turns and jobs of an epoch end before the partition moves, or cuts them off.
+//! Lets the work of an epoch end that no other owner can take over.
 //!
-//! If the node goes on, each turn has the drain time of its type (`drainOngoingCallTimeout` in Dapr's "Actor runtime
-//! configuration parameters"). If the node stops, turns have most of its grace time ([`OwnerDrain::at_rest`]).
-//!
-//! The work of services ends first, while turns go on. It may take long, and it may call the actors of the partition.
+//! That is the *jobs*: those of apps, and the work of services. They end first, while turns go on, because they may take long
+//! and may call the actors of the partition. Running turns are handed over ([`EpochHandover`](super::handover)), unless there
+//! is no next owner yet ([`OwnerDrain::at_rest`]).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,150 +11,84 @@ use callboard_base::clock;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_engine::Instant;
 use callboard_engine::actor::activation::EndReason;
-use callboard_engine::actor::drain::{CallPauses, DEFAULT_DRAIN, DrainCause, DrainPlan};
+use callboard_engine::actor::drain::{CallPauses, DrainCause};
 use callboard_engine::actor::mailbox::DrainProgress;
-use callboard_types::ActorKey;
 use futures_util::future::join_all;
-use parking_lot::Mutex;
-use tokio::sync::Mutex as AsyncMutex;
 use tokio_util::sync::CancellationToken;
 
 use super::context::OwnerContext;
 use super::host_catalog::HostCatalog;
 use super::scheduler::TurnScheduler;
 use super::table::OwnerTable;
-use crate::protocol::handover::DrainOutcome;
 use crate::protocol::owner_error::Error;
 
-/// How often partitions that serve calls between two pauses check whether a turn still runs.
+/// How often a drain checks what still runs.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The longest wait for the work of services before the drain of turns begins. No call waits meanwhile.
-const SERVICE_DRAIN: Duration = Duration::from_secs(20);
-/// While a partition looks for a lull, it holds calls back for this long, and then serves them for as long.
-const LULL_PAUSE: Duration = Duration::from_millis(100);
-/// It tries that so often.
-const LULL_TRIES: usize = 25;
+/// The longest wait for jobs while turns go on.
+const JOB_DRAIN: Duration = Duration::from_secs(20);
 
 /// The drain of one epoch.
 pub(crate) struct OwnerDrain {
     scheduler: Arc<TurnScheduler>,
-    /// Cancelled when running turns have not ended within their drain time and the partition moves without them, and
-    /// when the node's tasks stop. Each hand-over has its own token.
-    overdue: Mutex<CancellationToken>,
+    /// Cancelled with the node's tasks. Each turn waits for it, so each epoch has a token of its own.
+    stopped: CancellationToken,
     catalog: Arc<HostCatalog>,
     tasks: Tasks,
 }
 
 impl OwnerDrain {
     pub(super) fn new(context: &OwnerContext, scheduler: Arc<TurnScheduler>) -> Self {
-        let overdue = Mutex::new(context.tasks.stop_token());
-        Self { scheduler, overdue, catalog: context.hosts.catalog().clone(), tasks: context.tasks.clone() }
+        let catalog = context.hosts.catalog().clone();
+        Self { scheduler, stopped: context.tasks.stop_token(), catalog, tasks: context.tasks.clone() }
     }
 
-    /// Starts no more turns and jobs, and waits for the running ones: for the drain time of their types at most, or, if
-    /// the node stops, until its time is over.
-    pub async fn quiesce(&self, cause: DrainCause) -> DrainOutcome {
-        let _pause = ServicePause::begin(&self.scheduler);
-        self.wait_for_services(cause).await;
-        let began = clock::monotonic();
-        let is_drained = match cause {
-            DrainCause::Shutdown { by } => Self::at_rest(&[self], by).await,
-            DrainCause::HostMove | DrainCause::OwnerMove => {
-                self.is_drained_by(|table| self.cuts_at(table, began, cause)).await
-            }
-        };
-        if is_drained {
-            return DrainOutcome::Drained;
-        }
-        tracing::info!(
-            partition = %self.scheduler.partition(),
-            "turns did not end within their drain time; the next owner runs their calls again"
-        );
-        self.cut_running();
-        DrainOutcome::Overdue
-    }
-
-    /// Looks for a moment without a running turn, before a hand-over that is not urgent. From that moment on none begins, so
-    /// the hand-over cuts off nothing. One long pause would block a turn that calls another actor of the partition.
+    /// Waits for the running jobs, and lets no other begin until the result is dropped. The next owner repeats a job that
+    /// takes too long.
     ///
-    /// Each try holds `hand_overs`, so that it resumes no calls that another hand-over holds back. No work of a service
-    /// begins until the result is dropped.
-    pub async fn find_lull(&self, hand_overs: &AsyncMutex<()>) -> impl Send + use<> {
-        let pause = ServicePause::begin(&self.scheduler);
-        self.wait_for_services(DrainCause::OwnerMove).await;
-        for _ in 0..LULL_TRIES {
-            let alone = hand_overs.lock().await;
-            let until = clock::monotonic().saturating_add(LULL_PAUSE);
-            if self.is_drained_by(|_table| until).await || self.scheduler.table().closing {
-                break;
-            }
-            self.scheduler.begin_waiting();
-            drop(alone);
-            tokio::time::sleep(LULL_PAUSE).await;
-        }
+    /// On a node that stops, turns go on for half of its time at most, because those that begin need the other half. Jobs may
+    /// use that half, too, as long as no call has to wait for it.
+    pub async fn finish_jobs(&self, cause: DrainCause) -> JobPause {
+        let pause = JobPause::begin(&self.scheduler);
+        let now = clock::monotonic();
+        // The notice must name the token that the host has. So a renewal that is under way is waited for like a job.
+        let is_busy = |table: &OwnerTable| table.running_jobs > 0 || !table.unrenewed.is_empty();
+        let DrainCause::Shutdown { by } = cause else {
+            self.wait_while(now.saturating_add(JOB_DRAIN), is_busy).await;
+            return pause;
+        };
+
+        let half = JOB_DRAIN.min(by.saturating_since(now) / 2);
+        self.wait_while(now.saturating_add(half), is_busy).await;
+        self.scheduler.table().mailboxes.quiesce();
+        self.wait_while(by, |table| table.running_jobs > 0 && table.mailboxes.counts().waiting == 0).await;
         pause
     }
 
-    /// If the node stops, half of its time remains for turns.
-    async fn wait_for_services(&self, cause: DrainCause) {
-        let limit = match cause {
-            DrainCause::Shutdown { by } => SERVICE_DRAIN.min(by.saturating_since(clock::monotonic()) / 2),
-            DrainCause::HostMove | DrainCause::OwnerMove => SERVICE_DRAIN,
-        };
-        let until = clock::monotonic().saturating_add(limit);
-        let works = || {
+    /// Waits while the epoch lasts and `holds` is true, until `limit` at most.
+    async fn wait_while(&self, limit: Instant, holds: impl Fn(&OwnerTable) -> bool) {
+        let waits = || {
             let table = self.scheduler.table();
-            table.service_jobs > 0 && !table.mailboxes.is_ended()
+            !table.mailboxes.is_ended() && holds(&table)
         };
-        while works() && clock::monotonic() < until {
+        while waits() && clock::monotonic() < limit {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// When a hand-over that began at `began` cuts off what still runs.
-    fn cuts_at(&self, table: &OwnerTable, began: Instant, cause: DrainCause) -> Instant {
-        let hosts = &self.catalog;
-        let timeout = |actor: &ActorKey| DrainPlan::new(began, hosts.drain_config(actor), cause).until();
-        // If no turn runs, the drain waits for jobs, or for writes whose outcome is not known yet.
-        let of_writes = began.saturating_add(DEFAULT_DRAIN);
-        table.mailboxes.running().map(|turn| timeout(&turn.actor)).max().unwrap_or(of_writes)
-    }
-
-    /// Starts no more turns and jobs, and waits until none runs. Returns false if some still run at `limit`.
-    async fn is_drained_by(&self, limit: impl Fn(&OwnerTable) -> Instant) -> bool {
-        loop {
-            let drained = self.scheduler.drained.notified();
-            tokio::pin!(drained);
-            drained.as_mut().enable();
-            let until = {
-                let mut table = self.scheduler.table();
-                let progress = table.mailboxes.quiesce();
-                // After the end of the epoch, jobs do not count any more either.
-                if progress == DrainProgress::Drained && (table.running_jobs == 0 || table.mailboxes.is_ended()) {
-                    return true;
-                }
-                limit(&table)
-            };
-            let left = until.saturating_since(clock::monotonic());
-            if tokio::time::timeout(left, drained).await.is_err() {
-                return false;
-            }
-        }
-    }
-
-    /// Waits for a moment in which none of these partitions has a running turn or job, because their node stops. From
-    /// that moment on, none begins. Returns false if there is no such moment until `by`.
+    /// Waits for a moment in which none of these partitions has a running turn or job, because their node stops before the
+    /// next owner starts. From that moment on, none begins. Returns false if there is no such moment until `by`.
     ///
     /// Calls that come meanwhile wait, but not all the time: a running turn may need one of them ([`CallPauses`]).
     pub async fn at_rest(partitions: &[&Self], by: Instant) -> bool {
-        let longest = partitions.iter().map(|drain| drain.longest_drain()).max().unwrap_or(DEFAULT_DRAIN);
+        let longest = partitions.iter().filter_map(|drain| drain.longest_drain()).max();
         let mut pauses = CallPauses::new(clock::monotonic(), longest, by);
         loop {
             let until = pauses.pause(clock::monotonic());
-            let drained = join_all(partitions.iter().map(|drain| drain.is_drained_by(move |_table| until))).await;
+            let drained = join_all(partitions.iter().map(|drain| drain.is_drained_by(until))).await;
             if !drained.contains(&false) {
                 return true;
             }
+
             let Some(until) = pauses.serve(clock::monotonic()) else { return false };
             for drain in partitions {
                 drain.scheduler.begin_waiting();
@@ -166,51 +99,44 @@ impl OwnerDrain {
         }
     }
 
-    /// The longest drain time of the running turns.
-    fn longest_drain(&self) -> Duration {
-        let (table, hosts) = (self.scheduler.table(), &self.catalog);
-        let drains = table.mailboxes.running().map(|turn| hosts.drain_config(&turn.actor).timeout);
-        drains.max().unwrap_or(DEFAULT_DRAIN)
-    }
-
-    /// Whether a turn or a job runs that the end of the epoch would cut off.
-    pub fn is_busy(&self) -> bool {
-        let table = self.scheduler.table();
-        !table.mailboxes.is_ended() && (table.mailboxes.counts().running > 0 || table.running_jobs > 0)
-    }
-
-    /// Waits until no [`RunningJob`] exists, or the epoch has ended.
-    pub async fn work_ended(&self) {
-        let runs = || {
-            let table = self.scheduler.table();
-            table.running_jobs > 0 && !table.mailboxes.is_ended()
-        };
-        while runs() {
-            tokio::time::sleep(POLL_INTERVAL).await;
+    /// Starts no more turns and jobs, and waits until none runs. Returns false if some still run at `limit`.
+    async fn is_drained_by(&self, limit: Instant) -> bool {
+        loop {
+            let drained = self.scheduler.drained.notified();
+            tokio::pin!(drained);
+            drained.as_mut().enable();
+            let progress = self.scheduler.table().mailboxes.quiesce();
+            if progress == DrainProgress::Drained && !self.is_busy() {
+                return true;
+            }
+            if tokio::time::timeout(limit.saturating_since(clock::monotonic()), drained).await.is_err() {
+                return false;
+            }
         }
     }
 
-    /// Cuts off the turns and jobs that still run. Their callers get [`Error::Cut`].
-    pub(super) fn cut_running(&self) {
-        self.overdue.lock().cancel();
+    /// The longest drain time that the app of a running turn has sent.
+    fn longest_drain(&self) -> Option<Duration> {
+        let table = self.scheduler.table();
+        table.mailboxes.running().filter_map(|turn| self.catalog.last_config(&turn.actor)?.drain_timeout).max()
     }
 
-    /// Whether the current hand-over has cut off the running turns.
-    pub fn is_overdue(&self) -> bool {
-        self.overdue.lock().is_cancelled()
+    /// Whether a turn, a commit or a job runs.
+    pub fn is_busy(&self) -> bool {
+        let table = self.scheduler.table();
+        let running = table.mailboxes.counts().running + table.pending_commits + table.running_jobs;
+        !table.mailboxes.is_ended() && running > 0
     }
 
-    /// Resolves when running turns and jobs do not count any more: the partition moves without them, or this node
-    /// closes its store. Their callers must leave then, because the store stays open while they use the epoch.
-    pub fn cut_off(&self) -> impl Future<Output = ()> + use<> {
-        self.overdue.lock().clone().cancelled_owned()
+    /// Waits until no job or commit runs, or the epoch has ended.
+    pub async fn work_ended(&self) {
+        self.wait_while(Instant::MAX, |table| table.running_jobs + table.pending_commits > 0).await;
     }
 
-    /// Ends a hand-over. Calls that were held back start if this node still owns the partition; else they return to the
-    /// router.
-    pub fn resume(&self) {
-        *self.overdue.lock() = self.tasks.stop_token();
-        self.scheduler.begin_waiting();
+    /// Resolves when this node closes its store. Callers of turns and jobs must leave then, because the store stays open
+    /// while they use the epoch.
+    pub async fn stopped(&self) {
+        self.stopped.cancelled().await;
     }
 
     /// Stops firing reminders because the node is about to stop. Calls are still served.
@@ -236,28 +162,25 @@ impl OwnerDrain {
     }
 }
 
-/// No work of a service begins until this is dropped.
-struct ServicePause(Arc<TurnScheduler>);
+/// No job begins until this is dropped.
+pub(crate) struct JobPause(Arc<TurnScheduler>);
 
-impl ServicePause {
+impl JobPause {
     fn begin(scheduler: &Arc<TurnScheduler>) -> Self {
-        scheduler.table().service_pauses += 1;
+        scheduler.table().job_pauses += 1;
         Self(scheduler.clone())
     }
 }
 
-impl Drop for ServicePause {
+impl Drop for JobPause {
     fn drop(&mut self) {
-        self.0.table().service_pauses -= 1;
+        self.0.table().job_pauses -= 1;
     }
 }
 
-/// Work without a turn, which counts as running until this is dropped: a job, the commit of a gate, or the work of a
-/// service. A hand-over waits for it.
-pub struct RunningJob {
-    scheduler: Arc<TurnScheduler>,
-    is_of_service: bool,
-}
+/// Work without a turn, which counts as running until this is dropped: a job of an app, or the work of a service. A
+/// hand-over waits for it.
+pub struct RunningJob(Arc<TurnScheduler>);
 
 impl RunningJob {
     /// # Errors
@@ -265,38 +188,17 @@ impl RunningJob {
     /// The node stops, or hands the partition over.
     pub(super) fn begin(scheduler: &Arc<TurnScheduler>) -> Result<Self, Error> {
         let mut table = scheduler.table();
-        if table.closing || !table.mailboxes.is_open() {
+        if table.closing || !table.mailboxes.is_open() || table.job_pauses > 0 {
             return Err(Error::NotServing(scheduler.partition()));
         }
         table.running_jobs += 1;
-        Ok(Self { scheduler: scheduler.clone(), is_of_service: false })
-    }
-
-    /// As [`Self::begin`]. A hand-over refuses this earlier, and waits for it longer.
-    pub(super) fn of_service(scheduler: &Arc<TurnScheduler>) -> Result<Self, Error> {
-        let mut table = scheduler.table();
-        if table.closing || !table.mailboxes.is_open() || table.service_pauses > 0 {
-            return Err(Error::NotServing(scheduler.partition()));
-        }
-        table.running_jobs += 1;
-        table.service_jobs += 1;
-        Ok(Self { scheduler: scheduler.clone(), is_of_service: true })
-    }
-
-    /// Begins the rest of work that has begun before: a commit, or an answer that waits for one. That is also allowed
-    /// during a hand-over.
-    pub(super) fn continued(scheduler: &Arc<TurnScheduler>) -> Self {
-        scheduler.table().running_jobs += 1;
-        Self { scheduler: scheduler.clone(), is_of_service: false }
+        Ok(Self(scheduler.clone()))
     }
 }
 
 impl Drop for RunningJob {
     fn drop(&mut self) {
-        let mut table = self.scheduler.table();
-        table.running_jobs -= 1;
-        table.service_jobs -= usize::from(self.is_of_service);
-        drop(table);
-        self.scheduler.drained.notify_waiters();
+        self.0.table().running_jobs -= 1;
+        self.0.drained.notify_waiters();
     }
 }

@@ -13,6 +13,8 @@ use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 use callboard_engine::actor::handlers::WriteOrigin;
 use callboard_engine::actor::output_gate::{CommitNumber, GateLimits, OutputGate};
 use callboard_machine::limits::{MAX_COMMAND_BYTES, MAX_OPS};
+use callboard_machine::partition::idempotency::KeyOp;
+use callboard_machine::partition::topic::TopicOp;
 use callboard_machine::partition::{ActorOp, IntentId};
 use callboard_telemetry::traces::repeated::RepeatedLine;
 use callboard_types::{ActorKey, FencingToken, NodeId, ShardKey, Timestamp, WriteNumber};
@@ -20,6 +22,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::held_intent::HeldIntent;
+use crate::protocol::handover::{HandedGate, HandedWrite};
 
 /// So many types with gates are known by name. If there are more, actors of all types look for a gate.
 const NAMED_TYPES: usize = 16;
@@ -87,6 +90,37 @@ impl ActivationGate {
     /// The row of the next request to publish.
     pub fn next_published(&self) -> HeldRow {
         HeldRow::Published(self.published.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// The row that an operation changes. `None`: no gate holds such an operation.
+    pub fn row_of(&self, op: &ActorOp) -> Option<HeldRow> {
+        match op {
+            ActorOp::Upsert { key, .. } | ActorOp::Delete { key } => Some(HeldRow::State(key.clone())),
+            ActorOp::PutReminder { name, .. } | ActorOp::DeleteReminder { name } => {
+                Some(HeldRow::Reminder(name.clone()))
+            }
+            ActorOp::Topic { op: TopicOp::Publish { .. }, .. } => Some(self.next_published()),
+            ActorOp::Topic { shard, op: TopicOp::Seen { group, .. } } => {
+                Some(HeldRow::Seen(Box::new((shard.clone(), group.clone()))))
+            }
+            ActorOp::Key(KeyOp::Use { key, .. }) => Some(HeldRow::Key(key.id.clone())),
+            ActorOp::Intent { id, .. } => Some(HeldRow::Intent(*id)),
+            ActorOp::Expect { .. }
+            | ActorOp::ReminderFired { .. }
+            | ActorOp::ReminderDropped { .. }
+            | ActorOp::ReminderDiscarded { .. }
+            | ActorOp::DeleteActor
+            | ActorOp::Key(_)
+            | ActorOp::Topic { .. } => None,
+        }
+    }
+
+    /// A copy of the gate for the next owner. `None`: it holds no writes for a running turn any more.
+    pub fn handed(&self) -> Option<HandedGate> {
+        let held = self.held();
+        let writes = held.turn_values().map(|one| HandedWrite { op: one.op.clone(), now: one.now, origin: one.origin });
+        let is_of_all_turns = self.scope == GateScope::AllTurns;
+        held.is_in_turn().then(|| HandedGate { is_of_all_turns, writes: writes.collect() })
     }
 
     /// Calls `ready` at once and after each commit, until it returns a value.
@@ -186,6 +220,13 @@ impl ActivationGates {
         if let Some(gate) = self.of(actor) {
             gate.until(|held| held.retire().then_some(())).await;
             self.gates.lock().remove(actor);
+        }
+    }
+
+    /// Drops the writes of running turns without a report, because the next owner has them.
+    pub fn hand_over(&self) {
+        for gate in self.gates.lock().values() {
+            gate.held().discard_turn();
         }
     }
 

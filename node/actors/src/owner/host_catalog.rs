@@ -11,7 +11,6 @@ use std::sync::Arc;
 
 use callboard_engine::Instant;
 use callboard_engine::actor::actor_config::ActorTypeConfig;
-use callboard_engine::actor::drain::DrainConfig;
 use callboard_engine::cluster::view::{ClusterView, NodePresence, NodeReport};
 use callboard_engine::placement::choice::hosts::HostSelector;
 use callboard_engine::reminder::job;
@@ -238,11 +237,6 @@ impl HostCatalog {
         self.directory.borrow().type_hosts(actor).is_some_and(|hosted| !hosted.committing.is_empty())
     }
 
-    /// How a move treats running turns of the actor's type. Known even while no app hosts the type.
-    pub fn drain_config(&self, actor: &ActorKey) -> DrainConfig {
-        self.last_config(actor).as_ref().map(drain_config).unwrap_or_default()
-    }
-
     /// The configuration of the actor's type, or the last known one if no app hosts it at the moment.
     pub fn last_config(&self, actor: &ActorKey) -> Option<ActorTypeConfig> {
         let key = || (actor.namespace.clone(), actor.actor_type.clone());
@@ -335,8 +329,4 @@ impl HostCatalog {
         }
         self.local.type_config(&actor.actor_type)
     }
-}
-
-fn drain_config(config: &ActorTypeConfig) -> DrainConfig {
-    DrainConfig::new(Some(config.drain_timeout), Some(config.drain_rebalanced))
 }

@@ -14,7 +14,7 @@ use callboard_app::Error as AppError;
 use callboard_base::clock;
 use callboard_engine::actor::actor_config::ActorTypeConfig;
 use callboard_engine::actor::carried_state::CarriedState;
-use callboard_engine::actor::fence::{DeleteAnswer, SealReport};
+use callboard_engine::actor::fence::{DeleteAnswer, SealReport, TokenRenewal};
 use callboard_engine::cluster::view::ClusterView;
 use callboard_network::node_client::{LinkError, MAX_BODY, NodeClient};
 use callboard_proto::{Any, calls as wire};
@@ -108,6 +108,11 @@ impl HostClient {
 
     pub(crate) fn catalog(&self) -> &Arc<HostCatalog> {
         &self.inner.catalog
+    }
+
+    /// The links to other nodes.
+    pub(crate) fn links(&self) -> &Arc<dyn NodeClient> {
+        &self.inner.node_client
     }
 
     /// Replaces what this node knows of the hosts on other nodes.
@@ -241,23 +246,25 @@ impl HostClient {
         convert::decode_seal_report(self.inner.cluster, report, clock::monotonic()).ok()
     }
 
-    /// Gives idle activations new tokens of this owner's epoch. The result says for each whether the host still has it.
-    pub(crate) async fn retoken(&self, host: NodeId, tokens: &[(ActorKey, FencingToken, FencingToken)]) -> Vec<bool> {
+    /// Gives activations new tokens of this owner's epoch. Returns false if the host does not answer. If it no longer has
+    /// one of them, the actor's next turn opens a new activation.
+    pub(crate) async fn retoken(&self, host: NodeId, renewals: &[(ActorKey, TokenRenewal)]) -> bool {
         if self.catalog().is_local(host) {
-            return tokens.iter().map(|(actor, from, to)| self.local().retoken(actor, *from, *to, None)).collect();
+            for (actor, renewal) in renewals {
+                self.local().retoken(actor, *renewal, None);
+            }
+            return true;
         }
-        let none = vec![false; tokens.len()];
-        let Some(session) = self.session(host).await else { return none };
-        let tokens = tokens.iter().map(|(actor, from, to)| wire::NewToken {
+
+        let Some(session) = self.session(host).await else { return false };
+        let tokens = renewals.iter().map(|(actor, renewal)| wire::NewToken {
             actor: Some(convert::encode_actor(actor)),
-            from: Some(convert::encode_token(from)),
-            to: Some(convert::encode_token(to)),
+            from: Some(convert::encode_token(&renewal.from)),
+            to: Some(convert::encode_token(&renewal.to)),
+            in_turn: renewal.is_in_turn,
         });
         let message = wire::Retoken { tokens: tokens.collect(), session };
-        match self.inner.node_client.ask(host, &message, SEAL_LIMIT).await {
-            Ok(answer) if answer.lives.len() == none.len() => answer.lives,
-            Ok(_) | Err(_) => none,
-        }
+        self.inner.node_client.ask(host, &message, SEAL_LIMIT).await.is_ok()
     }
 
     /// Waits until no turn of the actor's old instance runs at the host, for `limit` at most.

@@ -1,8 +1,8 @@
 //! Moves activations when the hosts of their type change.
 //!
 //! If a host stops hosting a type, its activations leave at once: idle ones immediately, the others after their turn. A
-//! turn that takes longer than its drain time is cut off. Its call runs again at the next host, and the caller gets
-//! that answer. If the host's node stops, its turns go on: that node waits for them.
+//! turn that takes longer than its drain time is cut off, and its caller learns that the outcome is not known. If the
+//! host's node stops, its turns go on: that node waits for them.
 //!
 //! If a better host appears, activations move there only when the hosts have been the same for a while, only while they
 //! are idle, and only a few at a time. A call then waits for one `DELETE` at most. An actor that is never idle does not
@@ -14,7 +14,7 @@ use std::time::Duration;
 use callboard_base::clock;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_engine::actor::activation::EndReason;
-use callboard_engine::actor::drain::{DrainCause, DrainPlan, DrainVerdict};
+use callboard_engine::actor::drain::host_drain_time;
 use callboard_engine::cluster::view::NodePresence;
 use callboard_engine::placement::choice::hosts::REBALANCE;
 use callboard_types::{Activation, ActorKey, NodeId};
@@ -25,6 +25,8 @@ use super::scheduler::{SLOTS_PER_LOCK, TurnScheduler};
 
 /// How often this checks whether a node that stops still lets its turns end.
 const LEAVING_POLL: Duration = Duration::from_millis(100);
+/// How often this checks whether a turn in its drain time has ended.
+const DRAIN_POLL: Duration = Duration::from_secs(1);
 /// The pause between two passes over all activations.
 const REBALANCE_EVERY: Duration = Duration::from_secs(5);
 /// How many activations of a partition move at a time, and the pause between two such batches.
@@ -68,14 +70,13 @@ impl HostMoves {
         host.is_some_and(|host| self.catalog.has_withdrawn(host, actor))
     }
 
-    /// Whether the host has stopped in order. Only then may a turn that was lost there run again.
+    /// Whether the host has stopped in order. A turn that was lost there counts as cut off by the end of its grace time.
     pub fn has_stopped(&self, host: NodeId, actor: &ActorKey) -> bool {
-        let hosts = &self.catalog;
-        hosts.has_announced_stop(host) && hosts.may_restart(actor) && self.must_leave(actor, Some(host))
+        self.catalog.has_announced_stop(host) && self.must_leave(actor, Some(host))
     }
 
-    /// Whether the host is down, and has not announced that. Its turns are not cut off, because their calls would run
-    /// again. They end with the link.
+    /// Whether the host is down, and has not announced that. That is no planned change, so its turns are not cut off. They
+    /// end with the link.
     pub fn has_crashed(&self, host: NodeId) -> bool {
         self.catalog.presence(host) == Some(NodePresence::Down) && !self.catalog.has_announced_stop(host)
     }
@@ -118,29 +119,22 @@ impl HostMoves {
 
     /// Cuts the activation's turn off after its drain time, unless the host hosts the type again by then.
     async fn cut_when_overdue(self, actor: ActorKey, activation: Activation, host: NodeId) {
-        let plan = DrainPlan::new(clock::monotonic(), self.catalog.drain_config(&actor), DrainCause::HostMove);
-        loop {
-            let now = clock::monotonic();
-            let until = {
-                let table = self.scheduler.table();
-                match plan.verdict(now, usize::from(table.mailboxes.is_current(&actor, activation))) {
-                    DrainVerdict::Done => return,
-                    DrainVerdict::Wait { until } => until,
-                    DrainVerdict::Cut if !self.catalog.has_withdrawn(host, &actor) || self.has_crashed(host) => return,
-                    DrainVerdict::Cut if self.is_leaving(host) => now.saturating_add(LEAVING_POLL),
-                    DrainVerdict::Cut => {
-                        tracing::info!(
-                            %actor,
-                            "a turn did not end within its drain time; it is cut off and runs again at the next host"
-                        );
-                        return self.scheduler.cut_activations.cancel([activation]);
-                    }
-                }
-            };
+        let drain_time = host_drain_time(&self.catalog.last_config(&actor).unwrap_or_default());
+        let cuts_at = clock::monotonic().saturating_add(drain_time);
+        while self.scheduler.table().mailboxes.is_current(&actor, activation) {
+            let left = cuts_at.saturating_since(clock::monotonic());
+            if left.is_zero() && (!self.catalog.has_withdrawn(host, &actor) || self.has_crashed(host)) {
+                return;
+            }
+            if left.is_zero() && !self.is_leaving(host) {
+                return self.scheduler.cut_activations.cancel([activation]);
+            }
+
+            let pause = if left.is_zero() { LEAVING_POLL } else { left.min(DRAIN_POLL) };
             tokio::select! {
                 biased;
                 () = self.tasks.stopping() => return,
-                () = tokio::time::sleep(until.saturating_since(now)) => {}
+                () = tokio::time::sleep(pause) => {}
             }
         }
     }

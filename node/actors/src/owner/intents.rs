@@ -5,6 +5,7 @@
 //! the intent. Each intent that remains stands for a lost change, also after a crash: the owner logs it, reports a
 //! problem, and lists a registration with the dropped reminders.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,7 +18,7 @@ use callboard_engine::reminder::job;
 use callboard_machine::limits::MAX_DROP_DATA_BYTES;
 use callboard_machine::partition::topic::TopicRow;
 use callboard_machine::partition::{ActorOp, IntentId};
-use callboard_types::{ActorKey, Epoch, Timestamp};
+use callboard_types::{ActorKey, Epoch, HashRange, Timestamp};
 use tokio::sync::{Mutex, mpsc};
 
 use super::gates::writes_discarded;
@@ -34,6 +35,9 @@ const TRY_AGAIN: Duration = Duration::from_secs(1);
 /// The intents of one epoch.
 pub(super) struct ReminderIntents {
     epoch: Epoch,
+    range: HashRange,
+    /// Those of the epoch before whose turns go on in this one.
+    inherited: parking_lot::Mutex<BTreeSet<IntentId>>,
     /// How many the epoch has begun.
     begun: AtomicU64,
     /// The intents whose changes are not held any more.
@@ -45,9 +49,25 @@ pub(super) struct ReminderIntents {
 }
 
 impl ReminderIntents {
-    pub fn new(epoch: Epoch, reads: OwnerReads, writes: Arc<OwnerWrites>, problems: NodeProblems) -> Self {
+    pub fn new(
+        epoch: Epoch,
+        range: HashRange,
+        reads: OwnerReads,
+        writes: Arc<OwnerWrites>,
+        problems: NodeProblems,
+    ) -> Self {
         let (ended, unchecked) = mpsc::channel(MAX_ENDED);
-        Self { epoch, begun: AtomicU64::new(0), ended, unchecked: Mutex::new(unchecked), reads, writes, problems }
+        Self {
+            epoch,
+            range,
+            inherited: Default::default(),
+            begun: AtomicU64::new(0),
+            ended,
+            unchecked: Mutex::new(unchecked),
+            reads,
+            writes,
+            problems,
+        }
     }
 
     /// Commits an intent for each operation that changes a reminder.
@@ -59,6 +79,12 @@ impl ReminderIntents {
             intents.push(Arc::new(HeldIntent { id, ended: self.ended.clone() }));
         }
         Ok(intents)
+    }
+
+    /// Takes over an intent of an earlier epoch, because its change is still held. Call it before [`Self::run`].
+    pub fn inherit(&self, id: IntentId) -> Arc<HeldIntent> {
+        self.inherited.lock().insert(id);
+        Arc::new(HeldIntent { id, ended: self.ended.clone() })
     }
 
     /// Deletes intents without a report, because their request is not held after all.
@@ -74,6 +100,7 @@ impl ReminderIntents {
         self.report_all(IntentId { epoch: Epoch::NONE, number: 0 }..IntentId { epoch: self.epoch, number: 0 }).await;
         let mut unchecked = self.unchecked.lock().await;
         while let Some(id) = unchecked.recv().await {
+            self.inherited.lock().remove(&id);
             self.report_all(id..IntentId { number: id.number + 1, ..id }).await;
         }
     }
@@ -95,6 +122,11 @@ impl ReminderIntents {
             }
             for (id, record) in found {
                 match IntentRecord::decode(&record) {
+                    Some(_) if self.inherited.lock().contains(&id) => {}
+                    // Both halves of a split have all intents.
+                    Some(change) if !self.range.contains(&change.actor) => {
+                        self.commit(&change.actor, vec![ActorOp::Intent { id, record: None }]).await?;
+                    }
                     Some(change) => self.report(id, change).await?,
                     None => tracing::error!(?id, "the record of a reminder that was lost with its turn is damaged"),
                 }

@@ -9,6 +9,8 @@
 //!   state             OwnerState         one epoch: builds the types below, and ends them
 //!   requests          OwnerRequests      answers a request about one actor        <- an actor call comes in here
 //!   services          EpochServices      runs the work of other crates in the epoch
+//!   inherited         InheritedTurns     continues the turns that the former owner has handed over
+//!   handover          EpochHandover      ends the epoch in order, and describes its running turns
 //!   import            OwnerImport        writes rows that come from another store
 //!   maintenance       OwnerMaintenance   deactivates idle actors and starts due reminders
 //!   reminder_firing   ReminderRunner     fires one occurrence, and commits its outcome
@@ -21,12 +23,13 @@
 //!   intents           ReminderIntents    reports the reminders of other clients that a failed turn takes with it
 //!   state_carrier     StateCarrier       reads the state of a small actor for a host on another node
 //!   held_reads        HeldReads          lets a turn read what is held
-//!   drain             OwnerDrain         waits for running turns before a hand-over, or cuts them off
+//!   drain             OwnerDrain         waits for the work that no other owner can take over
 //!   host_moves        HostMoves          moves activations when the hosts of their type change
 //!   writes            OwnerWrites        proposes one command, and waits for its outcome
 //!   reads             OwnerReads         reads rows between two checks of the lease
 //!   scheduler         TurnScheduler      says whose turn it is, and ends activations; has the epoch's table
 //!   gates             ActivationGates    has the held writes of each activation, under a lock of their own
+//!   handed_turns      HandedTurns        waits for the responses of the turns that other owners have inherited
 //!   call_tracker      CallTracker        knows which calls run and wait, and since when
 //!   host_client       HostClient         sends requests to hosts
 //!   host_catalog      HostCatalog        knows which app hosts which type, and chooses hosts
@@ -52,12 +55,15 @@ mod call_tracker;
 mod context;
 mod drain;
 mod gates;
+mod handed_turns;
+mod handover;
 mod held_intent;
 mod held_reads;
 pub(crate) mod host_catalog;
 pub mod host_client;
 mod host_moves;
 mod import;
+mod inherited;
 mod intents;
 mod maintenance;
 mod partition_owner;
@@ -82,15 +88,18 @@ mod writes;
 pub(crate) use call_tracker::SlowCalls;
 pub use context::OwnerContext;
 pub use drain::RunningJob;
+pub use handed_turns::HandedTurns;
 pub use partition_owner::PartitionOwner;
 pub use reminder_shares::ReminderShares;
 pub use services::{EpochService, FiringOutcome, OwnedEpoch, OwnerService, OwnerServices, ServiceFiring};
 pub use state::OwnerState;
 pub use turn_commits::is_success;
 
-pub use crate::protocol::handover::{DrainOutcome, HandoverNotice, StoreHandover};
+pub use crate::protocol::handover::{HandoverNotice, StoreHandover};
 pub use crate::protocol::owner_error::Error;
 
+#[cfg(test)]
+mod handover_test;
 #[cfg(test)]
 mod reads_test;
 #[cfg(test)]

@@ -8,7 +8,7 @@
 //! 4. Serve, until the owner lease ends. The epoch's [`OwnerState`] is then never used again: a node that leads again
 //!    later claims a new epoch.
 //!
-//! A planned move ([`PartitionOwner::hand_over`]) first waits for the running turns. Activations can then continue at
+//! A planned move ([`PartitionOwner::hand_over`]) ends the epoch in order. Activations and running turns then continue at
 //! the next owner. A split is such a hand-over from this node to itself: it commits the split before step 2, and the halves
 //! claim their next epochs.
 
@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use callboard_base::clock;
 use callboard_engine::Instant;
-use callboard_engine::actor::drain::DrainCause;
+use callboard_engine::actor::drain::{DrainCause, MAX_DRAIN};
 use callboard_engine::actor::fence::ADOPTED_WITHIN;
 use callboard_engine::actor::lease_wait::OwnershipChange;
 use callboard_engine::actor::mailbox::MailboxCounts;
@@ -32,11 +32,13 @@ use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard};
 use tokio_util::sync::CancellationToken;
 
 use super::context::OwnerContext;
+use super::drain::JobPause;
 use super::services::OwnerServices;
 use super::state::OwnerState;
+use super::table::HandoverPhase;
 use super::takeover::EpochTakeover;
 use crate::protocol::HostLeaseEnd;
-use crate::protocol::handover::{DrainOutcome, EpochSeal, HandoverNotice};
+use crate::protocol::handover::{EpochSeal, HandoverNotice};
 use crate::protocol::owner_error::Error;
 
 /// How long a request waits for the epoch to begin after this node has become the leader. It is less than one second,
@@ -69,6 +71,13 @@ pub struct PartitionOwner {
     has_sound_copy: AtomicBool,
     /// Cancelled when the node drops its replica.
     gone: CancellationToken,
+}
+
+/// The end of an epoch by [`PartitionOwner::hand_over`].
+pub(crate) struct EndedEpoch {
+    /// The latest notice that this node knows. The next owner ignores it if another epoch has begun since.
+    pub notice: Option<HandoverNotice>,
+    _claiming: OwnedMutexGuard<()>,
 }
 
 impl PartitionOwner {
@@ -166,10 +175,7 @@ impl PartitionOwner {
                 && !state.lease.has_ended()
                 && self.due_split().is_some()
             {
-                let _lull = state.drain.find_lull(&self.claim_lock).await;
-                if !state.lease.has_ended() {
-                    self.hand_over(DrainCause::OwnerMove, async |_: &HandoverNotice| {}, async {}).await;
-                }
+                self.hand_over(DrainCause::OwnerMove).await;
             }
             tokio::select! {
                 biased;
@@ -195,7 +201,7 @@ impl PartitionOwner {
         let takeover = EpochTakeover { partition: &self.partition, context: &self.context };
         let state = tokio::select! {
             biased;
-            () = &mut ended => return self.stop_owning(epoch),
+            () = &mut ended => return self.stop_owning(epoch, OwnershipChange::Unplanned),
             state = takeover.begin_epoch(lease, &self.handover) => state,
         };
         tracing::debug!(partition = %self.id(), %epoch, "owns the partition");
@@ -217,17 +223,19 @@ impl PartitionOwner {
         }
         *self.state.write() = None;
         state.end();
-        self.stop_owning(epoch);
+        let is_handed_over = state.scheduler.table().phase == HandoverPhase::HandedOver;
+        self.stop_owning(epoch, if is_handed_over { OwnershipChange::Planned } else { OwnershipChange::Unplanned });
     }
 
     /// Seals the partition at this node's own host. Activations in the own app have no lease that could expire, so the
-    /// host must be told that the epoch is over. It removes them unless the next owner takes them over in time.
-    fn stop_owning(&self, epoch: Epoch) {
+    /// host must be told that the epoch is over. After a planned change it removes them only if the next owner does not
+    /// take them over in time.
+    fn stop_owning(&self, epoch: Epoch, change: OwnershipChange) {
         self.context.hosts.local().seal(&EpochSeal {
             partition: self.id(),
             recovery_generation: self.context.recovery_generation,
             epoch: epoch.next(),
-            change: OwnershipChange::Planned,
+            change,
             ancestors: Vec::new(),
         });
     }
@@ -242,45 +250,38 @@ impl PartitionOwner {
         *self.handover.lock() = Some(notice);
     }
 
-    /// Hands the partition over to another node. New calls wait while running turns end; `cause` says how long these
-    /// may take. Then `announce` sends the notice to the next owner, and `transfer` makes that node the leader.
+    /// Ends this node's epoch in order, for a next owner that needs no notice from it, such as this node itself.
+    pub(crate) async fn hand_over(&self, cause: DrainCause) -> EndedEpoch {
+        let _no_jobs = self.finish_jobs(cause).await;
+        self.end_epoch(cause).await
+    }
+
+    /// The first step of a hand-over, in which calls go on. No job begins until the result is dropped.
+    pub(crate) async fn finish_jobs(&self, cause: DrainCause) -> Option<JobPause> {
+        Some(self.serving_state().ok()?.drain.finish_jobs(cause).await)
+    }
+
+    /// The second step. Running turns go on, and waiting calls return to the router.
     ///
-    /// Calls that waited are routed to the next owner. So are calls whose turns did not end in time: the next owner
-    /// runs them again. Activations continue only if all turns have ended.
-    ///
-    /// If this node does not own the partition, only `transfer` runs.
-    pub async fn hand_over<R>(
-        &self,
-        cause: DrainCause,
-        announce: impl AsyncFnOnce(&HandoverNotice),
-        transfer: impl Future<Output = R>,
-    ) -> R {
-        // Held until the transfer has ended, even if there is nothing to quiesce. Otherwise an epoch of this node could
-        // begin meanwhile, and the transfer would cut its turns off.
-        let _claiming = self.claim_lock.clone().lock_owned().await;
-        tracing::debug!(partition = %self.id(), "begins no more turns, since another node takes over");
-        let Ok(state) = self.serving_state() else { return transfer.await };
-        let drain = state.drain.quiesce(cause).await;
-        tracing::debug!(partition = %self.id(), ?drain, "running turns have ended");
-        if state.scheduler.is_over() {
-            // The node lost the partition while it drained, so it has no notice to give.
-            return transfer.await;
-        }
-        if drain == DrainOutcome::Drained {
+    /// This node claims no further epoch until the result is dropped. Meanwhile the caller sends the notice to the next owner,
+    /// and makes that node the leader. If it does not, this node follows itself, and inherits its own turns.
+    pub(crate) async fn end_epoch(&self, cause: DrainCause) -> EndedEpoch {
+        // Held even if there is no epoch to end. Otherwise one could begin meanwhile, and the transfer would fence its turns.
+        let claiming = self.claim_lock.clone().lock_owned().await;
+        let by = match cause {
+            DrainCause::OwnerMove => clock::monotonic().saturating_add(MAX_DRAIN),
+            DrainCause::Shutdown { by } => by,
+        };
+        if let Ok(state) = self.serving_state()
+            && let Some(notice) = state.handover.end_epoch(by).await
+        {
+            tracing::debug!(partition = %self.id(), turns = notice.turns.len(), "has ended its epoch in order");
             *self.hands_over_until.lock() = clock::monotonic().saturating_add(ADOPTED_WITHIN);
+            self.expect_handover(notice);
         }
-        let expired =
-            state.scheduler.table().host_leases.expired_hosts(clock::monotonic(), self.context.hosts.others());
-        let notice = HandoverNotice { epoch: state.lease.epoch(), drain, expired };
-        announce(&notice).await;
-        let result = transfer.await;
-        tracing::debug!(partition = %self.id(), "transferred");
-        // The epoch ends even if the transfer failed: the other node already has the notice, and overdue calls have
-        // been sent back to the router. This node keeps the notice as well, because it may become the next owner.
-        self.expect_handover(notice);
-        state.lease.resign();
-        state.drain.resume();
-        result
+
+        // Between two epochs, this passes on the notice that was meant for this node's own claim.
+        EndedEpoch { notice: self.handover.lock().clone(), _claiming: claiming }
     }
 
     /// Claims the partition again if the clock of this node was set back, because only a claim lowers the clock of the
@@ -289,7 +290,7 @@ impl PartitionOwner {
         let logged = self.partition.reader().clock().unwrap_or_default();
         let lead = LogClockLead::of(logged, clock::wall(), self.context.max_clock_offset);
         if self.is_serving() && lead == LogClockLead::Large {
-            self.hand_over(DrainCause::OwnerMove, async |_: &HandoverNotice| {}, async {}).await;
+            self.hand_over(DrainCause::OwnerMove).await;
         }
     }
 
@@ -302,19 +303,15 @@ impl PartitionOwner {
     pub(crate) fn confirm(&self, host: NodeId, lease_end: HostLeaseEnd) -> bool {
         let Ok(state) = self.serving_state() else { return false };
         let mut table = state.scheduler.table();
-        // Checked under the table's lock. The hand-over lists the hosts without a lease under the same lock, and none
-        // of them may get one after that.
-        if self.hands_over() {
-            return false;
-        }
-        // Recorded before the answer is sent, so that the host's lease never outlasts what this owner remembers.
+        // Recorded before the answer is sent, so that the host's lease never outlasts what this owner remembers. A hand-over
+        // lists the hosts without a lease under the same lock, and the check below fails from then on.
         table.host_leases.answering(clock::monotonic(), host);
         table.lease_ends.insert(host, lease_end);
         drop(table);
         state.lease.check().is_ok()
     }
 
-    /// Whether this node is handing the partition over with all turns ended. The next owner then says which activations
+    /// Whether this node is handing the partition over in order. The next owner then says which activations
     /// continue.
     pub fn hands_over(&self) -> bool {
         clock::monotonic() < *self.hands_over_until.lock()

@@ -62,7 +62,8 @@ pub(super) const BEGINS_WITHIN: Duration = Duration::from_secs(5);
 
 /// The result of one try to fire an occurrence.
 enum FiringResult {
-    Answered,
+    /// A hand-over waits until this response is dropped.
+    Answered(Response<Bytes>),
     /// The app answered with an error, or did not answer. This uses up an attempt of the failure policy.
     Failed(String),
     /// The app says that it will never handle this reminder.
@@ -109,7 +110,7 @@ impl ReminderRunner {
             return self.conclude(&firing, &reminder, step, Some(why)).await;
         }
         match self.ask_app(&firing, &reminder, step, permit).await {
-            FiringResult::Answered => self.conclude(&firing, &reminder, step, None).await,
+            FiringResult::Answered(_response) => self.conclude(&firing, &reminder, step, None).await,
             FiringResult::Again => self.again(&firing),
             FiringResult::Unwanted => self.resolved(&firing),
             FiringResult::NoHost => self.park(&firing),
@@ -243,7 +244,7 @@ impl ReminderRunner {
             (None, _) => {}
         }
         match answer {
-            Ok(response) if response.status().is_success() => FiringResult::Answered,
+            Ok(response) if response.status().is_success() => FiringResult::Answered(response),
             Ok(response) => {
                 let text: String = String::from_utf8_lossy(response.body()).chars().take(256).collect();
                 let why = format!("({}) {text}", response.status().as_u16());
@@ -279,6 +280,7 @@ impl ReminderRunner {
         ActorTurn {
             cause: None,
             wanted: Some(Arc::new(move || scheduler.table().due.is_current(&current))),
+            fired: Some(Box::new(conclusion(firing, row, step, None))),
             // The firing keeps its position in the mailbox. Otherwise a busy actor might never handle it.
             ..ActorTurn::of(RequestKind::Reminder, firing.id.actor.clone(), call, Instant::MAX)
         }
@@ -298,33 +300,27 @@ impl ReminderRunner {
         if !self.scheduler.table().due.is_current(firing) {
             return Err(Error::Unwanted);
         }
-        let _running = RunningJob::begin(&self.scheduler)?;
-        let (data, cut_off) = (jobs::stored(job.spec.data.as_deref()), self.drain.cut_off());
-        let headers = job_headers(step);
+        let running = RunningJob::begin(&self.scheduler)?;
+        let data = jobs::stored(job.spec.data.as_deref());
         let answer = tokio::select! {
             biased;
-            answer = hosts.run_job(host, app_id, &firing.id.name, data, headers) => answer,
+            answer = hosts.run_job(host, app_id, &firing.id.name, data, job_headers(step)) => answer,
             // The next owner runs the job again.
-            () = cut_off => return Err(Error::Cut(self.partition.id())),
+            () = self.drain.stopped() => return Err(Error::Cut),
         };
-        answer.map_err(job_error)
+
+        let mut response = answer.map_err(job_error)?;
+        response.extensions_mut().insert(Arc::new(running));
+        Ok(response)
     }
 
     /// Commits the outcome of the occurrence. `dropped` says why it was dropped, if it was.
     async fn conclude(&self, firing: &ReminderFiring, row: &StoredReminder, step: FiringStep, dropped: Option<String>) {
-        let next = schedule_of(&firing.id.actor, row).and_then(|schedule| schedule.next(step.due, step.number));
-        let skipped = step.number.saturating_sub(firing.occurrence);
         // A firing that was not delivered is left out by the user's own choice.
         if dropped.is_some() && step.is_delivered {
             self.context.tasks.problems().record(reminders_dropped(&firing.id.actor), 1);
         }
-        let name = firing.id.name.to_string();
-        let (reminder_version, occurrence) = (firing.reminder_version, firing.occurrence);
-        let op = match dropped {
-            None => ActorOp::ReminderFired { name, reminder_version, occurrence, next, skipped },
-            Some(reason) => ActorOp::ReminderDropped { name, reminder_version, occurrence, next, skipped, reason },
-        };
-        self.commit(firing, op).await;
+        self.commit(firing, conclusion(firing, row, step, dropped)).await;
     }
 
     /// Returns when the log has the outcome, or when the epoch is over; the next owner then fires the occurrence again.
@@ -366,6 +362,18 @@ impl ReminderRunner {
     }
 }
 
+/// The operation that ends the occurrence. `dropped` says why it was dropped, if it was.
+fn conclusion(firing: &ReminderFiring, row: &StoredReminder, step: FiringStep, dropped: Option<String>) -> ActorOp {
+    let next = schedule_of(&firing.id.actor, row).and_then(|schedule| schedule.next(step.due, step.number));
+    let skipped = step.number.saturating_sub(firing.occurrence);
+    let name = firing.id.name.to_string();
+    let ReminderFiring { reminder_version, occurrence, .. } = *firing;
+    match dropped {
+        None => ActorOp::ReminderFired { name, reminder_version, occurrence, next, skipped },
+        Some(reason) => ActorOp::ReminderDropped { name, reminder_version, occurrence, next, skipped, reason },
+    }
+}
+
 /// The schedule as the app registered it.
 fn schedule_of(actor: &ActorKey, reminder: &StoredReminder) -> Option<StoredSchedule> {
     let spec = &reminder.spec;
@@ -395,6 +403,7 @@ pub(crate) fn job_headers(step: FiringStep) -> HeaderMap {
 pub(crate) fn job_error(error: HostError) -> Error {
     match error {
         HostError::App(error) => Error::App(error),
+        HostError::Cut => Error::Cut,
         HostError::NotActive
         | HostError::Fenced
         | HostError::Full

@@ -9,11 +9,11 @@ use callboard_machine::partition::{ActorOp, HoldScope, PartitionEffect, Reminder
 use callboard_types::{FailurePolicy, Timestamp};
 use futures_util::future::{Either, select};
 
+use super::Error;
 use super::drain::RunningJob;
 use super::reminder_firing::BEGINS_WITHIN;
 use super::stage_test::{Stage, TIMEOUT, answered, cat};
 use super::writes::StateWrite;
-use super::{DrainOutcome, Error};
 use crate::protocol::load::PartitionLoad;
 
 const FIRES: &str = "PUT /actors/Cat/felix/method/remind/nap";
@@ -176,11 +176,11 @@ async fn a_slow_firing_frees_its_permit_if_the_limit_for_late_turns_has_room() {
 async fn a_hand_over_waits_for_a_running_job_and_starts_no_other() {
     let stage = Stage::open().await;
     let running = RunningJob::begin(&stage.owner.scheduler).expect("the partition is served");
-    let mut drained = Box::pin(stage.owner.drain.quiesce(DrainCause::OwnerMove));
+    let mut drained = Box::pin(stage.owner.drain.finish_jobs(DrainCause::OwnerMove));
     assert!(futures_util::poll!(&mut drained).is_pending());
     assert!(matches!(RunningJob::begin(&stage.owner.scheduler), Err(Error::NotServing(_))));
     drop(running);
-    assert_eq!(answered(&mut drained).await, DrainOutcome::Drained);
+    drop(answered(&mut drained).await);
     drop(drained);
     stage.end().await;
 }

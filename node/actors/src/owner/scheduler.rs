@@ -20,8 +20,7 @@ use callboard_engine::actor::activation::EndReason;
 use callboard_engine::actor::actor_config::ActorTypeConfig;
 use callboard_engine::actor::deadlock::LiveCallId;
 use callboard_engine::actor::mailbox::{
-    CallId, DeactivationTurn, MailboxEffect, RestartReason, TurnAdmission, TurnEnd, TurnId, TurnKind, TurnRefusal,
-    TurnStart,
+    CallId, DeactivationTurn, MailboxEffect, TurnAdmission, TurnEnd, TurnId, TurnKind, TurnRefusal, TurnStart,
 };
 use callboard_types::{Activation, ActorKey, FencingToken, NodeId, PartitionId};
 use futures_util::future::join_all;
@@ -32,8 +31,9 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
 use super::call_tracker::CallTracker;
 use super::context::OwnerContext;
 use super::gates::ActivationGates;
+use super::handed_turns::HandedRequest;
 use super::host_client::{CloseOutcome, HostClient};
-use super::table::{OwnerTable, fresh_chain};
+use super::table::{HandoverPhase, OwnerTable};
 use crate::cancel_set::CancelSet;
 use crate::host::OngoingTurns;
 use crate::protocol::ActorTurn;
@@ -54,10 +54,10 @@ pub(crate) struct TurnScheduler {
     pub(crate) calls: Arc<CallTracker>,
     /// Wakes the maintenance task, because something is due earlier than it expects.
     pub(super) maintenance_wake: Notify,
-    /// Notified when the last running turn has ended during a hand-over.
+    /// Notified when a turn, a commit or a job has ended while no turns start.
     pub(super) drained: Notify,
-    /// Activations whose turns are cut off because they have to leave their host.
-    pub(super) cut_activations: CancelSet<Activation>,
+    /// Activations whose turns are cut off.
+    pub(super) cut_activations: Arc<CancelSet<Activation>>,
     /// The held writes of activations. An activation ends only after their commits.
     pub(super) gates: ActivationGates,
     /// How many turns of the partition may run at a time.
@@ -77,7 +77,7 @@ impl TurnScheduler {
             table: Mutex::new(table),
             maintenance_wake: Notify::new(),
             drained: Notify::new(),
-            cut_activations: CancelSet::default(),
+            cut_activations: Arc::default(),
             gates: ActivationGates::new(context.tasks.problems().clone()),
             max_turns: context.limits.turns,
             deactivations: context.deactivations.clone(),
@@ -132,19 +132,13 @@ impl TurnScheduler {
     }
 
     /// Asks for another turn for the same call, under a new activation and ahead of all waiting calls.
-    pub(super) async fn reopen(
-        self: &Arc<Self>,
-        turn: &ActorTurn,
-        call: CallId,
-        mut started: StartedTurn,
-        why: RestartReason,
-    ) -> Result<TurnStart, Error> {
+    pub(super) async fn reopen(self: &Arc<Self>, call: CallId, mut started: StartedTurn) -> Result<TurnStart, Error> {
         let Some(before) = started.turn.take() else { return Err(Error::NotServing(self.partition)) };
         let (grant, granted) = oneshot::channel();
         let (admission, effects) = {
             let mut table = self.table.lock();
-            let given = turn.chain.as_ref();
-            let (admission, effects) = table.mailboxes.reopen(clock::monotonic(), before, why, given, fresh_chain);
+            table.handed.remove(&before);
+            let (admission, effects) = table.mailboxes.reopen(clock::monotonic(), before);
             if matches!(admission, TurnAdmission::Queued { .. }) {
                 table.grants.insert(call, grant);
             }
@@ -157,6 +151,24 @@ impl TurnScheduler {
             TurnAdmission::Refused(TurnRefusal::EpochOver) => Err(Error::NotServing(self.partition)),
             TurnAdmission::Refused(refusal) => Err(refusal.into()),
         }
+    }
+
+    /// Begins a write of an activation that takes several steps.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::NotServing`] if the partition is being handed over.
+    pub(super) fn begin_write(self: &Arc<Self>) -> Result<PendingCommit, Error> {
+        let mut table = self.table.lock();
+        if table.phase != HandoverPhase::Serving {
+            return Err(Error::NotServing(self.partition));
+        }
+        Ok(PendingCommit::count(self, &mut table))
+    }
+
+    /// Begins a commit that belongs to another [`PendingCommit`], and may outlast it.
+    pub(super) fn continue_commit(self: &Arc<Self>) -> PendingCommit {
+        PendingCommit::count(self, &mut self.table.lock())
     }
 
     /// Starts the calls that were held back.
@@ -191,6 +203,10 @@ impl TurnScheduler {
     fn finish(self: &Arc<Self>, turn: TurnId, end: TurnEnd) {
         let effects = {
             let mut table = self.table.lock();
+            if table.mailboxes.is_ended() {
+                // The next owner must not wait for an outcome that will not come.
+                table.handed.remove(&turn);
+            }
             let effects = table.mailboxes.finish(clock::monotonic(), turn, end);
             if table.mailboxes.next_idle_deadline().is_some_and(|deadline| deadline < table.next_wakes.idle) {
                 self.maintenance_wake.notify_one();
@@ -327,7 +343,7 @@ impl TurnScheduler {
     }
 
     /// Ends the epoch. Waiting calls return to the router, which looks for the next owner. What running turns still do
-    /// has no effect.
+    /// has no effect, unless they were handed over.
     pub(super) fn end(&self) {
         let mut table = self.table.lock();
         table.mailboxes.end_all();
@@ -367,7 +383,47 @@ pub(super) struct StartedTurn {
     turn: Option<TurnId>,
 }
 
+/// Who ends a turn whose request has ended.
+pub(super) enum TurnEnding {
+    /// This owner. No hand-over takes the turn while the guard exists.
+    Here(PendingCommit),
+    /// The owner that has inherited it.
+    HandedOver(HandedRequest),
+    /// Nobody who waits for this node: the epoch is over.
+    EpochOver,
+}
+
+/// A write, or the end of a turn, that takes several steps. A hand-over waits until this is dropped.
+pub(super) struct PendingCommit(Arc<TurnScheduler>);
+
+impl PendingCommit {
+    fn count(scheduler: &Arc<TurnScheduler>, table: &mut OwnerTable) -> Self {
+        table.pending_commits += 1;
+        Self(scheduler.clone())
+    }
+}
+
+impl Drop for PendingCommit {
+    fn drop(&mut self) {
+        let mut table = self.0.table.lock();
+        table.pending_commits -= 1;
+        if !table.mailboxes.is_open() {
+            self.0.drained.notify_waiters();
+        }
+    }
+}
+
 impl StartedTurn {
+    /// The rule "one owner ends a turn". It is decided under the table's lock, as is a hand-over.
+    pub fn begin_end(&self) -> TurnEnding {
+        let mut table = self.scheduler.table.lock();
+        if !table.mailboxes.is_ended() {
+            return TurnEnding::Here(PendingCommit::count(&self.scheduler, &mut table));
+        }
+        let handed = self.turn.and_then(|turn| table.handed.remove(&turn));
+        handed.map_or(TurnEnding::EpochOver, TurnEnding::HandedOver)
+    }
+
     pub fn finish(mut self, end: TurnEnd) {
         if let Some(turn) = self.turn.take() {
             self.scheduler.finish(turn, end);

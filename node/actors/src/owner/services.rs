@@ -19,7 +19,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
-use super::drain::{OwnerDrain, RunningJob};
+use super::drain::RunningJob;
 use super::reads::OwnerReads;
 use super::scheduler::TurnScheduler;
 use super::writes::{OwnerWrites, StateWrite};
@@ -91,7 +91,6 @@ pub struct OwnedEpoch {
     pub(super) scheduler: Arc<TurnScheduler>,
     pub(super) reads: OwnerReads,
     pub(super) writes: Arc<OwnerWrites>,
-    pub(super) drain: Arc<OwnerDrain>,
 }
 
 impl OwnedEpoch {
@@ -196,8 +195,7 @@ impl OwnedEpoch {
         self.scheduler.maintenance_wake.notify_one();
     }
 
-    /// Begins work that a planned move and a stop wait for: first up to 20 s while turns go on, and then as they do for
-    /// a job.
+    /// Begins work that a planned move and a stop wait for, up to 20 s. Turns go on meanwhile.
     ///
     /// # Errors
     ///
@@ -207,7 +205,7 @@ impl OwnedEpoch {
         if self.writes.hold().scope == HoldScope::Whole {
             return Err(Error::NotServing(self.partition()));
         }
-        RunningJob::of_service(&self.scheduler)
+        RunningJob::begin(&self.scheduler)
     }
 
     /// Waits for the next check of the disks after which a copy of the partition needs the room of retained events.
@@ -220,12 +218,6 @@ impl OwnedEpoch {
         while self.begin_work().is_err() {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-    }
-
-    /// Resolves when the work that runs does not count any more: the partition moves without it, or the node closes its
-    /// store. Call it after [`Self::begin_work`].
-    pub fn cut_off(&self) -> impl Future<Output = ()> + Send + use<> {
-        self.drain.cut_off()
     }
 }
 

@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 
 use super::reminder_firing_test::{take_of, with_reminder};
 use super::stage_test::{Stage, TIMEOUT, answered, cat, upsert};
-use super::{DrainOutcome, EpochService, Error, FiringOutcome, OwnedEpoch, OwnerService, OwnerServices, ServiceFiring};
+use super::{EpochService, Error, FiringOutcome, OwnedEpoch, OwnerService, OwnerServices, ServiceFiring};
 use crate::protocol::{ActorRequest, LoadTerms, ServiceRequest};
 
 /// Gives each epoch to the test, counts effects, and answers a request with its body.
@@ -112,13 +112,13 @@ async fn a_hand_over_waits_for_the_work_of_a_service_and_lets_none_begin() {
     let (_service, epoch) = added(&stage).await;
     let work = epoch.begin_work().expect("the epoch is open");
     let (drain, by) = (stage.owner.drain.clone(), clock::monotonic().saturating_add(TIMEOUT));
-    let mut quiesced = Box::pin(async move { drain.quiesce(DrainCause::Shutdown { by }).await });
+    let mut quiesced = Box::pin(async move { drop(drain.finish_jobs(DrainCause::Shutdown { by }).await) });
     stage.not_asked_by(&mut quiesced).await;
     assert!(epoch.begin_work().is_err());
     answered(epoch.commit(cat("felix"), vec![upsert("food", "fish")])).await.expect("the work may still commit");
     drop(work);
-    assert_eq!(answered(quiesced).await, DrainOutcome::Drained);
-    stage.owner.drain.resume();
+    answered(quiesced).await;
+    stage.owner.scheduler.begin_waiting();
     answered(epoch.takes_work()).await;
     drop(epoch);
     stage.end().await;
@@ -130,7 +130,7 @@ async fn turns_go_on_while_a_move_waits_for_the_work_of_a_service() {
     let (_service, epoch) = added(&stage).await;
     let work = epoch.begin_work().expect("the epoch is open");
     let drain = stage.owner.drain.clone();
-    let mut quiesced = Box::pin(async move { drain.quiesce(DrainCause::OwnerMove).await });
+    let mut quiesced = Box::pin(async move { drop(drain.finish_jobs(DrainCause::OwnerMove).await) });
     stage.not_asked_by(&mut quiesced).await;
     let mut call = stage.call("felix");
     stage.asked_by(&mut call).await.answer();

@@ -18,6 +18,7 @@ use callboard_base::tasks::Tasks;
 use callboard_config::{AppConfig, HealthCheck, NodeLimits, ReadMode};
 use callboard_engine::Instant;
 use callboard_engine::actor::actor_config::ActorTypeConfig;
+use callboard_engine::actor::drain::DrainCause;
 use callboard_engine::actor::fence::{FenceLimits, SessionConfig};
 use callboard_engine::actor::mailbox::RequestKind;
 use callboard_engine::placement::choice::hosts::HostSelector;
@@ -37,7 +38,7 @@ use http::{HeaderMap, Response};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::host_client::{HeardNodes, HostClient, HostDirectory, TypeHosts};
-use super::{Error, OwnerContext, OwnerServices, OwnerState, PartitionOwner};
+use super::{Error, HandedTurns, OwnerContext, OwnerServices, OwnerState, PartitionOwner};
 use crate::host::{ActorHost, HostLimits, LeftActors};
 use crate::protocol::{ActorTurn, EventMark};
 
@@ -175,6 +176,33 @@ impl Stage {
         Self { memory, owner, partition, context, replica, groups, tasks, asked, app, folder }
     }
 
+    /// Ends the epoch in order. `Self::owner` then is the next one, which has inherited the running turns.
+    pub async fn hand_over(&mut self) -> Arc<OwnerState> {
+        let notice = answered(self.partition.hand_over(DrainCause::OwnerMove)).await.notice;
+        assert!(notice.is_some(), "the epoch ends in order");
+        self.claim_again().await
+    }
+
+    /// Begins the next epoch, after the present one has ended. Returns the former one.
+    pub async fn claim_again(&mut self) -> Arc<OwnerState> {
+        let epoch = self.owner.epoch();
+        let began = async {
+            loop {
+                match self.partition.serving_state() {
+                    Ok(state) if state.epoch() > epoch => return state,
+                    Ok(_) | Err(_) => tokio::task::yield_now().await,
+                }
+            }
+        };
+        let next = tokio::select! {
+            () = self.partition.clone().run_until_retired() => panic!("the owner stops"),
+            next = answered(began) => next,
+        };
+        let former = std::mem::replace(&mut self.owner, next);
+        former.end();
+        former
+    }
+
     /// A call of the actor. It begins when it is first polled.
     pub fn call(&self, id: &str) -> Call {
         self.turn(id, None)
@@ -244,7 +272,7 @@ impl Stage {
     /// Fails the app's health checks, so that only the app of another node hosts cats. Their drain time is zero.
     pub async fn host_elsewhere(&self) {
         let hosts = &self.context.hosts;
-        let config = ActorTypeConfig { drain_timeout: Duration::ZERO, ..ActorTypeConfig::default() };
+        let config = ActorTypeConfig { drain_timeout: Some(Duration::ZERO), ..ActorTypeConfig::default() };
         let selector = HostSelector::new([(OTHER, 0)], 1);
         let cats = TypeHosts { config, hosts: vec![OTHER], committing: vec![], selector, steady_from: Instant::MAX };
         let types = HashMap::from([(("default".into(), "Cat".into()), cats)]);
@@ -342,6 +370,7 @@ async fn context(app: AppConfig, held: Vec<String>, folder: &Path, groups: &Grou
         session: SessionConfig::default(),
         hosts: HostClient::new(NODE, CLUSTER, "default", host, Arc::new(NoOtherNodes), groups.meta(), HashMap::new()),
         handovers: Arc::default(),
+        handed_turns: HandedTurns::default(),
         limits: Arc::new(NodeLimits::default()),
         reads: ReadMode::Lease,
         missed_firings: "Cat/lap=latest,Cat/purr=none".into(),

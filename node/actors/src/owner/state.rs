@@ -10,7 +10,9 @@ use callboard_types::{ActorKey, Epoch, PartitionId};
 
 use super::context::OwnerContext;
 use super::drain::OwnerDrain;
+use super::handover::EpochHandover;
 use super::host_moves::HostMoves;
+use super::inherited::InheritedTurns;
 use super::intents::ReminderIntents;
 use super::maintenance::OwnerMaintenance;
 use super::reads::OwnerReads;
@@ -30,6 +32,8 @@ pub struct OwnerState {
     pub(crate) reads: OwnerReads,
     pub(super) writes: Arc<OwnerWrites>,
     pub(crate) drain: Arc<OwnerDrain>,
+    pub(super) handover: EpochHandover,
+    pub(super) inherited: Arc<InheritedTurns>,
     pub(super) moves: HostMoves,
     pub(super) intents: Arc<ReminderIntents>,
     pub(super) maintenance: OwnerMaintenance,
@@ -51,8 +55,7 @@ impl OwnerState {
         let writes = Arc::new(OwnerWrites::new(context, partition.clone(), lease.clone(), scheduler.clone()));
         let drain = Arc::new(OwnerDrain::new(context, scheduler.clone()));
         let moves = HostMoves::new(context, scheduler.clone());
-        let commits =
-            TurnCommits::new(context, lease.clone(), scheduler.clone(), drain.clone(), writes.clone(), reads.clone());
+        let commits = TurnCommits::new(context, lease.clone(), scheduler.clone(), writes.clone(), reads.clone(), range);
         let intents = commits.intents.clone();
         let turns = TurnRunner::new(context, lease.clone(), scheduler.clone(), drain.clone(), writes.clone(), commits);
         let turns = Arc::new(turns);
@@ -63,8 +66,10 @@ impl OwnerState {
             scheduler: scheduler.clone(),
             reads: reads.clone(),
             writes: writes.clone(),
-            drain: drain.clone(),
         }));
+        let handover = EpochHandover::new(context, lease.clone(), scheduler.clone());
+        let inherited = InheritedTurns::new(context, lease.clone(), scheduler.clone(), turns.clone(), writes.clone());
+        let inherited = Arc::new(inherited);
         let reminders = Arc::new(ReminderRunner {
             partition: partition.clone(),
             lease: lease.clone(),
@@ -86,7 +91,20 @@ impl OwnerState {
             reads.clone(),
             services.clone(),
         );
-        Self { lease, scheduler, reads, writes, drain, moves, intents, maintenance, services, requests }
+        Self {
+            lease,
+            scheduler,
+            reads,
+            writes,
+            drain,
+            handover,
+            inherited,
+            moves,
+            intents,
+            maintenance,
+            services,
+            requests,
+        }
     }
 
     /// The partition that this node owns in the epoch.
@@ -122,7 +140,7 @@ impl OwnerState {
         self.scheduler.table().mailboxes.activations_from(slots, wanted)
     }
 
-    /// Whether a turn or a job runs that the end of the epoch would cut off.
+    /// Whether a turn, a commit or a job runs.
     pub fn is_busy(&self) -> bool {
         self.drain.is_busy()
     }

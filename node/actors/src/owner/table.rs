@@ -1,9 +1,9 @@
 //! All that changes during one epoch.
 //!
-//! It is one value behind one lock, because decisions span its parts: a hand-over counts turns and jobs together, and a
-//! job begins only while the mailboxes are open.
+//! It is one value behind one lock, because decisions span its parts: a hand-over takes the running turns at a moment
+//! without a commit, and a job begins only while the mailboxes are open.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fmt::Debug;
 
 use callboard_base::clock;
@@ -12,13 +12,15 @@ use callboard_engine::actor::actor_config::ActorTypeConfig;
 use callboard_engine::actor::fence::HostLeases;
 use callboard_engine::actor::mailbox::{
     self, CallId, EpochToken, MailboxLimits, MailboxTypeConfig as MailboxConfig, Mailboxes, ReentrancyId,
-    TurnAdmission, TurnRefusal, TurnRequest, TurnStart,
+    TurnAdmission, TurnId, TurnRefusal, TurnRequest, TurnStart,
 };
 use callboard_engine::reminder::due::{self, DueTable};
-use callboard_types::{Epoch, NodeId, PartitionId, Timestamp};
+use callboard_types::{ActorKey, Epoch, NodeId, PartitionId, Timestamp};
 use tokio::sync::oneshot;
 
 use super::context::OwnerContext;
+use super::handed_turns::HandedRequest;
+use crate::protocol::handover::TurnOrigin;
 use crate::protocol::{ActorTurn, HostLeaseEnd};
 
 /// The table of one epoch. [`TurnScheduler`](super::scheduler::TurnScheduler) has its lock.
@@ -36,12 +38,29 @@ pub(super) struct OwnerTable {
     pub lease_ends: HashMap<NodeId, HostLeaseEnd>,
     /// The node stops, so no reminder fires.
     pub closing: bool,
-    /// How many [`RunningJob`](super::RunningJob)s exist.
+    /// How many jobs of apps and of services run: see [`RunningJob`](super::RunningJob).
     pub running_jobs: usize,
-    /// How many of them are the work of services.
-    pub service_jobs: usize,
-    /// While this is not 0, a hand-over lets no work of a service begin.
-    pub service_pauses: usize,
+    /// While this is not 0, no job begins, because a hand-over waits for the running ones.
+    pub job_pauses: usize,
+    /// How many [`PendingCommit`](super::scheduler::PendingCommit)s exist.
+    pub pending_commits: usize,
+    pub phase: HandoverPhase,
+    /// The running entries that began under an earlier epoch, and who waits for their responses.
+    pub inherited: HashMap<TurnId, TurnOrigin>,
+    /// The actors with an inherited turn whose host has not confirmed the new token.
+    pub unrenewed: HashSet<ActorKey>,
+    /// After a hand-over: the entries that were dispatched under this epoch, and that the next owner ends.
+    pub handed: HashMap<TurnId, HandedRequest>,
+}
+
+/// How far the hand-over of an epoch has come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum HandoverPhase {
+    Serving,
+    /// Activations may begin no write. The router sends it again, to this owner or to the next.
+    Settling,
+    /// The epoch has ended in order.
+    HandedOver,
 }
 
 /// When the maintenance task wakes next for idle actors and for due reminders.
@@ -71,9 +90,19 @@ impl OwnerTable {
             lease_ends: HashMap::new(),
             closing: false,
             running_jobs: 0,
-            service_jobs: 0,
-            service_pauses: 0,
+            job_pauses: 0,
+            pending_commits: 0,
+            phase: HandoverPhase::Serving,
+            inherited: HashMap::new(),
+            unrenewed: HashSet::new(),
+            handed: HashMap::new(),
         }
+    }
+
+    /// An id that no other call of the epoch has.
+    pub fn next_call(&mut self) -> CallId {
+        self.last_call += 1;
+        CallId(self.last_call)
     }
 
     /// Asks the mailbox for a turn. If the call has to wait, the receiver gets its turn later.
@@ -85,8 +114,7 @@ impl OwnerTable {
         config: ActorTypeConfig,
         turns: usize,
     ) -> (TurnAdmission, CallId, Option<oneshot::Receiver<TurnStart>>) {
-        self.last_call += 1;
-        let call = CallId(self.last_call);
+        let call = self.next_call();
         if turn.chain.is_none() && self.mailboxes.counts().running >= turns {
             return (TurnAdmission::Refused(TurnRefusal::TooManyWaiting), call, None);
         }
@@ -112,6 +140,6 @@ pub(super) fn mailbox_config(config: ActorTypeConfig) -> MailboxConfig {
 }
 
 /// The id of a call chain that begins with this turn.
-pub(super) fn fresh_chain() -> ReentrancyId {
+fn fresh_chain() -> ReentrancyId {
     ReentrancyId::from(uuid::Uuid::new_v4().to_string())
 }

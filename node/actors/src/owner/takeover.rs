@@ -3,21 +3,24 @@
 //! 1. It seals the partition at every host: from then on hosts refuse tokens of older epochs. If a host does not
 //!    answer, the node waits until its lease from any earlier owner must have expired. A server of leases recovers in
 //!    the same way (Gray and Cheriton, "Leases", 1989, section 2).
-//! 2. After a planned move in which all turns have ended, it gives the activations that hosts have reported tokens of
-//!    its own epoch, so that they continue.
-//! 3. If a turn of an older epoch still runs in an app, its actor waits for the end of that turn, for its drain time at
+//! 2. After a planned move, it inherits the running turns and the activations that hosts have reported. It gives them
+//!    tokens of its own epoch, so that they continue.
+//! 3. If another turn of an older epoch still runs in an app, its actor waits for the end of that turn, for a short time at
 //!    most.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::clock;
 use callboard_base::tasks::TaskKind;
-use callboard_engine::actor::fence::{ExpiredHosts, HostLeases, SealReport, SealedActivation};
+use callboard_engine::actor::drain::failover_drain_time;
+use callboard_engine::actor::fence::{
+    ADOPTED_WITHIN, ExpiredHosts, HostLeases, SealReport, SealedActivation, TokenRenewal,
+};
 use callboard_engine::actor::lease_wait::{self, OwnershipChange};
 use callboard_raft::{OwnerLease, PartitionReplica};
-use callboard_types::{ActorKey, FencingToken, NodeId};
+use callboard_types::{ActorKey, NodeId};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 
@@ -27,13 +30,15 @@ use super::scheduler::TurnScheduler;
 use super::state::OwnerState;
 use super::table::mailbox_config;
 use crate::host::OngoingTurns;
-use crate::protocol::handover::{DrainOutcome, EpochSeal, HandoverNotice};
+use crate::protocol::handover::{EpochSeal, HandoverNotice};
 
 /// The pause before a host that did not answer the seal is asked again.
 const SEAL_AGAIN: Duration = Duration::from_millis(50);
 
 /// What each host reported when it sealed the partition.
 type SealReports = Vec<(NodeId, SealReport)>;
+/// The new tokens for one host.
+type TokenRenewals = Vec<(ActorKey, TokenRenewal)>;
 
 /// The beginning of one epoch.
 pub(super) struct EpochTakeover<'a> {
@@ -42,16 +47,15 @@ pub(super) struct EpochTakeover<'a> {
 }
 
 impl EpochTakeover<'_> {
-    /// Begins an epoch: seals the partition at every host, takes over activations that were handed over, and holds
+    /// Begins an epoch: seals the partition at every host, takes over what was handed over, and holds
     /// actors whose old turns still run. `handover` has the last notice of a former owner, which this takes.
     pub async fn begin_epoch(&self, lease: OwnerLease, handover: &Mutex<Option<HandoverNotice>>) -> Arc<OwnerState> {
         let epoch = lease.epoch();
         let host_leases = HostLeases::new(self.context.session, clock::monotonic());
         // A notice counts only if it comes from the epoch right before this one.
         let notice = handover.lock().take().filter(|notice| notice.epoch.next() == epoch);
-        let drained = notice.as_ref().filter(|notice| notice.drain == DrainOutcome::Drained);
-        let change = OwnershipChange::to(epoch, drained.map(|notice| notice.epoch));
-        let expired = drained.map(|notice| notice.expired.clone()).unwrap_or_default();
+        let change = OwnershipChange::to(epoch, notice.as_ref().map(|notice| notice.epoch));
+        let expired = notice.as_ref().map(|notice| notice.expired.clone()).unwrap_or_default();
         let seal = EpochSeal {
             partition: self.partition.id(),
             recovery_generation: self.context.recovery_generation,
@@ -66,11 +70,18 @@ impl EpochTakeover<'_> {
             report.activations.retain(|activation| range.contains(&activation.actor));
             report.running.retain(|turn| range.contains(&turn.actor));
         }
+
         let state = Arc::new(OwnerState::new(self.context, self.partition, lease, host_leases));
-        if let Some(former) = drained {
-            self.adopt(&state.scheduler, &sealed, former).await;
+        if let Some(mut notice) = notice {
+            notice.turns.retain(|turn| range.contains(&turn.actor));
+            for (host, report) in &mut sealed {
+                let handed: BTreeSet<_> =
+                    notice.turns.iter().filter(|turn| turn.host == *host).map(|turn| &turn.actor).collect();
+                report.running.retain(|turn| !handed.contains(&turn.actor));
+            }
+            self.inherit(&state, &sealed, notice).await;
         }
-        self.hold_busy_actors(&state.scheduler, &sealed, notice.map(|notice| notice.drain));
+        self.hold_busy_actors(&state.scheduler, &sealed);
         state
     }
 
@@ -106,33 +117,84 @@ impl EpochTakeover<'_> {
         sealed
     }
 
-    /// Takes over the activations that the former owner handed over: they get tokens of this epoch.
-    async fn adopt(&self, scheduler: &TurnScheduler, sealed: &SealReports, former: &HandoverNotice) {
-        for (host, activations) in lease_wait::heirs(sealed, former.epoch, &former.expired) {
-            let tokens: Vec<_> =
-                activations.into_iter().filter_map(|one| self.adopt_one(scheduler, host, one)).collect();
-            if !tokens.is_empty() {
-                // If a host no longer has one of them, the actor's next turn opens a new activation.
-                self.context.hosts.retoken(host, &tokens).await;
-            }
+    /// Takes over the turns and the activations that the former owner handed over: they get tokens of this epoch.
+    async fn inherit(&self, state: &OwnerState, sealed: &SealReports, notice: HandoverNotice) {
+        let HandoverNotice { epoch, expired, mut turns } = notice;
+        // A deactivation gives way to a request of the same actor that is in the app, and follows it.
+        turns.sort_by_key(|turn| turn.origin.is_none());
+        let turns: Vec<_> = turns.into_iter().filter_map(|turn| state.inherited.inherit(turn)).collect();
+
+        let mut by_host: BTreeMap<NodeId, TokenRenewals> = BTreeMap::new();
+        for turn in &turns {
+            by_host.entry(turn.host).or_default().push((turn.actor.clone(), turn.renewal));
+        }
+        for (host, activations) in lease_wait::heirs(sealed, epoch, &expired) {
+            let adopted = activations.into_iter().filter_map(|one| self.adopt(&state.scheduler, host, one));
+            by_host.entry(host).or_default().extend(adopted);
+        }
+
+        let renewed =
+            by_host.into_iter().filter(|(_, renewals)| !renewals.is_empty()).map(|(host, renewals)| async move {
+                let has_answered = sealed.iter().any(|(answered, _)| *answered == host);
+                if !(has_answered && self.context.hosts.retoken(host, &renewals).await) {
+                    self.renew_later(&state.scheduler, host, renewals);
+                }
+            });
+        join_all(renewed).await;
+
+        for turn in turns {
+            state.inherited.resume(turn);
         }
     }
 
-    fn adopt_one(
+    /// Takes over an activation at rest. `None` if its actor has an inherited turn.
+    fn adopt(
         &self,
         scheduler: &TurnScheduler,
         host: NodeId,
         one: &SealedActivation,
-    ) -> Option<(ActorKey, FencingToken, FencingToken)> {
-        let from = one.token;
+    ) -> Option<(ActorKey, TokenRenewal)> {
         let config = self.context.hosts.catalog().last_config(&one.actor)?;
         let mut table = scheduler.table();
         let number = table.mailboxes.adopt(&one.actor, host, mailbox_config(config), one.idle_deadline).ok()?;
-        Some((one.actor.clone(), from, table.mailboxes.token(number)))
+        Some((
+            one.actor.clone(),
+            TokenRenewal { from: one.token, to: table.mailboxes.token(number), is_in_turn: false },
+        ))
+    }
+
+    /// Gives the turns on a slow host their tokens in the background, so that the other actors need not wait for that host.
+    /// The writes of these turns wait meanwhile.
+    fn renew_later(&self, scheduler: &Arc<TurnScheduler>, host: NodeId, mut renewals: TokenRenewals) {
+        renewals.retain(|(_, renewal)| renewal.is_in_turn);
+        if renewals.is_empty() {
+            return;
+        }
+
+        let mut table = scheduler.table();
+        for (actor, renewal) in &renewals {
+            table.unrenewed.insert(actor.clone());
+            // The token may arrive after the end of its activation. No later owner may take that instance for a current one.
+            table.host_leases.leave_behind(host, renewal.to.activation);
+        }
+        drop(table);
+
+        let scheduler = scheduler.clone();
+        let hosts = self.context.hosts.clone();
+        self.context.tasks.spawn(TaskKind::Work, "retoken", async move {
+            let gives_up_at = clock::monotonic().saturating_add(ADOPTED_WITHIN);
+            while !hosts.retoken(host, &renewals).await && !scheduler.is_over() && clock::monotonic() < gives_up_at {
+                tokio::time::sleep(SEAL_AGAIN).await;
+            }
+            let mut table = scheduler.table();
+            for (actor, _) in &renewals {
+                table.unrenewed.remove(actor);
+            }
+        });
     }
 
     /// Holds the actors whose turns of older epochs still run: they get no turn until the old one has ended.
-    fn hold_busy_actors(&self, scheduler: &Arc<TurnScheduler>, sealed: &SealReports, drain: Option<DrainOutcome>) {
+    fn hold_busy_actors(&self, scheduler: &Arc<TurnScheduler>, sealed: &SealReports) {
         // An actor may have such turns on several hosts: one owner after the other has lost the connection to a host.
         let mut busy: BTreeMap<&ActorKey, Vec<NodeId>> = BTreeMap::new();
         for (host, turn) in
@@ -143,28 +205,18 @@ impl EpochTakeover<'_> {
             }
         }
         for (actor, hosts) in busy {
-            let release =
-                release_when_quiet(scheduler.clone(), self.context.hosts.clone(), hosts, actor.clone(), drain);
+            let release = release_when_quiet(scheduler.clone(), self.context.hosts.clone(), hosts, actor.clone());
             self.context.tasks.spawn(TaskKind::Work, "hold", release);
         }
     }
 }
 
-/// Waits for the actor's old turn, for the drain time of a move at most, then releases the actor.
+/// Waits for the actor's old turn, for [`failover_drain_time`] at most, then releases the actor.
 ///
 /// A turn that takes longer is cut off if the actor continues in another app. If it continues in the same app, the
 /// next turn waits for the end of the old one, because the node could not tell the writes of the two turns apart.
-async fn release_when_quiet(
-    scheduler: Arc<TurnScheduler>,
-    hosts: HostClient,
-    busy: Vec<NodeId>,
-    actor: ActorKey,
-    drain: Option<DrainOutcome>,
-) {
-    let timeout = match drain {
-        Some(DrainOutcome::Overdue) => Duration::ZERO,
-        Some(DrainOutcome::Drained) | None => hosts.catalog().drain_config(&actor).timeout,
-    };
+async fn release_when_quiet(scheduler: Arc<TurnScheduler>, hosts: HostClient, busy: Vec<NodeId>, actor: ActorKey) {
+    let timeout = failover_drain_time(&hosts.catalog().last_config(&actor).unwrap_or_default());
     let next = hosts.catalog().choose(&actor);
     let settled = busy.into_iter().map(|host| {
         let ongoing = if next == Some(host) { OngoingTurns::Finish } else { OngoingTurns::Cut };

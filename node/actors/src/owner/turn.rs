@@ -4,7 +4,8 @@
 //! the actor's next turn begin.
 //!
 //! The lease is checked three times: before the dispatch, before the first byte goes to this node's app, and before the
-//! answer is released.
+//! answer is released. If the partition is handed over meanwhile, the next owner ends the turn and makes the last check
+//! ([`TurnRunner::end_turn`]).
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -15,11 +16,12 @@ use callboard_app::Error as AppError;
 use callboard_app::call::AppCall;
 use callboard_base::clock;
 use callboard_base::held::HeldMemory;
+use callboard_base::problems::{Problem, ProblemKind};
 use callboard_base::shares::{FairPermit, FairShares};
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_engine::Instant;
 use callboard_engine::actor::actor_config::ActorTypeConfig;
-use callboard_engine::actor::mailbox::{CallId, RequestKind, RestartReason, TurnEnd, TurnKind, TurnRefusal, TurnStart};
+use callboard_engine::actor::mailbox::{CallId, RequestKind, TurnEnd, TurnKind, TurnRefusal, TurnStart};
 use callboard_machine::partition::CommandRejection;
 use callboard_machine::partition::idempotency::KeyRefusal;
 use callboard_raft::OwnerLease;
@@ -32,21 +34,19 @@ use super::context::OwnerContext;
 use super::drain::OwnerDrain;
 use super::host_client::HostClient;
 use super::host_moves::HostMoves;
-use super::scheduler::{StartedTurn, TurnScheduler};
+use super::scheduler::{StartedTurn, TurnEnding, TurnScheduler};
 use super::state_carrier::StateCarrier;
-use super::turn_commits::{GatedTurn, TurnCommits};
+use super::turn_commits::{GatedTurn, TurnCommits, is_success};
 use super::turn_gate::TurnGate;
 use super::turn_keys;
 use super::turn_record::TurnRecord;
-use super::writes::{OwnerWrites, StateWrite};
+use super::writes::{CONFIRMED_WITHIN, OwnerWrites, StateWrite};
 use crate::host::{OngoingTurns, TurnDispatch};
 use crate::protocol::ActorTurn;
+use crate::protocol::handover::TurnOutcome;
 use crate::protocol::host_error::Error as HostError;
 use crate::protocol::owner_error::Error;
 
-/// How long an answer waits if the owner lease has expired and may still be renewed. In an overloaded cluster the
-/// renewal can take seconds. Without the wait, the answer would be lost.
-const CONFIRM: Duration = Duration::from_secs(10);
 /// A write does not name its turn, so a gate cannot hold the writes of turns that overlap.
 const REENTRANT_EVENT: &str = "a reentrant actor type cannot commit an event together with its turn: \
     switch reentrancy off, or give the subscription the metadata `transactional: false`";
@@ -115,13 +115,7 @@ impl TurnRunner {
                 caller.0 = None;
                 answer
             }
-            () = self.drain.cut_off() => {
-                if gate.is_committing() {
-                    return Err(Error::Unknown("the partition moved during the commit".into()));
-                }
-                // The next owner runs the call again.
-                Err(Error::Cut(self.scheduler.partition()))
-            }
+            () = self.drain.stopped() => Err(Error::Cut),
             Some(limit) = elapsed(turn.answer_within) => {
                 // This must not count as a failed attempt. The event could be parked, and have its effect again later.
                 if turn.event.is_some() && gate.is_committing() {
@@ -142,11 +136,6 @@ impl TurnRunner {
         }
         if turn.event.is_some() && config.reentrancy.enabled {
             return Err(Error::App(AppError::Invalid(REENTRANT_EVENT.to_owned())));
-        }
-        // The hand-over has cut off the running turns, and the router retries their calls. Here such a call would look
-        // like one from inside its own turn, which still runs.
-        if self.drain.is_overdue() {
-            return Err(Error::NotServing(self.scheduler.partition()));
         }
         self.moves.leave_if_withdrawn(&turn.actor);
         // A call from inside a turn needs no permit: the running turn may need it to end.
@@ -192,52 +181,118 @@ impl TurnRunner {
                 gated = Box::pin(self.commits.enter(turn, &start, record.admitted_at())).await?;
                 if let Some(repeat) = gated.take_if(|gated| gated.is_repeat()) {
                     let done = Ok(Response::default());
-                    return Box::pin(repeat.finish(started, TurnEnd::NotDispatched, done, CONFIRM)).await;
+                    return Box::pin(self.end_turn(turn, started, Some(repeat), TurnEnd::NotDispatched, done)).await;
                 }
                 gate.set_committing(false);
             }
-            let dispatched = tokio::select! {
+
+            let (answer, end) = tokio::select! {
                 biased;
-                dispatched = self.dispatch(turn, record, &start, gated.as_deref()) => Some(dispatched),
-                () = self.scheduler.cut_activations.cancelled(start.activation) => None,
-            };
-            let reason = match dispatched {
-                Some((answer, DispatchEnd::Ended(end))) => {
-                    let Some(gated) = gated else { return self.release(started, end, answer).await };
-                    gate.set_committing(answer.is_ok() && !self.drain.is_overdue());
-                    return Box::pin(gated.finish(started, end, answer, CONFIRM)).await;
+                dispatched = self.dispatch(turn, record, &start, gated.as_deref()) => dispatched,
+                () = self.scheduler.cut_activations.cancelled(start.activation) => {
+                    (Err(Error::Cut), DispatchEnd::Ended(TurnEnd::Cut))
                 }
-                Some((answer, DispatchEnd::HostRefused)) => {
-                    avoided.extend(start.host.filter(|_| matches!(answer, Err(Error::Quarantined))));
-                    RestartReason::HostRefused
-                }
-                None => RestartReason::Cut,
             };
+            if matches!(answer, Err(Error::Cut)) {
+                self.report_cut(turn);
+            }
+            if let DispatchEnd::Ended(end) = end {
+                if gated.is_some() {
+                    gate.set_committing(answer.is_ok());
+                }
+                return self.end_turn(turn, started, gated, end, answer).await;
+            }
+
+            // The host has refused the activation. It does so with all that come after the next owner's seal.
+            if self.scheduler.is_over() {
+                let answer = Err(Error::NotServing(self.scheduler.partition()));
+                return Box::pin(self.end_turn(turn, started, gated, TurnEnd::NotDispatched, answer)).await;
+            }
+            avoided.extend(start.host.filter(|_| matches!(answer, Err(Error::Quarantined))));
             if let Some(gated) = gated {
                 Box::pin(gated.abandon()).await;
-            } else if matches!(reason, RestartReason::Cut) {
-                turn.report_second_run(self.tasks.problems());
             }
             record.restarts();
-            start = self.scheduler.reopen(turn, call, started, reason).await?;
+            start = self.scheduler.reopen(call, started).await?;
         }
     }
 
-    /// Ends a turn without a gate. Only an owner may release an answer, because a later owner may have run turns that
-    /// this one does not know of.
-    async fn release(
+    /// Ends a turn whose request has ended, at the owner that has its lock by now. Returns what the caller gets.
+    async fn end_turn(
         &self,
+        turn: &ActorTurn,
         started: StartedTurn,
+        mut gated: Option<Box<GatedTurn>>,
         end: TurnEnd,
         answer: Result<Response<Bytes>, Error>,
     ) -> Result<Response<Bytes>, Error> {
-        // Check the lease before the turn ends: a hand-over may be waiting for just this turn.
-        let is_withheld = answer.is_ok() && self.lease.confirmed(CONFIRM).await.is_err();
-        started.finish(end);
+        let ungated = TurnOutcome { has_response: answer.is_ok(), ..TurnOutcome::unanswered(end) };
+        let (mut answer, mut outcome) = match &mut gated {
+            Some(gated) => gated.conclude(end, answer),
+            None => (answer, ungated),
+        };
+        let has_response = outcome.has_response;
+
+        let verdict = match started.begin_end() {
+            TurnEnding::Here(pending) => {
+                let finished = self.finish(started, gated, outcome).await;
+                // A hand-over must wait until the firing is committed, or the next owner would repeat it.
+                if let (Ok(response), Some(_)) = (&mut answer, &turn.fired) {
+                    response.extensions_mut().insert(Arc::new(pending));
+                }
+                finished
+            }
+            TurnEnding::HandedOver(request) => {
+                outcome.after_turn = turn.fired.clone().filter(|_| answer.as_ref().is_ok_and(is_success));
+                Box::pin(request.end(outcome)).await
+            }
+            TurnEnding::EpochOver if end == TurnEnd::NotDispatched => {
+                Err(Error::NotServing(self.scheduler.partition()))
+            }
+            TurnEnding::EpochOver => Err(Error::Unknown("another node may own the partition by now".into())),
+        };
+        if has_response {
+            verdict?;
+        }
+        answer
+    }
+
+    /// Ends a turn at this owner. `Ok` means that its response may be released: only an owner may decide that, because a later
+    /// owner may have run turns that this one does not know of.
+    ///
+    /// The caller holds a [`PendingCommit`](super::scheduler::PendingCommit).
+    pub async fn finish(
+        &self,
+        started: StartedTurn,
+        gated: Option<Box<GatedTurn>>,
+        outcome: TurnOutcome,
+    ) -> Result<(), Error> {
+        if let Some(gated) = gated {
+            return Box::pin(gated.finish(started, outcome)).await;
+        }
+
+        let is_withheld = outcome.has_response && self.lease.confirmed(CONFIRMED_WITHIN).await.is_err();
+        started.finish(outcome.end);
         if is_withheld {
             return Err(Error::Unknown("another node may own the partition by now".into()));
         }
-        answer
+        if outcome.has_response && outcome.held_writes.is_some() {
+            // An inherited turn whose gate had failed before the hand-over.
+            return Err(Error::Unknown("the commit of the actor's last turns has failed".into()));
+        }
+        Ok(())
+    }
+
+    /// Reminders, timers and events are not listed as a problem: they come again.
+    fn report_cut(&self, turn: &ActorTurn) {
+        tracing::info!(actor = %turn.actor, "a turn is cut off: it has outlasted its drain time, or the stop of its app or a node");
+        if turn.kind == RequestKind::Call && turn.event.is_none() {
+            let actor_type = &*turn.actor.actor_type;
+            let what = format!("turns of {actor_type} were cut off, so their calls may have taken effect only in part");
+            let advice =
+                "let apps and nodes that stop wait longer, and check drainOngoingCallTimeout and drainRebalancedActors";
+            self.tasks.problems().record(Problem::new(ProblemKind::TurnsCut, what, advice).about(actor_type), 1);
+        }
     }
 
     /// Sends the turn's request to the host once.
@@ -265,8 +320,11 @@ impl TurnRunner {
             return (Err(over.into()), not_dispatched);
         }
         let Some(host) = start.host else { return (Err(Error::NoHost), not_dispatched) };
+        let Some(token) = self.scheduler.table().mailboxes.dispatch(start.turn) else {
+            return (Err(Error::NotServing(self.scheduler.partition())), not_dispatched);
+        };
         let mut dispatch = TurnDispatch {
-            token: self.scheduler.table().mailboxes.token(start.activation),
+            token,
             opens: start.opens,
             chain: start.chain.clone(),
             idle_deadline: start.idle_deadline,
@@ -313,10 +371,9 @@ impl TurnRunner {
                 (Err(self.lease.check().map_or_else(Error::from, not_sent)), not_dispatched)
             }
             Err(HostError::Full) => (Err(TurnRefusal::TooManyActivations.into()), not_dispatched),
-            // A turn may last until its only host ends. Then it runs again, like one that did not end within its drain
-            // time.
+            Err(HostError::Cut) => (Err(Error::Cut), DispatchEnd::Ended(TurnEnd::Lost)),
             Err(HostError::App(AppError::Lost(_))) if self.moves.has_stopped(host, &turn.actor) => {
-                (Err(Error::Cut(self.scheduler.partition())), DispatchEnd::Ended(TurnEnd::Lost))
+                (Err(Error::Cut), DispatchEnd::Ended(TurnEnd::Lost))
             }
             Err(HostError::App(error)) => {
                 let end = match &error {

@@ -27,12 +27,11 @@ use callboard_machine::partition::topic::TopicOp;
 use callboard_machine::partition::{self, ActorOp, CommandRejection};
 use callboard_raft::OwnerLease;
 use callboard_resources::executor::CallTimeout;
-use callboard_types::{ActorKey, NodeId, WriteNumber};
+use callboard_types::{ActorKey, FencingToken, HashRange, NodeId, WriteNumber};
 use futures_util::FutureExt;
 use http::{HeaderName, Response};
 
 use super::context::OwnerContext;
-use super::drain::{OwnerDrain, RunningJob};
 use super::gates::{ActivationGate, GateScope, HeldOp, HeldOps, HeldRow};
 use super::held_intent::HeldIntent;
 use super::held_reads::{HeldReads, held_reminders, value_after};
@@ -42,7 +41,8 @@ use super::reads::OwnerReads;
 use super::scheduler::{StartedTurn, TurnScheduler};
 use super::turn_events;
 use super::turn_keys::{self, KeyedCall};
-use super::writes::{COMMITTED_WITHIN, OwnerWrites, StateWrite};
+use super::writes::{COMMITTED_WITHIN, CONFIRMED_WITHIN, OwnerWrites, StateWrite};
+use crate::protocol::handover::{HandedGate, HandedWrite, HeldWrites, TurnOutcome};
 use crate::protocol::owner_error::Error;
 use crate::protocol::{ActorTurn, EventMark, WriteAuthor};
 
@@ -55,7 +55,6 @@ const OP_OVERHEAD: usize = 256;
 pub(super) struct TurnCommits {
     lease: OwnerLease,
     scheduler: Arc<TurnScheduler>,
-    drain: Arc<OwnerDrain>,
     writes: Arc<OwnerWrites>,
     pub reads: OwnerReads,
     pub intents: Arc<ReminderIntents>,
@@ -70,15 +69,15 @@ impl TurnCommits {
         context: &OwnerContext,
         lease: OwnerLease,
         scheduler: Arc<TurnScheduler>,
-        drain: Arc<OwnerDrain>,
         writes: Arc<OwnerWrites>,
         reads: OwnerReads,
+        range: HashRange,
     ) -> Self {
         let catalog = context.hosts.catalog().clone();
         let max_reminders = context.limits.reminders_per_actor;
         let problems = context.tasks.problems().clone();
-        let intents = Arc::new(ReminderIntents::new(lease.epoch(), reads.clone(), writes.clone(), problems));
-        Self { lease, scheduler, drain, writes, reads, intents, catalog, max_reminders, tasks: context.tasks.clone() }
+        let intents = Arc::new(ReminderIntents::new(lease.epoch(), range, reads.clone(), writes.clone(), problems));
+        Self { lease, scheduler, writes, reads, intents, catalog, max_reminders, tasks: context.tasks.clone() }
     }
 
     /// Begins the turn in the gate of its activation, when that has room. `None`: the turn has no host, or it is an
@@ -108,6 +107,10 @@ impl TurnCommits {
                 gates.open(actor, token, host, scope)
             }
         };
+        if turn.event.is_some() || turn.key.is_some() {
+            // Reading the mark or the key needs the lease, and a failure would cost the actor its activation.
+            self.lease.confirmed(CONFIRMED_WITHIN).await?;
+        }
         let event = match &turn.event {
             None => HandledEvent::None,
             Some(mark) if turn_events::has_seen(&gate, &self.reads, mark, self.tasks.problems()).await? => {
@@ -128,6 +131,44 @@ impl TurnCommits {
         gate.until(begin).await.map_err(|_closed| Error::NotServing(self.scheduler.partition()))?;
         let (commits, opens) = (self.clone(), start.opens);
         Ok(Some(Box::new(GatedTurn { commits, gate, opens, answers_by, event, keyed, is_running: true })))
+    }
+
+    /// Opens the gate of a turn that the former owner has handed over, with the writes that it has held there.
+    pub fn inherit(
+        self: &Arc<Self>,
+        actor: &ActorKey,
+        token: FencingToken,
+        host: NodeId,
+        start: &TurnStart,
+        handed: HandedGate,
+    ) -> Box<GatedTurn> {
+        let scope = if handed.is_of_all_turns { GateScope::AllTurns } else { GateScope::EventTurns };
+        let gate = self.scheduler.gates.open(actor, token, host, scope);
+
+        let mut batch = GateBatch::default();
+        for HandedWrite { op, now, origin } in handed.writes {
+            let Some(row) = gate.row_of(&op) else { continue };
+            let intent = if let HeldRow::Intent(id) = row { Some(self.intents.inherit(id)) } else { None };
+            let bytes = partition::check_op(&op).unwrap_or(0);
+            batch.put(row, HeldOp { now, origin, ..of_owner(op, bytes, intent) }, bytes);
+        }
+
+        // The former owner's gate had the same limits. If this one refuses all the same, the turn must not commit.
+        let mut held = gate.held();
+        if held.begin_turn().and_then(|()| held.hold(None, batch)).is_err() {
+            held.fail();
+        }
+        drop(held);
+
+        Box::new(GatedTurn {
+            commits: self.clone(),
+            gate,
+            opens: start.opens,
+            answers_by: None,
+            event: HandledEvent::None,
+            keyed: None,
+            is_running: true,
+        })
     }
 
     /// The gate that the turn needs at this host, if it needs one.
@@ -155,7 +196,7 @@ impl TurnCommits {
             return in_time(self.writes.commit(&gate.actor, write)).await;
         };
         self.lease.check()?;
-        let _pending = RunningJob::continued(&self.scheduler);
+        let _pending = self.scheduler.begin_write()?;
         let mut batch = self.batch_of(&gate, &write).await;
         let mut intents = Vec::new();
         if let Ok(batch) = &mut batch
@@ -270,11 +311,11 @@ impl TurnCommits {
     /// Starts a task that commits the waiting batches one after the other, unless a commit is in flight.
     fn commit_waiting(self: &Arc<Self>, gate: &Arc<ActivationGate>) {
         let Some(first) = next_commit(gate) else { return };
-        let (commits, gate, pending) = (self.clone(), gate.clone(), RunningJob::continued(&self.scheduler));
+        let (commits, gate, pending) = (self.clone(), gate.clone(), self.scheduler.continue_commit());
         self.tasks.spawn(TaskKind::Work, "turn-commit", async move {
             let (_pending, mut next) = (pending, Some(first));
             while let Some(write) = next {
-                match commits.writes.propose(gate.actor.clone(), write).await {
+                match commits.commit(&gate, write).await {
                     Ok(()) => gate.committed(),
                     Err(error) => {
                         tracing::debug!(actor = %gate.actor, %error, "cannot commit turns; their activation ends");
@@ -285,6 +326,13 @@ impl TurnCommits {
                 next = next_commit(&gate);
             }
         });
+    }
+
+    /// Commits one batch of the gate. If the owner lease has only lapsed, this waits for it, as a write without a gate does in
+    /// the router. Giving up would fail all turns of the batch.
+    async fn commit(&self, gate: &ActivationGate, write: StateWrite) -> Result<(), Error> {
+        self.lease.confirmed(CONFIRMED_WITHIN).await?;
+        self.writes.propose(gate.actor.clone(), write).await
     }
 
     /// Refuses all further writes of the activation, and ends it after its running turn.
@@ -329,50 +377,73 @@ impl GatedTurn {
         matches!(self.event, HandledEvent::Repeat) || matches!(self.keyed, Some(KeyedCall::Answered(_)))
     }
 
-    /// Ends the turn, so that the next one starts. Returns the answer when all that the turn built on is durable.
-    /// `confirm` is how long the answer then waits for the owner lease.
-    pub async fn finish(
-        mut self: Box<Self>,
-        started: StartedTurn,
+    /// Decides what the caller gets, and what becomes of the turn's writes. It changes nothing: the owner that has the turn's
+    /// lock by now does that, in [`Self::finish`].
+    pub fn conclude(
+        &mut self,
         end: TurnEnd,
         answer: Result<Response<Bytes>, Error>,
-        confirm: Duration,
-    ) -> Result<Response<Bytes>, Error> {
-        let (commits, gate) = (self.commits.clone(), self.gate.clone());
-        let _pending = RunningJob::continued(&commits.scheduler);
+    ) -> (Result<Response<Bytes>, Error>, TurnOutcome) {
         let answer = answer.and_then(|response| self.if_awaited(response));
-        let answer = answer.and_then(|response| self.mark_event(response));
-        let answer = answer.and_then(|response| self.use_key(response));
-        let has_succeeded = answer.as_ref().is_ok_and(is_success);
+        let mut first_time = Vec::new();
+        if let HandledEvent::First(mark) = &self.event {
+            first_time.push(turn_events::seen_op(mark));
+        }
+
         // After a failed event or call with a key, an SDK may keep changes in memory that it has not saved. The next
         // attempt would save them together with its own.
-        let is_first = matches!(self.event, HandledEvent::First(_)) || matches!(self.keyed, Some(KeyedCall::First(_)));
-        let may_run_again = is_first && end != TurnEnd::NotDispatched;
-        // The handler of a lost turn may still run, and write.
-        let kept = {
-            let mut held = gate.held();
-            let keeps = has_succeeded || (end != TurnEnd::Lost && !may_run_again && !held.turn_has_writes());
-            keeps.then(|| held.keep_turn())
+        let is_first = !first_time.is_empty() || matches!(self.keyed, Some(KeyedCall::First(_)));
+        let held_writes = match (&answer, end) {
+            (Ok(response), _) if is_success(response) => {
+                if let Some(KeyedCall::First(key)) = &self.keyed {
+                    first_time.push(turn_keys::answer_op(key, response));
+                }
+                HeldWrites::Commit(first_time)
+            }
+            // The handler may still run, and write.
+            (_, TurnEnd::Lost | TurnEnd::Cut) => HeldWrites::Discard,
+            (_, TurnEnd::Done) if is_first => HeldWrites::Discard,
+            (_, TurnEnd::Done | TurnEnd::NotDispatched) => HeldWrites::DiscardIfAny,
         };
-        let commit = kept.unwrap_or_else(|| self.discard());
+        let outcome =
+            TurnOutcome { end, has_response: answer.is_ok(), held_writes: Some(held_writes), after_turn: None };
+
+        // A refusal waits like a response: it may say that the first attempt has taken effect.
+        match self.keyed.take() {
+            Some(KeyedCall::Answered(stored)) if answer.is_ok() => (*stored, outcome),
+            Some(KeyedCall::Answered(_) | KeyedCall::First(_)) | None => (answer, outcome),
+        }
+    }
+
+    /// Ends the turn, so that the next one starts. If it has a response, this then waits until all that the turn built on is
+    /// durable, and for the owner lease. The caller holds a [`PendingCommit`](super::scheduler::PendingCommit).
+    pub async fn finish(mut self: Box<Self>, started: StartedTurn, outcome: TurnOutcome) -> Result<(), Error> {
+        let (commits, gate) = (self.commits.clone(), self.gate.clone());
+        let kept = match outcome.held_writes {
+            Some(HeldWrites::Commit(ops)) => self.hold(ops).map(|()| Some(gate.held().keep_turn())),
+            Some(HeldWrites::DiscardIfAny) => {
+                let mut held = gate.held();
+                Ok((!held.turn_has_writes()).then(|| held.keep_turn()))
+            }
+            Some(HeldWrites::Discard) | None => Ok(None),
+        };
+        let commit = kept.as_ref().ok().copied().flatten().unwrap_or_else(|| self.discard());
         self.is_running = false;
+
         commits.commit_waiting(&gate);
-        if self.opens && end == TurnEnd::NotDispatched {
+        if self.opens && outcome.end == TurnEnd::NotDispatched {
             // The activation ends without a deactivation.
             commits.scheduler.gates.retire(&gate.actor).await;
         }
-        started.finish(end);
-        let response = answer?;
-        tokio::select! {
-            biased;
-            outcome = durable(&gate, commit) => outcome?,
-            // The call must not run again, because its commit may still succeed.
-            () = commits.drain.cut_off() => return Err(Error::Unknown("the partition moved during the commit".into())),
+        started.finish(outcome.end);
+        kept?;
+        if !outcome.has_response {
+            return Ok(());
         }
-        let owns = commits.lease.confirmed(confirm).await;
-        owns.map_err(|_over| Error::Unknown("another node may own the partition by now".into()))?;
-        // A refusal waits, too: it may say that the first attempt has taken effect.
-        if let Some(KeyedCall::Answered(answer)) = self.keyed.take() { *answer } else { Ok(response) }
+
+        durable(&gate, commit).await?;
+        let owns = commits.lease.confirmed(CONFIRMED_WITHIN).await;
+        owns.map_err(|_over| Error::Unknown("another node may own the partition by now".into()))
     }
 
     /// Ends a turn whose call runs again under another activation. Returns when the earlier commits have ended.
@@ -381,43 +452,26 @@ impl GatedTurn {
         self.commits.scheduler.gates.retire(&self.gate.actor).await;
     }
 
-    /// The response, unless the caller has been told that the turn was cut off or has timed out.
+    /// The response, unless the caller has been told that the turn has timed out.
     fn if_awaited(&self, response: Response<Bytes>) -> Result<Response<Bytes>, Error> {
-        if self.commits.drain.is_overdue() {
-            return Err(Error::Cut(self.commits.scheduler.partition()));
-        }
         match self.answers_by.filter(|(by, _)| *by <= clock::monotonic()) {
             Some((_, limit)) => Err(Error::App(AppError::TimedOut(CallTimeout(limit).to_string()))),
             None => Ok(response),
         }
     }
 
-    /// Adds the mark of the event to the writes of the turn, if the app has answered with success.
-    fn mark_event(&self, response: Response<Bytes>) -> Result<Response<Bytes>, Error> {
-        let HandledEvent::First(mark) = &self.event else { return Ok(response) };
-        if !is_success(&response) {
-            return Ok(response);
+    /// Adds operations of the owner to the writes of the turn.
+    fn hold(&self, ops: Vec<ActorOp>) -> Result<(), Error> {
+        if ops.is_empty() {
+            return Ok(());
         }
-        self.hold(turn_events::seen_row(mark), turn_events::seen_op(mark)).map(|()| response)
-    }
 
-    /// Adds the key and the answer to the writes of the turn, if the app has answered with success.
-    fn use_key(&self, response: Response<Bytes>) -> Result<Response<Bytes>, Error> {
-        match &self.keyed {
-            Some(KeyedCall::First(key)) if is_success(&response) => {
-                let row = turn_keys::key_row(key);
-                let op = turn_keys::answer_op(key, &response);
-                self.hold(row, op).map(|()| response)
-            }
-            Some(KeyedCall::First(_) | KeyedCall::Answered(_)) | None => Ok(response),
-        }
-    }
-
-    /// Adds an operation of the owner to the writes of the turn.
-    fn hold(&self, row: HeldRow, op: ActorOp) -> Result<(), Error> {
         let mut batch = GateBatch::default();
-        let bytes = partition::check_op(&op)?;
-        batch.put(row, of_owner(op, bytes, None), bytes);
+        for op in ops {
+            let row = self.gate.row_of(&op).ok_or_else(|| Error::Storage("no gate holds such an operation".into()))?;
+            let bytes = partition::check_op(&op)?;
+            batch.put(row, of_owner(op, bytes, None), bytes);
+        }
         let taken = self.gate.held().hold(None, batch);
         match taken {
             Ok(_in_turn) => Ok(()),

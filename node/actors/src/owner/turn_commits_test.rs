@@ -4,14 +4,13 @@ use bytes::Bytes;
 use callboard_app::call::AppCall;
 use callboard_app::{Error as AppError, path};
 use callboard_base::clock;
-use callboard_engine::actor::drain::DrainCause;
 use callboard_engine::actor::handlers::WriteOrigin;
 use callboard_machine::partition::{ActorOp, CommandRejection, IntentId, ReminderSpec, StateValue};
 use callboard_types::{Activation, Epoch, FailurePolicy, NodeId, Timestamp};
 
+use super::Error;
 use super::stage_test::{Asked, Call, Stage, TIMEOUT, answered, cat, upsert};
 use super::writes::StateWrite;
-use super::{DrainOutcome, Error};
 use crate::host::TurnDispatch;
 use crate::protocol::host_error::Error as HostError;
 use crate::protocol::{ActorRequest, WriteAuthor};
@@ -109,10 +108,12 @@ async fn a_failed_turn_leaves_nothing_and_its_instance_saves_nothing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_turn_that_was_cut_off_leaves_nothing() {
     let (mut stage, call, asked) = in_turn().await;
-    stage.owner.drain.cut_running();
-    assert!(matches!(answered(call).await, Err(Error::Cut(_))));
+    stage.owner.scheduler.cut_activations.cancel([Activation(1)]);
+    assert!(matches!(answered(call).await, Err(Error::Cut)));
+    let saved = write(&stage, upsert("food", "fish")).await;
+    assert!(matches!(saved, Err(Error::Fenced)), "{saved:?}");
     asked.answer();
-    stage.asked_by(&mut std::future::pending::<()>()).await.answer();
+    stage.answer_until_quiet().await;
     assert_eq!(stage.stored("felix", "food"), None);
     stage.end().await;
 }
@@ -178,11 +179,11 @@ async fn an_edit_waits_for_the_commit() {
 async fn a_hand_over_waits_for_the_commit_and_its_answer() {
     let (mut stage, call) = committing().await;
     let (owner, by) = (stage.owner.clone(), clock::monotonic().saturating_add(TIMEOUT));
-    let mut drained = Box::pin(async move { owner.drain.quiesce(DrainCause::Shutdown { by }).await });
+    let mut drained = Box::pin(async move { owner.handover.end_epoch(by).await });
     stage.not_asked_by(&mut drained).await;
     stage.memory.release_commits();
     answered(call).await.expect("an answer");
-    assert_eq!(answered(drained).await, DrainOutcome::Drained);
+    assert_eq!(answered(drained).await.expect("a notice").turns, []);
     stage.end().await;
 }
 

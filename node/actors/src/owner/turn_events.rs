@@ -68,7 +68,7 @@ fn repeated_events(actor: &ActorKey, ShardKey { topic, .. }: &ShardKey) -> Probl
 }
 
 /// A later mark of the same shard and group replaces an earlier one.
-pub(super) fn seen_row(mark: &EventMark) -> HeldRow {
+fn seen_row(mark: &EventMark) -> HeldRow {
     HeldRow::Seen(Box::new((mark.shard.clone(), mark.group.clone())))
 }
 

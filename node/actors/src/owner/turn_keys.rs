@@ -56,7 +56,7 @@ pub(super) async fn look_up(
     })
 }
 
-pub(super) fn key_row(key: &IdempotencyKey) -> HeldRow {
+fn key_row(key: &IdempotencyKey) -> HeldRow {
     HeldRow::Key(key.id.clone())
 }
 

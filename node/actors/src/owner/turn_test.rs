@@ -8,7 +8,6 @@ use callboard_app::Error as AppError;
 use callboard_app::call::AppCall;
 use callboard_base::clock;
 use callboard_engine::Instant;
-use callboard_engine::actor::drain::DrainCause;
 use callboard_engine::cluster::view::{ClusterView, NodePresence, NodeReport, ViewRole};
 use callboard_os::checked;
 use callboard_types::{Activation, NodeId};
@@ -16,7 +15,7 @@ use http::HeaderMap;
 
 use super::host_client::{HeardNodes, HostDirectory};
 use super::stage_test::{NODE, Stage, TIMEOUT, answered, cat, upsert};
-use super::{DrainOutcome, Error};
+use super::{Error, OwnerState};
 use crate::host::TurnDispatch;
 use crate::protocol::host_error::Error as HostError;
 use crate::protocol::{ActorRequest, TURN_WAIT};
@@ -76,21 +75,6 @@ async fn an_answer_is_not_released_after_the_owner_lease_has_ended() {
     stage.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_retry_of_a_call_that_was_cut_off_does_not_enter_its_own_turn() {
-    let mut stage = Stage::open().await;
-    let mut call = stage.call("felix");
-    let asked = stage.asked_by(&mut call).await;
-    stage.owner.drain.cut_running();
-    let answer = answered(call).await;
-    assert!(matches!(answer, Err(Error::Cut(_))), "{answer:?}");
-    let again = stage.call("felix");
-    let answer = stage.answered_unasked(again).await;
-    assert!(matches!(answer, Err(Error::NotServing(_))), "{answer:?}");
-    asked.answer();
-    stage.end().await;
-}
-
 /// Otherwise the store would stay open until the app has answered, and no other process could open it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_caller_does_not_wait_for_a_turn_when_the_node_closes_its_store() {
@@ -99,7 +83,7 @@ async fn a_caller_does_not_wait_for_a_turn_when_the_node_closes_its_store() {
     let asked = stage.asked_by(&mut call).await;
     stage.context.tasks.stop();
     let answer = answered(call).await;
-    assert!(matches!(answer, Err(Error::Cut(_))), "{answer:?}");
+    assert!(matches!(answer, Err(Error::Cut)), "{answer:?}");
     asked.answer();
     stage.end().await;
 }
@@ -214,31 +198,14 @@ async fn an_actor_is_in_the_journal_before_the_app_gets_its_first_request() {
     stage.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_drain_ends_when_the_partition_is_lost() {
-    let mut stage = Stage::open().await;
-    let mut call = stage.call("felix");
-    let asked = stage.asked_by(&mut call).await;
-    let owner = stage.owner.clone();
-    let mut drained = Box::pin(owner.drain.quiesce(DrainCause::OwnerMove));
-    assert!(futures_util::poll!(&mut drained).is_pending(), "the turn has its drain time");
-    owner.end();
-    tokio::time::timeout(TIMEOUT, drained).await.expect("the drain ends with the epoch");
-    assert!(owner.scheduler.is_over());
-    asked.answer();
-    drop(call);
-    stage.end().await;
-}
-
 /// The long turn might need the answer to the other call.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_stops_waits_for_a_long_turn_and_other_calls_begin_meanwhile() {
+async fn a_node_without_a_successor_waits_for_a_long_turn_and_other_calls_begin_meanwhile() {
     let mut stage = Stage::open().await;
     let mut long = stage.call("felix");
     let running = stage.asked_by(&mut long).await;
-    let owner = stage.owner.clone();
-    let cause = DrainCause::Shutdown { by: clock::monotonic().saturating_add(TIMEOUT) };
-    let mut drained = Box::pin(owner.drain.quiesce(cause));
+    let partitions = [stage.owner.clone()];
+    let mut drained = Box::pin(OwnerState::at_rest(&partitions, clock::monotonic().saturating_add(TIMEOUT)));
     assert!(futures_util::poll!(&mut drained).is_pending(), "a turn runs");
     let mut other = stage.call("tom");
     stage.not_asked_by(&mut other).await;
@@ -252,21 +219,8 @@ async fn a_node_that_stops_waits_for_a_long_turn_and_other_calls_begin_meanwhile
     answered(other).await.expect("an answer");
     running.answer();
     assert_eq!(answered(long).await.expect("an answer").body(), "purr");
-    assert_eq!(answered(&mut drained).await, DrainOutcome::Drained);
+    assert!(answered(&mut drained).await);
     drop(drained);
-    stage.end().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_turn_that_outlives_the_time_of_a_node_that_stops_is_cut_off() {
-    let mut stage = Stage::open().await;
-    let mut call = stage.call("felix");
-    let asked = stage.asked_by(&mut call).await;
-    let cause = DrainCause::Shutdown { by: clock::monotonic() };
-    assert_eq!(answered(stage.owner.drain.quiesce(cause)).await, DrainOutcome::Overdue);
-    let answer = answered(call).await;
-    assert!(matches!(answer, Err(Error::Cut(_))), "{answer:?}");
-    asked.answer();
     stage.end().await;
 }
 
@@ -287,7 +241,7 @@ async fn no_turn_starts_on_a_host_that_has_given_the_type_up() {
     stage.end().await;
 }
 
-/// The call of a lost turn runs again if its host has stopped in order. After a crash that would be a second effect.
+/// A lost turn counts as cut off only if its host has stopped in order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_that_crashes_while_another_one_restarts_has_not_stopped_in_order() {
     use NodePresence::{Down, Leaving, Up};
@@ -311,7 +265,7 @@ async fn a_host_that_crashes_while_another_one_restarts_has_not_stopped_in_order
     stage.end().await;
 }
 
-/// Gossip may report a crash before the link does. A cut would run the call again at the next host.
+/// Gossip may report a crash before the link does. That is no planned change.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_that_crashes_keeps_its_running_turn_after_the_drain_time() {
     let mut stage = Stage::open_checked().await;

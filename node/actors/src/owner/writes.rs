@@ -14,11 +14,12 @@ use callboard_machine::partition::{
 };
 use callboard_os::disk_room::{DiskRoom, TopicPressure};
 use callboard_raft::{OwnerLease, PartitionReplica, ProposeError};
-use callboard_types::{Activation, ActorKey, GroupId, ShardKey, Timestamp};
+use callboard_types::{Activation, ActorKey, FencingToken, GroupId, ShardKey, Timestamp};
 use tokio::sync::Notify;
 
 use super::context::OwnerContext;
 use super::scheduler::{StartedTurn, TurnScheduler};
+use super::table::HandoverPhase;
 use crate::protocol::WriteAuthor;
 use crate::protocol::load::{LoadedActor, PartitionLoad};
 use crate::protocol::owner_error::Error;
@@ -30,6 +31,9 @@ const LOWERED_WITHIN: Duration = DOUBT.saturating_mul(2);
 /// How long a write waits for the log. A leader that has just lost its majority still takes commands, and answers them
 /// only when the majority is back.
 pub(super) const COMMITTED_WITHIN: Duration = Duration::from_secs(40);
+/// How long a response or a commit waits if the owner lease has lapsed and may still be renewed. In an overloaded cluster
+/// the renewal can take seconds.
+pub(super) const CONFIRMED_WITHIN: Duration = Duration::from_secs(10);
 /// The most companions in one entry. Their keys add less than 1 MiB to it.
 const MAX_COMPANIONS: usize = 160;
 
@@ -152,25 +156,53 @@ impl OwnerWrites {
     /// Commits a write. The data is on disk when this returns `Ok`. A write with an author is valid only in the
     /// author's epoch, and the actor gets no other turn until the outcome is known.
     pub async fn commit(self: &Arc<Self>, actor: &ActorKey, write: StateWrite) -> Result<(), Error> {
-        let announced = match &write.author {
-            Some(WriteAuthor { token, .. }) if token.epoch != self.lease.epoch() => return Err(Error::Fenced),
-            Some(WriteAuthor { token, .. }) => {
-                let mut table = self.scheduler.table();
-                if !table.mailboxes.may_write(actor, token.activation) {
-                    return Err(Error::Fenced);
-                }
-                table.mailboxes.write_started(actor)?;
-                Some(AnnouncedWrite { writes: self.clone(), actor: actor.clone(), resolved: false })
-            }
-            None => None,
-        };
+        let announced = write.author.map(|author| self.announce(actor, author.token)).transpose()?;
         self.commit_announced(actor, write, announced).await
+    }
+
+    /// Tells the mailbox of a write under this token, if the token may write.
+    fn announce(self: &Arc<Self>, actor: &ActorKey, token: FencingToken) -> Result<AnnouncedWrite, Error> {
+        let mut table = self.scheduler.table();
+        if table.phase != HandoverPhase::Serving {
+            return Err(Error::NotServing(self.partition.id()));
+        }
+        if token.epoch != self.lease.epoch() {
+            // After `Fenced`, the host sends the write again only if it has the new token already.
+            let awaits_token = table.unrenewed.contains(actor);
+            return Err(if awaits_token { Error::NotServing(self.partition.id()) } else { Error::Fenced });
+        }
+        if !table.mailboxes.may_write(actor, token.activation) {
+            return Err(Error::Fenced);
+        }
+        table.mailboxes.write_started(actor)?;
+        Ok(AnnouncedWrite { writes: self.clone(), actor: actor.clone(), resolved: false })
+    }
+
+    /// Commits `op` if `turn` succeeds. The actor's next turn begins only after that.
+    pub async fn commit_after(
+        self: &Arc<Self>,
+        actor: &ActorKey,
+        turn: impl Future<Output = Result<(), Error>>,
+        op: ActorOp,
+    ) -> Result<(), Error> {
+        self.scheduler.table().mailboxes.write_started(actor)?;
+        let announced = AnnouncedWrite { writes: self.clone(), actor: actor.clone(), resolved: false };
+        let mut result = turn.await;
+        if result.is_ok() {
+            result = self.propose(actor.clone(), StateWrite { author: None, ops: vec![op], now: clock::wall() }).await;
+        }
+        // The operation changes nothing that an instance may have in its memory.
+        announced.resolve(WriteOutcome::Definite);
+        result
     }
 
     /// Commits a write of an actor that has no activation. No turn begins until the outcome is known.
     pub async fn commit_inactive(self: &Arc<Self>, actor: &ActorKey, write: StateWrite) -> Result<(), Error> {
         {
             let mut table = self.scheduler.table();
+            if table.phase != HandoverPhase::Serving {
+                return Err(Error::NotServing(self.partition.id()));
+            }
             if table.mailboxes.activation_of(actor).is_some() {
                 return Err(Error::Fenced);
             }
@@ -343,7 +375,7 @@ fn outcome(result: &Result<(), Error>) -> WriteOutcome {
         Err(Error::Fenced) => WriteOutcome::Fenced,
         Err(
             Error::Unknown(_)
-            | Error::Cut(_)
+            | Error::Cut
             | Error::NoHost
             | Error::Quarantined
             | Error::Refused(_)

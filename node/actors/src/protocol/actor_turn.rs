@@ -7,10 +7,10 @@ use std::time::Duration;
 use callboard_app::call::AppCall;
 use callboard_base::clock;
 use callboard_base::held::HeldMemory;
-use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 use callboard_engine::Instant;
 use callboard_engine::actor::mailbox::{ReentrancyId, RequestKind};
 use callboard_http::trace_context::SpanContext;
+use callboard_machine::partition::ActorOp;
 use callboard_machine::partition::idempotency::IdempotencyKey;
 use callboard_types::{ActorKey, NodeId, ShardKey};
 
@@ -42,13 +42,16 @@ pub struct ActorTurn {
     pub(crate) cause: Option<SpanContext>,
     /// When the caller gives up, if it has said so. The router does not retry after that.
     pub(crate) caller_deadline: Option<Instant>,
-    /// Until when the call may wait for its turn. Retries keep it, unless a move has cut the turn off.
+    /// Until when the call may wait for its turn. Retries keep it, unless its turn had begun.
     pub(crate) begins_by: Instant,
     /// The node that the call comes from, if it stops and its app is the only host of the actor's type. A turn that
     /// runs there may need this call to end.
     pub(crate) last_host: Option<NodeId>,
     /// Called right before the dispatch, because a reminder may be deleted while its turn waits.
     pub(crate) wanted: Option<Arc<dyn Fn() -> bool + Send + Sync>>,
+    /// The operation that ends the firing of a reminder. If the turn is handed over and succeeds, the next owner commits
+    /// it, so that it does not fire the reminder again.
+    pub(crate) fired: Option<Box<ActorOp>>,
     /// The tick of a timer that asks for this turn.
     pub(crate) tick: Option<TickRef>,
     pub(crate) left_behind: LeftBehind,
@@ -74,6 +77,7 @@ impl ActorTurn {
             begins_by,
             last_host: None,
             wanted: None,
+            fired: None,
             tick: None,
             left_behind: LeftBehind::default(),
         }
@@ -82,17 +86,6 @@ impl ActorTurn {
     /// Whether the turn must run behind an output gate, whatever its type is.
     pub(crate) fn needs_gate(&self) -> bool {
         self.event.is_some() || self.key.is_some()
-    }
-
-    /// Reports that the call runs again after a turn without a gate was cut off. What that turn has saved stays.
-    /// Reminders and timers are not reported: they promise only to fire at least once.
-    pub(crate) fn report_second_run(&self, problems: &NodeProblems) {
-        if self.kind == RequestKind::Call {
-            let actor_type = &*self.actor.actor_type;
-            let what = format!("calls of {actor_type} were cut off and ran again, so they may have two effects");
-            let advice = "give turns a longer drain time, or use idempotency keys or --commit-at-turn-end";
-            problems.record(Problem::new(ProblemKind::CallsRepeated, what, advice).about(actor_type), 1);
-        }
     }
 
     /// The same request for another turn. Its wait for the turn begins now.

@@ -12,7 +12,7 @@ use callboard_base::clock;
 use callboard_engine::Instant;
 use callboard_engine::actor::actor_config::{ActorTypeConfig, HostedTypes, ReentrancyConfig};
 use callboard_engine::actor::carried_state::{CarriedState, CarriedValue};
-use callboard_engine::actor::fence::{ExpiredHosts, SealReport, SealedActivation, SealedTurn};
+use callboard_engine::actor::fence::{SealReport, SealedActivation, SealedTurn};
 use callboard_engine::actor::handlers::WriteOrigin;
 use callboard_engine::actor::lease_wait::OwnershipChange;
 use callboard_engine::actor::mailbox::{ReentrancyId, RequestKind};
@@ -26,7 +26,7 @@ use callboard_types::{
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, Uri};
 
-use super::handover::{DrainOutcome, EpochSeal, HandoverNotice, StoreHandover};
+use super::handover::EpochSeal;
 use super::{
     ActorRequest, ActorResponse, ActorTurn, CrowdedHost, EventMark, ImportCounts, ImportedRows, LoadTerms,
     ServiceRequest, StateWasRead, TickRef, WriteAuthor,
@@ -289,7 +289,7 @@ pub fn encode_ops(actor: &ActorKey, now: Timestamp, ops: &[ActorOp]) -> Bytes {
     ActorCommand { epoch: Epoch::NONE, actor: actor.clone(), write: None, now, ops: ops.to_vec() }.encode()
 }
 
-fn decode_ops(actor: &ActorKey, record: &Bytes) -> Result<ActorCommand, InvalidMessage> {
+pub(super) fn decode_ops(actor: &ActorKey, record: &Bytes) -> Result<ActorCommand, InvalidMessage> {
     let command = ActorCommand::decode(record).map_err(malformed("command"))?;
     if command.actor == *actor { Ok(command) } else { Err(InvalidMessage::Missing("the actor of the command")) }
 }
@@ -504,47 +504,6 @@ pub fn decode_seal_report(
     })
 }
 
-/// The notice for the next owner of the partition.
-pub fn encode_handover(partition: PartitionId, notice: &HandoverNotice) -> wire::HandoverNotice {
-    let left_behind = notice.expired.left_behind.iter();
-    wire::HandoverNotice {
-        partition: partition.0,
-        epoch: notice.epoch.0,
-        overdue: notice.drain == DrainOutcome::Overdue,
-        silent: notice.expired.hosts.iter().map(|host| host.0).collect(),
-        left_behind: left_behind.map(|(host, last)| wire::LeftBehind { node: host.0, activation: last.0 }).collect(),
-    }
-}
-
-/// The partition, and the notice of its former owner.
-pub fn decode_handover(message: wire::HandoverNotice) -> (PartitionId, HandoverNotice) {
-    let expired = ExpiredHosts {
-        hosts: message.silent.into_iter().map(NodeId).collect(),
-        left_behind: message.left_behind.iter().map(|one| (NodeId(one.node), Activation(one.activation))).collect(),
-    };
-    let drain = if message.overdue { DrainOutcome::Overdue } else { DrainOutcome::Drained };
-    (PartitionId(message.partition), HandoverNotice { epoch: Epoch(message.epoch), drain, expired })
-}
-
-/// The record that a process leaves in the folder of the shared store.
-pub fn encode_store_handover(handover: &StoreHandover) -> wire::StoreHandover {
-    let partitions = handover.partitions.iter().map(|(partition, notice)| encode_handover(*partition, notice));
-    let types = handover.types.iter().map(|((namespace, name), config)| wire::ConfiguredType {
-        namespace: namespace.as_ref().into(),
-        r#type: Some(encode_type(name, config)),
-    });
-    wire::StoreHandover { partitions: partitions.collect(), types: types.collect() }
-}
-
-/// Reads that record. An entry without a type is left out.
-pub fn decode_store_handover(message: wire::StoreHandover) -> StoreHandover {
-    let types = message.types.into_iter().filter_map(|one| {
-        let (name, config) = decode_type(one.r#type?);
-        Some(((one.namespace.into(), name), config))
-    });
-    StoreHandover { partitions: message.partitions.into_iter().map(decode_handover).collect(), types: types.collect() }
-}
-
 /// The types of an app, with their configuration. A time too long for 64 bits of nanoseconds means "no limit".
 pub fn encode_hosted(hosted: &HostedTypes) -> wire::Hosted {
     wire::Hosted { types: hosted.types.iter().map(|(name, config)| encode_type(name, config)).collect() }
@@ -555,12 +514,12 @@ pub fn decode_hosted(hosted: wire::Hosted) -> HostedTypes {
     HostedTypes::new(hosted.types.into_iter().map(decode_type).collect(), Vec::new())
 }
 
-fn encode_type(name: &str, config: &ActorTypeConfig) -> wire::HostedType {
+pub(super) fn encode_type(name: &str, config: &ActorTypeConfig) -> wire::HostedType {
     let nanos = |span: Duration| u64::try_from(span.as_nanos()).ok();
     wire::HostedType {
         name: name.into(),
         idle_ns: nanos(config.idle_timeout),
-        drain_ns: nanos(config.drain_timeout),
+        drain_ns: config.drain_timeout.map(|timeout| nanos(timeout).unwrap_or(u64::MAX)),
         drain_rebalanced: config.drain_rebalanced,
         reentrant: config.reentrancy.enabled,
         max_stack_depth: config.reentrancy.max_stack_depth,
@@ -568,11 +527,10 @@ fn encode_type(name: &str, config: &ActorTypeConfig) -> wire::HostedType {
     }
 }
 
-fn decode_type(one: wire::HostedType) -> (Arc<str>, ActorTypeConfig) {
-    let span = |nanos: Option<u64>| nanos.map_or(Duration::MAX, Duration::from_nanos);
+pub(super) fn decode_type(one: wire::HostedType) -> (Arc<str>, ActorTypeConfig) {
     let config = ActorTypeConfig {
-        idle_timeout: span(one.idle_ns),
-        drain_timeout: span(one.drain_ns),
+        idle_timeout: one.idle_ns.map_or(Duration::MAX, Duration::from_nanos),
+        drain_timeout: one.drain_ns.map(Duration::from_nanos),
         drain_rebalanced: one.drain_rebalanced,
         reentrancy: ReentrancyConfig { enabled: one.reentrant, max_stack_depth: one.max_stack_depth.max(1) },
         commit_at_turn_end: one.commit_at_turn_end,
@@ -580,7 +538,7 @@ fn decode_type(one: wire::HostedType) -> (Arc<str>, ActorTypeConfig) {
     (one.name.into(), config)
 }
 
-fn encode_origin(origin: WriteOrigin) -> wire::commit::Origin {
+pub(super) fn encode_origin(origin: WriteOrigin) -> wire::commit::Origin {
     match origin {
         WriteOrigin::Turn => wire::commit::Origin::Turn,
         WriteOrigin::Unknown => wire::commit::Origin::Unknown,
@@ -588,7 +546,7 @@ fn encode_origin(origin: WriteOrigin) -> wire::commit::Origin {
     }
 }
 
-fn decode_origin(origin: wire::commit::Origin) -> WriteOrigin {
+pub(super) fn decode_origin(origin: wire::commit::Origin) -> WriteOrigin {
     match origin {
         wire::commit::Origin::Turn => WriteOrigin::Turn,
         wire::commit::Origin::Unknown => WriteOrigin::Unknown,

@@ -22,7 +22,7 @@ pub fn encode(error: &Error, owner: Option<NodeId>) -> ActorError {
     let plain = |code| (code, String::new(), 0, 0);
     let (code, text, number, other) = match error {
         Error::NotServing(partition) => (Code::NotServing, String::new(), u64::from(partition.0), 0),
-        Error::Cut(partition) => (Code::Cut, String::new(), u64::from(partition.0), 0),
+        Error::Cut => plain(Code::Cut),
         Error::NoHost => plain(Code::NoHost),
         Error::Quarantined => plain(Code::Quarantined),
         Error::Refused(refusal) => plain(match refusal {
@@ -73,7 +73,7 @@ pub fn decode(error: ActorError) -> (Error, Option<NodeId>) {
     let partition = || PartitionId(u32::try_from(number).unwrap_or(u32::MAX));
     let error = match code {
         Code::NotServing => Error::NotServing(partition()),
-        Code::Cut => Error::Cut(partition()),
+        Code::Cut => Error::Cut,
         Code::NoHost => Error::NoHost,
         Code::Quarantined => Error::Quarantined,
         Code::StackDepth => TurnRefusal::StackDepth.into(),
@@ -129,6 +129,7 @@ pub fn encode_host_error(error: &HostError) -> ActorError {
         HostError::Full => plain(Code::TooManyActivations),
         HostError::Quarantined => plain(Code::Quarantined),
         HostError::Lapsed => plain(Code::Lapsed),
+        HostError::Cut => plain(Code::Cut),
         HostError::Unwanted => plain(Code::Unwanted),
         HostError::Callback(CallbackRefusal::Closed) => plain(Code::CallbackClosed),
         HostError::Callback(CallbackRefusal::Unlisted) => plain(Code::CallbackUnlisted),
@@ -143,6 +144,7 @@ pub fn decode_host_error(error: ActorError) -> HostError {
         Code::TooManyActivations => HostError::Full,
         Code::Quarantined => HostError::Quarantined,
         Code::Lapsed => HostError::Lapsed,
+        Code::Cut => HostError::Cut,
         Code::Unwanted => HostError::Unwanted,
         Code::CallbackClosed => HostError::Callback(CallbackRefusal::Closed),
         Code::CallbackUnlisted => HostError::Callback(CallbackRefusal::Unlisted),
@@ -157,7 +159,6 @@ pub fn decode_host_error(error: ActorError) -> HostError {
         Code::AppLost
         | Code::Unspecified
         | Code::NotServing
-        | Code::Cut
         | Code::NoHost
         | Code::StackDepth
         | Code::MailboxFull

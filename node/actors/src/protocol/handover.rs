@@ -1,26 +1,112 @@
-//! What an owner that ends in order tells the next one, so that activations can continue there.
+//! What an owner that ends in order tells the next one, so that activations and running turns can continue there.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Debug;
 use std::sync::Arc;
 
 use callboard_engine::actor::actor_config::ActorTypeConfig;
+use callboard_engine::actor::deadlock::LiveCall;
 use callboard_engine::actor::fence::ExpiredHosts;
+use callboard_engine::actor::handlers::WriteOrigin;
 use callboard_engine::actor::lease_wait::OwnershipChange;
-use callboard_types::{AncestorEpoch, Epoch, PartitionId};
+use callboard_engine::actor::mailbox::{ActivationStatus, ReentrancyId, TurnEnd, TurnKind};
+use callboard_machine::partition::ActorOp;
+use callboard_types::{ActorKey, AncestorEpoch, Epoch, FencingToken, NodeId, PartitionId, Timestamp};
 
 /// Namespace and actor type.
 pub type TypeKey = (Arc<str>, Arc<str>);
 
 /// What a former owner tells the next one about the end of its epoch.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct HandoverNotice {
     /// The epoch that ends. Only the owner of the very next epoch uses the notice.
     pub epoch: Epoch,
-    /// Whether activations may continue.
-    pub drain: DrainOutcome,
     /// Hosts that hold no lease of this epoch, so that the next owner need not wait for them.
     pub expired: ExpiredHosts,
+    /// The requests that apps still work on.
+    pub turns: Vec<HandedTurn>,
+}
+
+/// One running entry of a turn, as the next owner gets it.
+#[derive(Debug, Clone, PartialEq)]
+pub struct HandedTurn {
+    /// The actor whose lock it holds.
+    pub actor: ActorKey,
+    /// Never [`TurnKind::Exclusive`].
+    pub kind: TurnKind,
+    /// Calls of this chain join the turn.
+    pub chain: Option<ReentrancyId>,
+    /// The node whose app runs it.
+    pub host: NodeId,
+    /// The token that the instance has at that host.
+    pub token: FencingToken,
+    /// How far the activation has come.
+    pub status: ActivationStatus,
+    /// `None` for a deactivation: nobody waits for its response, and the next owner asks the host itself.
+    pub origin: Option<TurnOrigin>,
+    /// `None`: each write of the turn commits by itself.
+    pub gate: Option<HandedGate>,
+    /// What operators and the search for deadlocks know of the turn.
+    pub description: Option<Box<LiveCall>>,
+}
+
+/// The node that has dispatched a turn. It gets the app's response, and has the connection to the caller.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TurnOrigin {
+    /// It stays the same through all further hand-overs.
+    pub node: NodeId,
+    /// Names the turn at that node.
+    pub number: u64,
+}
+
+/// The output gate of a handed turn. The writes of earlier turns are durable.
+#[derive(Debug, Clone, PartialEq)]
+pub struct HandedGate {
+    /// Whether the later turns of the activation use the gate, too.
+    pub is_of_all_turns: bool,
+    /// What the turn has written so far, in the order of the gate.
+    pub writes: Vec<HandedWrite>,
+}
+
+/// One held operation.
+#[derive(Debug, Clone, PartialEq)]
+pub struct HandedWrite {
+    /// It has passed the checks of the former owner.
+    pub op: ActorOp,
+    /// The wall-clock time against which relative times in `op` were resolved.
+    pub now: Timestamp,
+    /// Decides whether its loss is reported.
+    pub origin: WriteOrigin,
+}
+
+/// How the request of a turn has ended. It is all that an owner needs to end the turn.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct TurnOutcome {
+    pub end: TurnEnd,
+    /// Whether a response waits until the writes are durable and the owner has checked its lease.
+    pub has_response: bool,
+    /// `None`: the turn has no gate.
+    pub held_writes: Option<HeldWrites>,
+    /// Commits after the turn, and before the actor's next one.
+    pub after_turn: Option<Box<ActorOp>>,
+}
+
+impl TurnOutcome {
+    /// A request that has ended without a response. Held writes are discarded.
+    pub const fn unanswered(end: TurnEnd) -> Self {
+        Self { end, has_response: false, held_writes: None, after_turn: None }
+    }
+}
+
+/// What becomes of the writes that a gate holds for a turn.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum HeldWrites {
+    /// The turn has succeeded. These operations join the commit: the mark of its event, or its idempotency key.
+    Commit(Vec<ActorOp>),
+    /// The turn has failed. If it has written nothing, its activation goes on.
+    DiscardIfAny,
+    /// The activation ends in any case, because the instance may have changes in its memory.
+    Discard,
 }
 
 /// What a new owner tells every host.
@@ -45,13 +131,4 @@ pub struct StoreHandover {
     pub partitions: BTreeMap<PartitionId, HandoverNotice>,
     /// The last known configuration of each actor type. The next owner needs it until it has heard from the apps.
     pub types: HashMap<TypeKey, ActorTypeConfig>,
-}
-
-/// How a drain before a hand-over ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DrainOutcome {
-    /// All turns have ended, so activations may continue at the next owner.
-    Drained,
-    /// Some turns did not end within their drain time, so no activation continues.
-    Overdue,
 }

@@ -4,11 +4,12 @@
 //! another node it is sent as a message. The caller gets the same [`ActorResponse`] or error in both cases, so it need
 //! not know where the owner is.
 //!
-//! `convert` and `failure` encode these values as messages of `calls.proto`, and decode them. A message that is
+//! `convert`, `convert_handover` and `failure` encode these values as messages of `calls.proto`, and decode them. A message that is
 //! incomplete is refused there and changes nothing.
 
 mod actor_turn;
 pub mod convert;
+pub mod convert_handover;
 pub(crate) mod failure;
 pub(crate) mod handover;
 pub(crate) mod host_error;

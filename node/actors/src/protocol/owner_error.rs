@@ -17,10 +17,10 @@ pub enum Error {
     /// This node does not own the partition at the moment. Nothing happened.
     #[error("this node does not own partition {0} at the moment")]
     NotServing(PartitionId),
-    /// The partition moved to its next owner although the turn had not ended within its drain time. What the turn still
-    /// does has no effect, so the router runs the call again at the next owner.
-    #[error("partition {0} moved before the turn had ended")]
-    Cut(PartitionId),
+    /// A planned change could not wait any longer for the turn. What it has done so far stays; what it still does has no
+    /// effect.
+    #[error("the outcome is not known: the turn was cut off, because its app or a node has stopped before its end")]
+    Cut,
     /// No app of the node hosts the type. Nothing happened.
     #[error("the actor type is not hosted")]
     NoHost,
@@ -77,7 +77,7 @@ impl Error {
     /// What the caller may conclude, and whether it may retry.
     pub fn class(&self) -> ErrorClass {
         match self {
-            Error::NotServing(_) | Error::Cut(_) => ErrorClass::Redirected,
+            Error::NotServing(_) => ErrorClass::Redirected,
             Error::NoHost | Error::NoTurn(..) | Error::TooManyReminders(_) | Error::DiskFull => ErrorClass::Busy,
             Error::Quarantined | Error::Callback(CallbackRefusal::Unlisted) => ErrorClass::Busy,
             Error::Callback(CallbackRefusal::Closed) => ErrorClass::Rejected,
@@ -85,7 +85,7 @@ impl Error {
             Error::Refused(refusal) => refusal.class(),
             Error::App(error) => error.class(),
             Error::TopicBudgetFull(_) => ErrorClass::Busy,
-            Error::Unknown(_) => ErrorClass::Unknown,
+            Error::Unknown(_) | Error::Cut => ErrorClass::Unknown,
             Error::Fenced => ErrorClass::Fenced,
             Error::Rejected(_) | Error::TooLarge(_) | Error::Unwanted | Error::Deadlock(_) => ErrorClass::Rejected,
             Error::Storage(_) => ErrorClass::Fatal,

@@ -152,7 +152,7 @@ mod tests {
         assert_eq!((cat.idle_timeout, cat.reentrancy.enabled), (Duration::from_millis(1_500), true));
         assert_eq!(cat.reentrancy.max_stack_depth, 7);
         // A type in `entitiesConfig` ignores the general settings.
-        let drain_timeout = Duration::from_secs(9);
+        let drain_timeout = Some(Duration::from_secs(9));
         assert_eq!(types["dog"], ActorTypeConfig { drain_timeout, ..ActorTypeConfig::default() });
     }
 

@@ -229,16 +229,17 @@ impl<'a> PublishCall<'a> {
     async fn send(&self, events: Vec<OutgoingEvent>, key: Option<&IdempotencyKey>) -> Vec<UnstoredEvents> {
         let (node, component, count) = (self.node, &*self.component, events.len());
         let all = |error: ApiError| vec![UnstoredEvents { indexes: (0..count).collect(), error }];
+        let gated_turn = match SpanContext::of(&self.head.headers).map(|span| node.actors.gated_turn_of(span)) {
+            Some(Ok(actor)) => actor,
+            Some(Err(cut_off)) => return all(self.not_stored(&cut_off)),
+            None => None,
+        };
         if component.is_local {
             return self.send_local(events).await.map_or_else(all, |()| Vec::new());
         }
-        match SpanContext::of(&self.head.headers).map_or(Ok(None), |span| node.actors.gated_turn_of(span)) {
-            // A key is in the partition of its topic, so it cannot join the commit of a turn.
-            Ok(Some(actor)) if key.is_none() => {
-                return Box::pin(self.send_in_turn(&actor, events)).await.map_or_else(all, |()| Vec::new());
-            }
-            Ok(_) => {}
-            Err(cut_off) => return all(self.not_stored(&cut_off)),
+        // A key is in the partition of its topic, so it cannot join the commit of a turn.
+        if let Some(actor) = gated_turn.filter(|_| key.is_none()) {
+            return Box::pin(self.send_in_turn(&actor, events)).await.map_or_else(all, |()| Vec::new());
         }
         let topic = self.topic_key();
         let failures = match key {

@@ -130,8 +130,8 @@ kinds! {
     WritesDiscarded = "writes-discarded", critical: false;
     /// Writes were accepted that may come from a handler that the app had given up.
     WritesInDoubt = "writes-in-doubt", critical: false;
-    /// Calls have run again after their turns were cut off, so they may have had their effect twice.
-    CallsRepeated = "calls-repeated", critical: false;
+    /// A planned change has cut turns off, so their callers do not know the outcome.
+    TurnsCut = "turns-cut", critical: false;
     /// Actors stay away from an app process that may still run their handlers.
     ActorsQuarantined = "actors-quarantined", critical: false;
     /// The hosts of an actor type disagree on `--commit-at-turn-end`.

@@ -17,6 +17,7 @@ use callboard_raft::GroupStatus;
 use callboard_types::{GroupId, NodeId, ReplicaId};
 use parking_lot::Mutex;
 
+use super::backoff::{TransferBackoff, TransferTarget};
 use super::changes::wait_for_change;
 use super::gossiped::GossipedNodes;
 use super::leadership::{GroupLeadership, is_heard};
@@ -50,6 +51,7 @@ impl GroupDriver {
         let mut changes = self.joined.groups().changes();
         // Groups whose last step has not ended. The other groups take their steps meanwhile.
         let busy: Arc<Mutex<BTreeSet<GroupId>>> = Arc::default();
+        let backoff: Arc<Mutex<TransferBackoff>> = Arc::default();
         let mut leads_since = BTreeMap::new();
         loop {
             let state = self.joined.meta.state();
@@ -89,7 +91,13 @@ impl GroupDriver {
                 }
                 // A damaged voter must not get the leadership.
                 seen.behind.retain(|node, _| !(seen.voters.contains(node) && self.gossip.is_damaged(*node)));
-                let step = match step::next(&wanted(row), &seen, limits) {
+                let target = |node| {
+                    let node_start = state.nodes.get(&node).map_or(0, |record| record.node_start);
+                    TransferTarget { group, node, node_start }
+                };
+                let decision = step::next(&wanted(row), &seen, limits);
+                let is_preference = matches!(decision, StepDecision::Prefer(_));
+                let step = match decision {
                     // The replicas are where the row says: this is committed first, then the leadership moves.
                     StepDecision::Settled | StepDecision::Prefer(_) if !row.is_settled() => None,
                     StepDecision::Settled | StepDecision::Waiting | StepDecision::Blocked => continue,
@@ -100,20 +108,37 @@ impl GroupDriver {
                         continue;
                     }
                     StepDecision::Prefer(node) if self.gossip.is_disk_slow(node) => continue,
+                    StepDecision::Prefer(node) | StepDecision::Step(PlacementStep::TransferLeader(node))
+                        if !backoff.lock().permits(target(node), now) =>
+                    {
+                        continue;
+                    }
                     StepDecision::Prefer(node) => {
                         transfers -= 1;
                         Some(PlacementStep::TransferLeader(node))
                     }
                     StepDecision::Step(step) => Some(step),
                 };
+                let transfer =
+                    if let Some(PlacementStep::TransferLeader(node)) = step { Some(target(node)) } else { None };
                 let driver = self.clone();
                 let row = row.clone();
+                let backoff = backoff.clone();
                 self.begin(group, &busy, async move {
+                    // The group is well where it is, so it does not move to a slow node.
+                    if let Some(target) = transfer.filter(|_| is_preference)
+                        && !driver.leadership.is_prompt(group, target.node).await
+                    {
+                        return backoff.lock().postponed(target, clock::monotonic());
+                    }
                     match step {
                         Some(step) => driver.take_step(group, &row, &status, step).await,
                         None => {
                             drop(driver.joined.meta.propose(MetaCommand::Settled { group, version: row.version }).await)
                         }
+                    }
+                    if let Some(target) = transfer {
+                        backoff.lock().attempted(target, clock::monotonic());
                     }
                 });
             }

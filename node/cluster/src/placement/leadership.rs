@@ -1,7 +1,8 @@
 //! Hands the leadership of groups over to other nodes.
 //!
-//! The owner of a partition quiesces it first and tells the next owner, so that calls wait instead of failing, and actors
-//! stay active. The transfer itself is Raft's (Ongaro, "Consensus: Bridging Theory and Practice", 2014, section 3.10).
+//! The owner of a partition first asks the other node whether it can take over. Only then does it end its epoch and send
+//! its notice, so a slow or dead successor costs no call any time. The transfer itself is Raft's (Ongaro, "Consensus: Bridging
+//! Theory and Practice", 2014, section 3.10).
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
@@ -11,6 +12,7 @@ use callboard_engine::Instant;
 use callboard_engine::actor::drain::DrainCause;
 use callboard_engine::cluster::view::{ClusterView, NodePresence};
 use callboard_engine::placement::MoveLimits;
+use callboard_proto::calls as wire;
 use callboard_raft::{ChangeError, GroupStatus};
 use callboard_types::{GroupId, HashRange, NodeId, ReplicaId};
 use tokio::sync::watch;
@@ -21,9 +23,12 @@ use crate::joined_node::JoinedNode;
 
 /// A replica that has answered within this time can lead at once.
 const HEARD_LATELY: Duration = Duration::from_millis(500);
-/// How long a quiesced partition waits for an answer of its next owner, and how often it looks.
+/// How long a hand-over waits for an answer of the next leader, and how often it looks.
 const ANSWER_LIMIT: Duration = Duration::from_secs(1);
 const ANSWER_POLL: Duration = Duration::from_millis(20);
+/// A node that needs longer for an answer is slow. Calls wait for several of its answers during a hand-over, and as a leader
+/// it would hardly keep its lease.
+const PROMPT_ANSWER: Duration = Duration::from_millis(250);
 
 /// Gives away groups that this node leads. Clones share it.
 #[derive(Clone)]
@@ -51,8 +56,7 @@ impl GroupLeadership {
         self.joined.groups().status(group).is_some_and(|status| is_heard(&status, replica))
     }
 
-    /// The same, but it waits a moment. A busy node may answer late, and a hand-over that fails now has already cut off the
-    /// long turns. The next one would cut them off again.
+    /// The same, but it waits a moment, because a busy node may answer late.
     async fn answers_soon(&self, group: GroupId, replica: ReplicaId) -> bool {
         let leads = || self.joined.groups().status(group).is_some_and(|status| status.is_leader());
         let answered = async {
@@ -64,37 +68,45 @@ impl GroupLeadership {
         self.answers(group, replica)
     }
 
+    /// Whether the node answers within `limit` that it can take the group. No turn stops for this.
+    async fn accepts(&self, group: GroupId, to: NodeId, limit: Duration) -> bool {
+        let GroupId::Partition(partition) = group else { return true };
+        self.joined.links.ask(to, &wire::HandoverOffer { partition: partition.0 }, limit).await.is_ok()
+    }
+
+    /// Whether the node can take the group, and is not slow. Only a hand-over that cannot wait goes to a slow node.
+    pub(super) async fn is_prompt(&self, group: GroupId, to: NodeId) -> bool {
+        self.accepts(group, to, PROMPT_ANSWER).await
+    }
+
+    async fn check_successor(&self, group: GroupId, replica: ReplicaId) -> Result<(), ChangeError> {
+        if self.answers_soon(group, replica).await { Ok(()) } else { Err(ChangeError::Busy(group)) }
+    }
+
     /// Moves the only vote of a group to another replica, and the leadership with it. If that replica were dead, the group would
-    /// be lost: this node could not take the vote back. So this checks it again after the owner has quiesced the partition.
+    /// be lost: this node could not take the vote back. So this checks it again after the owner has ended its epoch.
     pub(super) async fn hand_over_only_vote(
         &self,
         group: GroupId,
         to: NodeId,
         replica: ReplicaId,
     ) -> Result<(), ChangeError> {
+        self.check_successor(group, replica).await?;
         let change = async {
-            if !self.answers_soon(group, replica).await {
-                return Err(ChangeError::Busy(group));
-            }
+            self.check_successor(group, replica).await?;
             self.joined.groups().change_voters(group, BTreeSet::from([replica])).await
         };
-        self.quiesce_for(group, to, change).await
+        self.end_epoch_for(group, to, change).await
     }
 
-    /// Makes another node the leader. The owner quiesces the partition first, so that its calls wait instead of failing.
-    /// That may take long, so this checks the other node again.
+    /// Makes another node the leader. The owner ends its epoch first, so that calls wait instead of failing.
     pub async fn hand_over(&self, group: GroupId, to: NodeId, replica: ReplicaId) -> Result<(), ChangeError> {
-        let transfer = async {
-            if !self.answers_soon(group, replica).await {
-                return Err(ChangeError::Busy(group));
-            }
-            self.joined.groups().transfer_leader(group, replica).await
-        };
-        self.quiesce_for(group, to, transfer).await
+        self.check_successor(group, replica).await?;
+        self.end_epoch_for(group, to, self.joined.groups().transfer_leader(group, replica)).await
     }
 
-    /// Quiesces a partition, if this node owns it, while `transfer` makes another node the leader.
-    async fn quiesce_for(
+    /// Hands a partition over, if this node owns it, while `transfer` makes another node the leader.
+    async fn end_epoch_for(
         &self,
         group: GroupId,
         to: NodeId,
@@ -113,7 +125,7 @@ impl GroupLeadership {
 
     /// Does the same for a node that is about to stop, and waits until no group needs it. Where it has the only vote, the
     /// planner gives that to another node with a copy: it knows that this node stops. Each partition moves as soon as its
-    /// running turns have ended, or at `turns_by`.
+    /// jobs have ended, or at `turns_by`.
     pub async fn stop(&self, turns_by: Instant) {
         let _set_before = self.turns_by.set(turns_by);
         let mut left = BTreeSet::new();
@@ -189,13 +201,13 @@ impl GroupLeadership {
             *replica != status.replica && keeps_up && (!is_slow(replica) || is_slow(&status.replica))
         };
         let decides_alone = status.voters.iter().all(|voters| *voters == [status.replica]);
-        let next = if decides_alone {
+        let candidates: Vec<ReplicaId> = if decides_alone {
             // A group has one vote or three. Until a third node has a copy, the only vote can move to a node that is to have one.
             let state = self.joined.meta.state();
             let row = state.placement_rows().find(|(group, _)| *group == status.group).map(|(_, row)| row);
             let to_vote = row.into_iter().flat_map(|row| &row.replicas).filter(|placed| !placed.learner);
             let close = |replica: &ReplicaId| able(replica) && lag(replica) <= self.limits.caught_up;
-            to_vote.map(|placed| placed.replica).filter(close).min_by_key(lag)
+            to_vote.map(|placed| placed.replica).filter(close).min_by_key(lag).into_iter().collect()
         } else {
             let mut voters: Vec<_> = status.voters.iter().flatten().copied().filter(able).collect();
             // Among equally close voters, each group prefers another one. Otherwise one node would get all groups.
@@ -203,9 +215,12 @@ impl GroupLeadership {
                 let first = partition.0 as usize % voters.len();
                 voters.rotate_left(first);
             }
-            voters.into_iter().min_by_key(|replica| (is_damaged(replica), lag(replica)))
+            voters.sort_by_key(|replica| (is_damaged(replica), lag(replica)));
+            let has_sound_voter = voters.first().is_some_and(|replica| !is_damaged(replica));
+            voters.retain(|replica| !has_sound_voter || !is_damaged(replica));
+            voters
         };
-        let Some((replica, node)) = next.and_then(|next| Some((next, *status.members.get(&next)?))) else { return };
+        let Some((replica, node)) = self.choose_successor(&status, &candidates).await else { return };
         let handed = if decides_alone {
             self.hand_over_only_vote(status.group, node, replica).await
         } else {
@@ -216,6 +231,20 @@ impl GroupLeadership {
         {
             tracing::warn!(group = %status.group, %error, "not handed over: its next owner is elected instead");
         }
+    }
+
+    /// The first of the candidates that answers promptly, else the first that answers at all.
+    async fn choose_successor(&self, status: &GroupStatus, candidates: &[ReplicaId]) -> Option<(ReplicaId, NodeId)> {
+        for limit in [PROMPT_ANSWER, ANSWER_LIMIT] {
+            for replica in candidates {
+                if let Some(node) = status.members.get(replica).copied()
+                    && self.accepts(status.group, node, limit).await
+                {
+                    return Some((*replica, node));
+                }
+            }
+        }
+        None
     }
 }
 

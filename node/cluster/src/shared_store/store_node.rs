@@ -123,13 +123,13 @@ impl StoreNode {
     }
 
     /// Waits until no turn runs in any partition, `turns_by` at most. No other turn begins after that. Does nothing if other
-    /// nodes can own the partitions: then each moves as soon as its own turns have ended.
+    /// nodes can own the partitions: they inherit the running turns.
     pub(super) async fn at_rest(&self, turns_by: Instant) {
         if self.member.has_other_storage_nodes() {
             return;
         }
         if !self.parts.at_rest(turns_by).await {
-            tracing::info!("turns outlive the end of this holder of the store: they run again at the next one");
+            tracing::info!("turns outlive the end of this holder of the store: they are cut off");
         }
     }
 
@@ -140,9 +140,13 @@ impl StoreNode {
         let ProcessContext { nodes, tasks, .. } = member.joined.local.process.clone();
         if member.has_other_storage_nodes() {
             member.hand_over(QUIESCES_WITHIN / 2, turns_by).await;
+            // Their responses pass through this process.
+            while member.joined.owners().handed_turns() > 0 && clock::monotonic() < turns_by {
+                tokio::time::sleep(LOOK_AGAIN).await;
+            }
         }
-        // The long wait for turns is over. A turn that has begun since must be cut off before the links close, because its
-        // caller would not call again after a broken link.
+        // The long wait for turns is over. A turn that has begun since must be cut off before the links close: a call with an
+        // idempotency key is repeated after a cut, but not after a broken link.
         let by = turns_by.min(clock::monotonic().saturating_add(QUIESCES_WITHIN / 2));
         parts.hand_over(taken.path(), by, QUIESCES_WITHIN).await;
         drop(shown);

@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     fn event(subject: &str) -> Problem {
-        Problem::new(ProblemKind::CallsRepeated, "what", "advice").about(subject)
+        Problem::new(ProblemKind::TurnsCut, "what", "advice").about(subject)
     }
 
     /// Starts a node on `dir`, and stops it right after `work`. Returns its last list.

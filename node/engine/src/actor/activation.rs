@@ -88,7 +88,7 @@ pub(crate) struct ActivationLife {
     pub host: Option<NodeId>,
     /// A request for it may have reached the app.
     pub opened: bool,
-    /// Its instance is gone while its turn still runs: it may not begin another write.
+    /// It may not begin another write: its instance is gone, has lost held writes, or was cut off.
     pub closed: bool,
     /// When its last turn, or the last nested call, started.
     pub last_start: Instant,
@@ -123,6 +123,15 @@ impl ActivationLife {
             None => self.ending = Some(reason),
             Some(first) if reason.is_fenced() && !first.is_fenced() => self.ending = Some(reason),
             Some(_) => {}
+        }
+    }
+
+    /// Its turn has outlived the drain time. The host must not wait for that turn, whatever other reason there was to end.
+    pub(crate) fn cut_off(&mut self) {
+        self.opened = true;
+        self.closed = true;
+        if !self.is_fenced() {
+            self.ending = Some(EndReason::Moved);
         }
     }
 

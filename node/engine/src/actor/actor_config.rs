@@ -7,7 +7,7 @@
 //! | member | default | per-type block (`entitiesConfig`) |
 //! |---|---|---|
 //! | `actorIdleTimeout` | 60m | replaces: absent there means 60m, whatever the document says |
-//! | `drainOngoingCallTimeout` | 2s | replaces likewise |
+//! | `drainOngoingCallTimeout` | none | replaces likewise |
 //! | `reentrancy` `{enabled, maxStackDepth}` | off, 32 | replaces likewise |
 //! | `drainRebalancedActors` | true | ignored: the document's value holds for every type |
 //! | `actorScanInterval`, `remindersStoragePartitions` | | ignored, whatever they hold |
@@ -21,8 +21,8 @@
 //! default, with a warning.
 //!
 //! The drain time is taken as given, up to 60 seconds ([`drain`](super::drain)). Dapr limits it to four fifths of its
-//! dissemination timeout, because its dissemination stops all calls. Callboard has no such round. Zero durations are
-//! taken as given too: an actor may be idle at once.
+//! dissemination timeout, because its dissemination stops all calls. Callboard has no such round, and unlike Dapr it has
+//! no default of 2 seconds. Zero durations are taken as given too: an actor may be idle at once.
 //!
 //! The `digest` depends only on the effective configuration. So nodes gossip the same digest if their apps write the
 //! same configuration in different ways.
@@ -42,8 +42,6 @@ use crate::parse::names;
 
 /// Dapr's default for `actorIdleTimeout`.
 pub(crate) const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(60 * 60);
-/// Dapr's default for `drainOngoingCallTimeout`.
-pub(crate) const DEFAULT_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Dapr's default for `reentrancy.maxStackDepth`.
 pub(crate) const DEFAULT_MAX_STACK_DEPTH: u32 = 32;
 
@@ -99,8 +97,8 @@ impl Default for ReentrancyConfig {
 pub struct ActorTypeConfig {
     /// An activation ends this long after its last turn began.
     pub idle_timeout: Duration,
-    /// How long a move waits for a running turn.
-    pub drain_timeout: Duration,
+    /// How long a move to another host waits for a running turn. `None`: the app has sent no limit.
+    pub drain_timeout: Option<Duration>,
     /// `false`: a move to another host does not wait for running turns.
     pub drain_rebalanced: bool,
     /// From the type's block if it has one, else from the top of the document.
@@ -113,7 +111,7 @@ impl Default for ActorTypeConfig {
     fn default() -> Self {
         Self {
             idle_timeout: DEFAULT_IDLE_TIMEOUT,
-            drain_timeout: DEFAULT_DRAIN_TIMEOUT,
+            drain_timeout: None,
             drain_rebalanced: true,
             reentrancy: ReentrancyConfig::default(),
             commit_at_turn_end: false,
@@ -257,13 +255,13 @@ impl TypeSettings {
 
     /// A bad duration is an error.
     fn top(&self, drain_rebalanced: bool, warnings: &mut ConfigWarnings) -> Result<ActorTypeConfig, Error> {
-        let mut read = |field, text: &Option<String>, default| match text {
-            None => Ok(default),
-            Some(text) => timeout(field, text, default, warnings).map_err(|source| Error::Duration { field, source }),
+        let mut read = |field, text: &Option<String>| match text {
+            None => Ok(None),
+            Some(text) => timeout(field, text, warnings).map_err(|source| Error::Duration { field, source }),
         };
         Ok(ActorTypeConfig {
-            idle_timeout: read(IDLE, &self.idle, DEFAULT_IDLE_TIMEOUT)?,
-            drain_timeout: read(DRAIN, &self.drain, DEFAULT_DRAIN_TIMEOUT)?,
+            idle_timeout: read(IDLE, &self.idle)?.unwrap_or(DEFAULT_IDLE_TIMEOUT),
+            drain_timeout: read(DRAIN, &self.drain)?,
             drain_rebalanced,
             reentrancy: self.reentrancy(warnings),
             commit_at_turn_end: false,
@@ -272,17 +270,16 @@ impl TypeSettings {
 
     /// A bad duration becomes the default, with a warning.
     fn of_block(&self, entities: &[String], drain_rebalanced: bool, warnings: &mut ConfigWarnings) -> ActorTypeConfig {
-        let mut read = |field, text: &Option<String>, default| {
-            let Some(text) = text else { return default };
-            timeout(field, text, default, warnings).unwrap_or_else(|error| {
+        let mut read = |field, text: &Option<String>| {
+            timeout(field, text.as_ref()?, warnings).unwrap_or_else(|error| {
                 let types = short(&entities.join(", "));
                 warnings.add(format!("invalid {field} of {types}, the default holds: {error}"));
-                default
+                None
             })
         };
         ActorTypeConfig {
-            idle_timeout: read(IDLE, &self.idle, DEFAULT_IDLE_TIMEOUT),
-            drain_timeout: read(DRAIN, &self.drain, DEFAULT_DRAIN_TIMEOUT),
+            idle_timeout: read(IDLE, &self.idle).unwrap_or(DEFAULT_IDLE_TIMEOUT),
+            drain_timeout: read(DRAIN, &self.drain),
             drain_rebalanced,
             reentrancy: self.reentrancy(warnings),
             commit_at_turn_end: false,
@@ -302,17 +299,13 @@ impl TypeSettings {
     }
 }
 
-/// A negative time becomes the default, with a warning.
-fn timeout(
-    field: &str,
-    text: &str,
-    default: Duration,
-    warnings: &mut ConfigWarnings,
-) -> Result<Duration, duration::Error> {
-    Ok(parse_go_with_days(text)?.to_duration().unwrap_or_else(|| {
-        warnings.add(format!("{field} cannot be {text}, the default of {} holds", duration::format_go(default)));
-        default
-    }))
+/// A negative time counts as not given, with a warning.
+fn timeout(field: &str, text: &str, warnings: &mut ConfigWarnings) -> Result<Option<Duration>, duration::Error> {
+    let timeout = parse_go_with_days(text)?.to_duration();
+    if timeout.is_none() {
+        warnings.add(format!("{field} cannot be {text}, the default holds"));
+    }
+    Ok(timeout)
 }
 
 #[derive(Default)]
@@ -337,7 +330,7 @@ fn digest(types: &BTreeMap<Arc<str>, ActorTypeConfig>) -> u64 {
         hasher.update(&(name.len() as u64).to_le_bytes());
         hasher.update(name.as_bytes());
         hasher.update(&idle_timeout.as_nanos().to_le_bytes());
-        hasher.update(&drain_timeout.as_nanos().to_le_bytes());
+        hasher.update(&drain_timeout.map_or(u128::MAX, |timeout| timeout.as_nanos()).to_le_bytes());
         let mode = u8::from(reentrancy.enabled) + 2 * u8::from(*commit_at_turn_end);
         hasher.update(&[u8::from(*drain_rebalanced), mode]);
         hasher.update(&reentrancy.max_stack_depth.to_le_bytes());

@@ -1,25 +1,25 @@
-//! How long a move waits for running turns.
+//! How long a change waits for running turns.
 //!
-//! Dapr lets running calls continue for `drainOngoingCallTimeout` (2 s by default) before it moves their actors. If the
-//! app sets `drainRebalancedActors` to false, Dapr cancels them at once. Dapr limits the timeout by its own placement
-//! round. Callboard has no such round: a move waits for as long as the app says, up to [`MAX_DRAIN`]. A node that stops
-//! waits longer, because its grace time is for that.
+//! | change | its running turns |
+//! |---|---|
+//! | the partition gets another owner | go on: the next owner takes them over |
+//! | the actor gets another host | have [`host_drain_time`], and are then cut off |
+//! | the owner has failed | may not write any more. Their actors wait for them for [`failover_drain_time`] |
+//! | the only node that can own the partition stops | have its grace time ([`CallPauses`]) |
 //!
-//! The caller asks for the verdict whenever a turn ends, and when the time is over. A turn that still runs then is cut:
-//! its caller stops waiting for it, its token becomes invalid, and the call runs again at the next host or owner.
-//!
-//! While a partition waits for its turns, no other turn begins. After a short drain time this ends by itself. A node
-//! that stops may wait long, so its partitions serve calls in between ([`CallPauses`]).
+//! Dapr cuts turns off after 2 seconds unless the app sets `drainOngoingCallTimeout`, and runs their calls again. Callboard
+//! does neither: a second run would repeat what the first one has done.
 
 use std::time::Duration;
 
+use super::actor_config::ActorTypeConfig;
 use crate::Instant;
 
-/// The drain time if the app's configuration has none.
-pub const DEFAULT_DRAIN: Duration = Duration::from_secs(2);
-
-/// The limit for every move, whatever the app's configuration says.
+/// The longest time for which work that hangs holds up a move, whatever the app's configuration says.
 pub const MAX_DRAIN: Duration = Duration::from_secs(60);
+
+/// Dapr's default for `drainOngoingCallTimeout`.
+const SHORT_DRAIN: Duration = Duration::from_secs(2);
 
 /// The limits of the first pause.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(500);
@@ -27,111 +27,36 @@ const LONGEST_FIRST_PAUSE: Duration = Duration::from_secs(5);
 /// The limit of every pause.
 const LONGEST_PAUSE: Duration = Duration::from_secs(20);
 
-/// The app's settings for one type.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct DrainConfig {
-    /// `drainOngoingCallTimeout`.
-    pub timeout: Duration,
-    /// `drainRebalancedActors`.
-    pub rebalanced: RebalancedActors,
-}
-
-/// What a rebalance does to turns in flight.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RebalancedActors {
-    /// It waits for them.
-    Drain,
-    /// It cuts them at once.
-    Cut,
-}
-
-impl Default for DrainConfig {
-    fn default() -> Self {
-        Self { timeout: DEFAULT_DRAIN, rebalanced: RebalancedActors::Drain }
+/// How long a turn may go on in an app that does not host its type any more.
+pub fn host_drain_time(config: &ActorTypeConfig) -> Duration {
+    if !config.drain_rebalanced {
+        return Duration::ZERO;
     }
+    config.drain_timeout.unwrap_or(MAX_DRAIN).min(MAX_DRAIN)
 }
 
-impl DrainConfig {
-    /// From the app's configuration. Missing values get their defaults.
-    pub fn new(timeout: Option<Duration>, drain_rebalanced_actors: Option<bool>) -> Self {
-        let rebalanced = match drain_rebalanced_actors {
-            Some(false) => RebalancedActors::Cut,
-            Some(true) | None => RebalancedActors::Drain,
-        };
-        Self { timeout: timeout.unwrap_or(DEFAULT_DRAIN).min(MAX_DRAIN), rebalanced }
-    }
+/// How long an actor waits for a turn whose owner has failed. That turn cannot succeed, so the default is short.
+pub fn failover_drain_time(config: &ActorTypeConfig) -> Duration {
+    config.drain_timeout.unwrap_or(SHORT_DRAIN).min(MAX_DRAIN)
 }
 
-/// Why turns have to end.
+/// Why a partition gets another owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DrainCause {
-    /// The actors get another host.
-    HostMove,
-    /// The partition gets another owner; the hosts stay.
+    /// The placement table has changed, or the partition splits. The node goes on.
     OwnerMove,
-    /// The partition gets another owner because its node stops. Its turns may run until `by`.
+    /// The node stops.
     Shutdown {
         /// The end of the time that the node's grace period gives to turns.
         by: Instant,
     },
 }
 
-/// A drain that has begun.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct DrainPlan {
-    until: Instant,
-}
-
-/// What to do with the turns that still run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DrainVerdict {
-    /// No turn runs: continue with the move.
-    Done,
-    /// Ask again when a turn has ended, and at `until`.
-    Wait {
-        /// When turns that still run are cut.
-        until: Instant,
-    },
-    /// Cut them.
-    Cut,
-}
-
-impl DrainPlan {
-    /// A drain that begins at `now`. Only a move to another host may cut turns at once.
-    pub fn new(now: Instant, config: DrainConfig, cause: DrainCause) -> Self {
-        let until = match (cause, config.rebalanced) {
-            (DrainCause::HostMove, RebalancedActors::Cut) => now,
-            (DrainCause::HostMove, RebalancedActors::Drain)
-            | (DrainCause::OwnerMove, RebalancedActors::Drain | RebalancedActors::Cut) => {
-                now.saturating_add(config.timeout.min(MAX_DRAIN))
-            }
-            (DrainCause::Shutdown { by }, RebalancedActors::Drain | RebalancedActors::Cut) => by.max(now),
-        };
-        Self { until }
-    }
-
-    /// When turns that still run are cut.
-    pub const fn until(&self) -> Instant {
-        self.until
-    }
-
-    /// What to do at `now`, while `running` turns have not ended.
-    pub fn verdict(&self, now: Instant, running: usize) -> DrainVerdict {
-        if running == 0 {
-            DrainVerdict::Done
-        } else if now < self.until {
-            DrainVerdict::Wait { until: self.until }
-        } else {
-            DrainVerdict::Cut
-        }
-    }
-}
-
-/// When calls have to wait while a partition whose node stops waits for its running turns.
+/// When calls have to wait while a node that stops, and has no successor, waits for its running turns.
 ///
 /// Without pauses, a busy partition would always have a running turn. But a running turn may need a call that has to
-/// wait, directly or through other actors, and would then never end. So a pause is as long as a drain before any other
-/// move, up to [`LONGEST_FIRST_PAUSE`]. If turns still run then, the partition serves all calls for half of that time,
+/// wait, directly or through other actors, and would then never end. So the first pause is short,
+/// [`LONGEST_FIRST_PAUSE`] at most. If turns still run then, the partition serves all calls for half of that time,
 /// and the next pause is three times as long: perhaps its turns only take long. Calls that begin then have that first
 /// time, too, before they are cut. So the last pause lasts until the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -142,10 +67,11 @@ pub struct CallPauses {
 }
 
 impl CallPauses {
-    /// `drain`: the longest drain time of the running turns. `by`: when turns that still run are cut. If that is soon, the
-    /// first pause is shorter, so that calls are served at least once.
-    pub fn new(now: Instant, drain: Duration, by: Instant) -> Self {
-        let drain = drain.min(by.saturating_since(now) / 3).clamp(SHORTEST_PAUSE, LONGEST_FIRST_PAUSE);
+    /// `drain`: the longest drain time that an app of the running turns has sent. `by`: when turns that still run are cut.
+    /// If that is soon, the first pause is shorter, so that calls are served at least once.
+    pub fn new(now: Instant, drain: Option<Duration>, by: Instant) -> Self {
+        let drain =
+            drain.unwrap_or(SHORT_DRAIN).min(by.saturating_since(now) / 3).clamp(SHORTEST_PAUSE, LONGEST_FIRST_PAUSE);
         Self { drain, next: drain, by }
     }
 
@@ -172,47 +98,26 @@ impl CallPauses {
 mod tests {
     use super::*;
 
-    const SECOND: u64 = 1_000_000;
-
-    fn until(config: DrainConfig, cause: DrainCause) -> u64 {
-        DrainPlan::new(Instant(0), config, cause).until.0
-    }
-
     #[test]
-    fn the_drain_time_is_that_of_the_app_up_to_the_limit_of_the_cause() {
-        let minute = DrainConfig::new(Some(Duration::from_secs(60)), None);
-        let hour = DrainConfig::new(Some(Duration::from_secs(3_600)), None);
-        let cut = DrainConfig::new(Some(Duration::from_secs(60)), Some(false));
-        let by = |seconds| DrainCause::Shutdown { by: Instant(seconds * SECOND) };
-        for (config, cause, seconds) in [
-            (DrainConfig::default(), DrainCause::HostMove, 2),
-            (DrainConfig::new(None, Some(true)), DrainCause::OwnerMove, 2),
-            (DrainConfig::new(Some(Duration::from_secs(1)), None), DrainCause::HostMove, 1),
-            (minute, DrainCause::HostMove, 60),
-            (hour, DrainCause::HostMove, 60),
-            (cut, DrainCause::HostMove, 0),
-            (cut, DrainCause::OwnerMove, 60),
-            (minute, by(5), 5),
-            (DrainConfig::default(), by(45), 45),
-            (cut, by(45), 45),
+    fn only_the_app_makes_the_drain_time_of_a_host_short() {
+        for (timeout, drain_rebalanced, at_host, after_failure) in [
+            (None, true, 60, 2),
+            (Some(1), true, 1, 1),
+            (Some(30), true, 30, 30),
+            (Some(3_600), true, 60, 60),
+            (Some(30), false, 0, 30),
+            (None, false, 0, 2),
         ] {
-            assert_eq!(until(config, cause), seconds * SECOND, "{config:?} {cause:?}");
+            let drain_timeout = timeout.map(Duration::from_secs);
+            let config = ActorTypeConfig { drain_timeout, drain_rebalanced, ..ActorTypeConfig::default() };
+            assert_eq!(host_drain_time(&config).as_secs(), at_host, "{config:?}");
+            assert_eq!(failover_drain_time(&config).as_secs(), after_failure, "{config:?}");
         }
-    }
-
-    #[test]
-    fn a_move_waits_for_turns_until_the_time_is_over_and_then_cuts_them() {
-        let plan = DrainPlan::new(Instant(10), DrainConfig::default(), DrainCause::HostMove);
-        let until = Instant(10 + 2 * SECOND);
-        assert_eq!(plan.verdict(Instant(10), 0), DrainVerdict::Done);
-        assert_eq!(plan.verdict(Instant(until.0 - 1), 3), DrainVerdict::Wait { until });
-        assert_eq!(plan.verdict(until, 3), DrainVerdict::Cut);
-        assert_eq!(plan.verdict(until, 0), DrainVerdict::Done);
     }
 
     /// The ends of all pauses and of the times between them, in milliseconds, if the turns never end.
     fn pauses(drain: u64, by: u64) -> Vec<u64> {
-        let mut pauses = CallPauses::new(Instant(0), Duration::from_millis(drain), Instant(by * 1_000));
+        let mut pauses = CallPauses::new(Instant(0), Some(Duration::from_millis(drain)), Instant(by * 1_000));
         let (mut now, mut ends) = (Instant(0), Vec::new());
         loop {
             now = pauses.pause(now);

@@ -15,7 +15,7 @@
 //! Three rules keep such writes out:
 //!
 //! - An actor with an orphan is *quarantined*: the app gets no request for it, and may not write to it.
-//! - A write is refused at any time if its context names a turn of the same actor that was cut off.
+//! - A write is refused at any time if its context names a turn of the same actor that was cut off. So is a publish.
 //! - A server gives up by closing the connection, or by an answer such as 504. It does so when a handler is slow, but
 //!   also when it has crashed, and a quarantine would turn each crash into an outage. So an actor with a *disconnected*
 //!   handler gets its turns, but may write its state only in them.
@@ -138,10 +138,6 @@ impl AppHandler {
     fn is_running(&self) -> bool {
         self.state == HandlerState::Running
     }
-
-    fn gated_mark(&self) -> Option<TurnMark> {
-        self.context.turn.filter(|_| self.is_gated)
-    }
 }
 
 /// What a write changes.
@@ -183,8 +179,9 @@ pub enum OrphanWrite {
 pub struct HandlerTable {
     handlers: Slab<AppHandler>,
     by_actor: BTreeSet<(ActorDigest, usize)>,
-    /// The gated turns. `None`: it does not run any more.
-    gated: BTreeMap<TurnMark, Option<ActorKey>>,
+    /// The turns whose publishes do not commit by themselves: gated turns with their actors, and as `None` those that may
+    /// not publish at all.
+    by_mark: BTreeMap<TurnMark, Option<ActorKey>>,
     /// Those that are orphans or disconnected.
     orphans: BTreeSet<usize>,
     /// The oldest first.
@@ -206,7 +203,12 @@ impl HandlerTable {
                 self.changed.push(slot);
             }
         }
-        self.gated.extend(handler.gated_mark().map(|mark| (mark, Some(actor.clone()))));
+        match handler.context.turn {
+            Some(mark) if handler.is_gated => self.by_mark.insert(mark, Some(actor.clone())),
+            // A retry may have the mark of its failed attempt.
+            Some(mark) => self.by_mark.remove(&mark),
+            None => None,
+        };
         self.insert(handler)
     }
 
@@ -220,9 +222,16 @@ impl HandlerTable {
     pub fn forget(&mut self, slot: usize) {
         let handler = self.handlers.remove(slot);
         self.by_actor.remove(&(handler.actor, slot));
-        if let Some(mark) = handler.gated_mark() {
-            self.gated.remove(&mark);
+        if let Some(mark) = handler.context.turn {
+            self.by_mark.remove(&mark);
         }
+    }
+
+    /// The running turns of the actor are cut off. Their handlers go on, but may not publish any more.
+    pub fn cut_off(&mut self, actor: &ActorKey) {
+        let running = self.of(ActorDigest::of(actor)).filter(|handler| handler.is_running());
+        let marks: Vec<_> = running.filter_map(|handler| handler.context.turn).collect();
+        self.by_mark.extend(marks.into_iter().map(|mark| (mark, None)));
     }
 
     /// The host does not wait for the handler any more, and keeps it in this state.
@@ -237,8 +246,11 @@ impl HandlerTable {
                 self.set_state(earlier, HandlerState::Failed);
             }
         }
-        self.handlers[slot].state = state;
-        self.gated.extend(self.handlers[slot].gated_mark().map(|mark| (mark, None)));
+        let handler = &mut self.handlers[slot];
+        handler.state = state;
+        // A turn without a gate that the app itself has ended keeps what it has written, and may still publish.
+        let is_void = handler.is_gated || matches!(state, HandlerState::Orphan(_) | HandlerState::CutOff);
+        self.by_mark.extend(handler.context.turn.filter(|_| is_void).map(|mark| (mark, None)));
         self.changed.push(slot);
         if matches!(state, HandlerState::CutOff | HandlerState::Failed) {
             self.orphans.remove(&slot);
@@ -307,9 +319,9 @@ impl HandlerTable {
     ///
     /// # Errors
     ///
-    /// That turn was cut off.
+    /// The turn with this mark was cut off, with or without a gate.
     pub fn gated_turn(&self, mark: TurnMark) -> Result<Option<ActorKey>, OrphanWrite> {
-        self.gated.get(&mark).map(|actor| actor.clone().ok_or(OrphanWrite::CutOff)).transpose()
+        self.by_mark.get(&mark).map(|actor| actor.clone().ok_or(OrphanWrite::CutOff)).transpose()
     }
 
     /// The slots of orphans and of cut-off handlers that have changed since the last call.

@@ -5,18 +5,18 @@
 //! waits, or continues early because the ownership has changed.
 //!
 //! *A call that may have had an effect is not repeated.* If it certainly had none, it is tried again until its time is
-//! over; otherwise the caller decides. There is one exception: a turn that a planned move cut off runs again although
-//! it had begun. Its fencing token is not valid any more, so nothing that the first run does after the cut counts.
+//! over; otherwise the caller decides. With an idempotency key he has decided in advance: if a planned change cuts the
+//! turn off, the call runs again, and the key keeps it from taking effect twice.
 //!
 //! | failure | had an effect? | tried again |
 //! |---|---|---|
 //! | not the owner, or none is known | no | until the caller's deadline, else [`RouteLimits::retry_for`] |
 //! | the owner's node is not reached, nothing sent | no | same |
-//! | cut off by a planned move | none that counts | same, from the cut on |
+//! | cut off by a planned change, with an idempotency key | the key knows | same, from the cut on |
 //! | all hosts have quarantined the actor | no | as long as the call may wait for its turn |
 //! | no host has the type; the app is away, nothing sent | no | [`RouteLimits::host_wait`], or an earlier deadline |
 //! | refused: mailbox full, invalid, fenced | no | never: the answer is clear |
-//! | sent and no answer | perhaps | never |
+//! | cut off without a key; sent and no answer | perhaps | never |
 //!
 //! Time counts from the first of several failures in a row, not from the arrival of the call: waiting in a mailbox is
 //! not a failure, and a call whose owner moves after a long wait has the full time to find the next one. An app that is
@@ -54,7 +54,7 @@ pub enum RouteFailure {
     NotOwner,
     /// The node could not be reached; certainly nothing was sent.
     Unreachable,
-    /// A planned move cut the turn off.
+    /// A planned change cut the turn off, and the call has an idempotency key.
     Cut,
     /// No host takes the actor yet, and the call may still wait for its turn.
     Quarantined,

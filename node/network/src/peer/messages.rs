@@ -45,7 +45,11 @@ requests! {
     Prove: Prove -> wire::Nothing, wire::ActorError, WithCaller;
     Load: Load -> wire::Loaded, wire::ActorError, WithCaller;
     HostPing: Ping -> wire::Pong, PeerFailure, OfItsOwn;
+    // Between one owner of a partition and the next.
+    HandoverOffer: HandoverOffer -> wire::Nothing, PeerFailure, OfItsOwn;
     Handover: HandoverNotice -> wire::Nothing, PeerFailure, OfItsOwn;
+    AwaitTurn: AwaitTurn -> wire::TurnOutcome, PeerFailure, WithCaller;
+    TurnVerdict: TurnVerdict -> wire::Nothing, PeerFailure, OfItsOwn;
     // To a host. If a turn or a job fails, the failure contains an `ActorError`.
     Dispatch: Dispatch -> wire::AppResponse, PeerFailure, WithCaller;
     RunJob: RunJob -> wire::AppResponse, PeerFailure, WithCaller;

@@ -78,6 +78,8 @@ fn outcome(answer: Result<Response<Bytes>, Error>, has_mark: bool) -> ActorTurnO
             let text = String::from_utf8_lossy(&body[..body.len().min(SHOWN_BYTES)]);
             ActorTurnOutcome::Failed(format!("the actor has failed with status {status}: {text}"))
         }
+        // A deployment uses up no attempt of an event.
+        Err(error @ Error::Owner(OwnerError::Cut)) => ActorTurnOutcome::NotSent(error.to_string()),
         // The turn may have committed. If this were the last attempt, a handled event would be parked, and would have
         // its effect again when an operator delivers it.
         Err(error @ Error::Owner(OwnerError::Unknown(_))) if has_mark => ActorTurnOutcome::NotSent(error.to_string()),

@@ -13,7 +13,7 @@ use callboard_raft::{ApplyObserver, ChangeError};
 use callboard_registry_core::names::{ClaimPreview, NameClaim, OwnedKind, OwnedPeriod};
 use callboard_registry_server::NameKeeper;
 use callboard_registry_server::restore_watch::HoldSetter;
-use callboard_types::{Epoch, NodeId, PartitionId};
+use callboard_types::{Epoch, GroupId, NodeId, PartitionId};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
 use tokio::sync::watch;
@@ -39,6 +39,10 @@ impl LocalOwners for ActorOwners {
         self.0.serving().iter().any(|state| state.is_busy())
     }
 
+    fn handed_turns(&self) -> usize {
+        self.0.handed_turns().awaited()
+    }
+
     fn set_sound_copy(&self, partition: PartitionId, has_sound_copy: bool) {
         if let Some(owner) = self.0.get(partition) {
             owner.set_sound_copy(has_sound_copy);
@@ -62,7 +66,8 @@ impl LocalOwners for ActorOwners {
         links: &Arc<dyn NodeClient>,
         transfer: BoxFuture<'_, Result<(), ChangeError>>,
     ) -> Result<(), ChangeError> {
-        self.0.hand_over(partition, to, cause, links, transfer).await
+        let transferred = self.0.hand_over(partition, to, cause, links, transfer).await;
+        transferred.unwrap_or(Err(ChangeError::TimedOut(GroupId::Partition(partition))))
     }
 
     fn clear(&self) {

@@ -89,6 +89,7 @@ pub fn owner_context(
     starting: &StartingMember,
     host: ActorHost,
     handover: StoreHandover,
+    owners: &PartitionOwners,
     disk: DiskRoom,
 ) -> anyhow::Result<OwnerContext> {
     let joined = &starting.joined;
@@ -108,6 +109,7 @@ pub fn owner_context(
         partitions: KnownPartitions::new(joined.meta.state().partition_map()),
         hosts: HostClient::new(node, cluster, &config.namespace, host, links, joined.groups().meta(), handover.types),
         handovers: Arc::new(Mutex::new(handover.partitions)),
+        handed_turns: owners.handed_turns().clone(),
         deactivations: Arc::new(PermitShares::new(limits.deactivations)),
         reminder_turns: Arc::new(PermitShares::new(limits.reminder_turns)),
         reminder_shares: Arc::default(),

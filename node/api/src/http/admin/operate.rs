@@ -183,7 +183,7 @@ async fn drain_other(node: &NodeContext, id: &str) -> Result<DepartureAnswer, Ap
         return Err(ApiError::new(ApiCode::Conflict, why));
     }
     node.cluster.begin_drain_of(line.node).await.map_err(refused)?;
-    Ok(progress(&RemainingData { held: line.holds, led: line.leads, placed: line.holds, left: false }, false))
+    Ok(progress(&RemainingData { held: line.holds, led: line.leads, placed: line.holds, turns: 0, left: false }, false))
 }
 
 /// Hands the store that this machine's nodes share to another process.
@@ -305,7 +305,7 @@ fn unrecovered(error: recovery::Error) -> ApiError {
 }
 
 fn progress(holding: &RemainingData, done: bool) -> DepartureAnswer {
-    let RemainingData { held, led, placed, left } = *holding;
+    let RemainingData { held, led, placed, left, .. } = *holding;
     DepartureAnswer { done, held, led, placed, left }
 }
 

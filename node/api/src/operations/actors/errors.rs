@@ -72,13 +72,14 @@ pub fn common(error: &Error) -> Option<ApiError> {
         | OwnerError::DiskFull => ApiCode::Overloaded,
         OwnerError::Refused(TurnRefusal::TurnRunning) => ApiCode::Conflict,
         OwnerError::NotServing(_)
-        | OwnerError::Cut(_)
         | OwnerError::Rejected(CommandRejection::Restoring)
         | OwnerError::NoTurn(..)
         | OwnerError::Quarantined
         | OwnerError::Callback(CallbackRefusal::Unlisted)
         | OwnerError::Refused(TurnRefusal::EpochOver) => ApiCode::Unavailable,
-        OwnerError::Unknown(_) | OwnerError::Refused(TurnRefusal::Superseded) => ApiCode::OutcomeUnknown,
+        OwnerError::Unknown(_) | OwnerError::Cut | OwnerError::Refused(TurnRefusal::Superseded) => {
+            ApiCode::OutcomeUnknown
+        }
         OwnerError::Rejected(CommandRejection::Key(refusal)) => idempotency::code_of(*refusal),
         OwnerError::Callback(CallbackRefusal::Closed) => ApiCode::PermissionDenied,
         OwnerError::TooLarge(_) => ApiCode::BadRequest,

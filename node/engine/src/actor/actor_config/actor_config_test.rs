@@ -32,7 +32,7 @@ fn the_document_of_each_sdk_is_understood() {
         config(java, "A"),
         ActorTypeConfig {
             idle_timeout: secs(20),
-            drain_timeout: secs(60),
+            drain_timeout: Some(secs(60)),
             drain_rebalanced: false,
             ..ActorTypeConfig::default()
         }
@@ -48,7 +48,7 @@ fn the_document_of_each_sdk_is_understood() {
 #[test]
 fn the_defaults_are_daprs() {
     let default = config(r#"{"entities":["A"]}"#, "A");
-    assert_eq!((default.idle_timeout, default.drain_timeout), (secs(3_600), secs(2)));
+    assert_eq!((default.idle_timeout, default.drain_timeout), (secs(3_600), None));
     assert_eq!(
         (default.drain_rebalanced, default.reentrancy),
         (true, ReentrancyConfig { enabled: false, max_stack_depth: 32 })
@@ -65,7 +65,7 @@ fn a_block_replaces_and_does_not_merge() {
         config(body, "B"),
         ActorTypeConfig {
             idle_timeout: secs(4),
-            drain_timeout: secs(9),
+            drain_timeout: Some(secs(9)),
             drain_rebalanced: false,
             reentrancy: ReentrancyConfig { enabled: true, max_stack_depth: 5 },
             commit_at_turn_end: false,
@@ -75,7 +75,7 @@ fn a_block_replaces_and_does_not_merge() {
         config(body, "C"),
         ActorTypeConfig {
             idle_timeout: secs(1),
-            drain_timeout: secs(7),
+            drain_timeout: Some(secs(7)),
             drain_rebalanced: false,
             reentrancy: ReentrancyConfig { enabled: true, max_stack_depth: 23 },
             commit_at_turn_end: false,
@@ -89,7 +89,7 @@ fn a_duration_may_have_days_and_a_negative_one_is_the_default_with_a_warning() {
     for body in [format!("{{{times}}}"), format!(r#"{{"entities":["A"],"entitiesConfig":[{{{times}}}]}}"#)] {
         let hosted = hosted(&body);
         assert_eq!(hosted.types["A"], ActorTypeConfig { idle_timeout: secs(36 * 3_600), ..ActorTypeConfig::default() });
-        assert_eq!(hosted.warnings, ["drainOngoingCallTimeout cannot be -30m, the default of 2s holds"]);
+        assert_eq!(hosted.warnings, ["drainOngoingCallTimeout cannot be -30m, the default holds"]);
     }
 }
 
@@ -167,7 +167,7 @@ fn a_stack_depth_below_one_is_the_default_with_a_warning() {
 fn zero_and_tiny_durations_are_taken_as_given() {
     let body = r#"{"entities":["A"],"actorIdleTimeout":"1ns","drainOngoingCallTimeout":"0s"}"#;
     assert_eq!(config(body, "A").idle_timeout, Duration::from_nanos(1));
-    assert_eq!(config(body, "A").drain_timeout, Duration::ZERO);
+    assert_eq!(config(body, "A").drain_timeout, Some(Duration::ZERO));
 }
 
 #[test]

@@ -180,7 +180,8 @@ fn an_uncertain_write_drops_all_rows_of_its_token() {
         assert!(!host.next_turn_has_rows());
         assert!(!host.next_turn_has_rows());
     }
-    assert!(host.fence.retoken(&cat(), host.token, token(2, 1), Some(SESSION)));
+    let renewal = TokenRenewal { from: host.token, to: token(2, 1), is_in_turn: false };
+    assert!(host.fence.retoken(&cat(), renewal, Some(SESSION)));
     host.token = token(2, 1);
     assert!(host.next_turn_has_rows());
 }

@@ -30,6 +30,10 @@ fn staying(epoch: u64, activation: u64) -> DispatchHeader<'static> {
     dispatch(token(epoch, activation), false)
 }
 
+fn at_rest(from: FencingToken, to: FencingToken) -> TokenRenewal {
+    TokenRenewal { from, to, is_in_turn: false }
+}
+
 fn cat() -> ActorKey {
     ActorKey::new("default", "cat", "a")
 }
@@ -304,13 +308,75 @@ fn a_new_owner_learns_the_activations_and_running_turns_of_its_predecessors() {
 fn after_a_planned_move_an_instance_at_rest_lives_on_under_the_new_token() {
     let mut fence = with_instance();
     fence.seal(P, 0, Epoch(2));
-    assert!(fence.retoken(&cat(), token(1, 1), token(2, 5), None));
+    assert!(fence.retoken(&cat(), at_rest(token(1, 1), token(2, 5)), None));
     assert_eq!(fence.current_token(&cat()), Some(token(2, 5)));
     let pass = go(fence.open(&cat(), staying(2, 5)));
-    assert!(!fence.retoken(&cat(), token(2, 5), token(3, 1), None), "not with a turn in flight");
+    assert!(!fence.retoken(&cat(), at_rest(token(2, 5), token(3, 1)), None), "not with a turn in flight");
     fence.ended(&cat(), pass);
-    assert!(!fence.retoken(&cat(), token(1, 1), token(3, 1), None), "not from another token");
-    assert!(!fence.retoken(&cat(), token(2, 5), token(2, 4), None), "not to a lower one");
+    assert!(!fence.retoken(&cat(), at_rest(token(1, 1), token(3, 1)), None), "not from another token");
+    assert!(!fence.retoken(&cat(), at_rest(token(2, 5), token(2, 4)), None), "not to a lower one");
+}
+
+fn in_turn() -> TokenRenewal {
+    TokenRenewal { from: token(1, 1), to: token(2, 5), is_in_turn: true }
+}
+
+/// A fence whose app runs a turn under (1, 1) when the second epoch begins.
+fn in_turn_during(change: OwnershipChange) -> (ActivationFence, TurnPass) {
+    let mut fence = fence();
+    let pass = go(fence.open(&cat(), opening(1, 1)));
+    assert!(fence.may_send(&cat(), pass));
+    fence.succeed(P, 0, Epoch(2), change);
+    (fence, pass)
+}
+
+fn writes_under(fence: &mut ActivationFence) -> Option<FencingToken> {
+    match fence.token_for_write(&cat()) {
+        WriteToken::Token(token, _) => Some(token),
+        WriteToken::Missing | WriteToken::Sealed => None,
+    }
+}
+
+#[test]
+fn a_turn_goes_on_under_the_token_of_the_owner_that_has_inherited_it() {
+    let (mut fence, pass) = in_turn_during(OwnershipChange::Planned);
+    assert_eq!(writes_under(&mut fence), Some(token(1, 1)));
+    assert!(!fence.is_cut_off(&cat()));
+    assert_eq!(fence.open(&cat(), staying(1, 1)), DispatchVerdict::Fenced);
+
+    assert!(fence.retoken(&cat(), in_turn(), None));
+    assert_eq!(writes_under(&mut fence), Some(token(2, 5)));
+    fence.ended(&cat(), pass);
+    go(fence.open(&cat(), staying(2, 5)));
+}
+
+#[test]
+fn an_instance_in_doubt_gets_a_new_token_only_for_its_turn() {
+    let (mut fence, pass) = in_turn_during(OwnershipChange::Planned);
+    fence.app_closes();
+    assert!(fence.retoken(&cat(), in_turn(), None));
+    assert_eq!(writes_under(&mut fence), Some(token(2, 5)));
+
+    fence.ended(&cat(), pass);
+    assert_eq!(writes_under(&mut fence), None);
+    seal(fence.open(&cat(), staying(2, 5)));
+}
+
+#[test]
+fn a_turn_is_over_after_an_unplanned_change_or_a_cut() {
+    let (mut fence, _pass) = in_turn_during(OwnershipChange::Unplanned);
+    assert_eq!(writes_under(&mut fence), None);
+    assert!(fence.is_cut_off(&cat()));
+
+    let (mut fence, _pass) = in_turn_during(OwnershipChange::Planned);
+    fence.cut_off(&cat());
+    assert!(!fence.retoken(&cat(), in_turn(), None));
+    assert_eq!(writes_under(&mut fence), None);
+
+    let (mut fence, _pass) = in_turn_during(OwnershipChange::Planned);
+    fence.succeed(P, 0, Epoch(3), OwnershipChange::Unplanned);
+    fence.succeed(P, 0, Epoch(2), OwnershipChange::Planned);
+    assert_eq!(writes_under(&mut fence), None, "a late seal changes nothing");
 }
 
 #[test]
@@ -429,7 +495,7 @@ fn an_instance_has_another_number_than_earlier_and_later_ones() {
     let again = fence.life(&cat()).expect("it lives again");
     assert_ne!(again, life);
     fence.ended(&cat(), pass);
-    assert!(fence.retoken(&cat(), token(1, 1), token(2, 1), None));
+    assert!(fence.retoken(&cat(), at_rest(token(1, 1), token(2, 1)), None));
     assert_eq!(fence.life(&cat()), Some(again), "it lives on under another token");
 }
 

@@ -23,9 +23,13 @@
 //! its drain time is over. The owner checks its token too, and a short delay must not make a turn lose half of its
 //! writes.
 //!
+//! After a planned change of the owner, an instance gets a token of the new epoch ([`ActivationFence::retoken`]), even in
+//! the middle of a turn. Until then its writes still get the old token. No owner accepts that one, so the writer tries
+//! again with the new one.
+//!
 //! Invariants:
 //!
-//! - A token below the partition's epoch floor or the cluster's recovery generation is always refused.
+//! - No request reaches the app under a token below the partition's epoch floor or the cluster's recovery generation.
 //! - While the fence remembers an actor, it accepts no token below the highest that it has seen for it.
 //! - The fence asks for a `DELETE` only for an instance that this app was given, because some apps crash on any other.
 //!   It does not ask while a turn is in the app: the handler could create the instance after the `DELETE`.
@@ -65,7 +69,7 @@ pub use self::session::{
 };
 pub use self::verdict::{
     CloseVerdict, DeleteAnswer, DispatchHeader, DispatchVerdict, FenceLimits, InstanceRemoval, RemovalId,
-    RemovalProgress, SealReport, SealedActivation, SealedTurn, TurnPass, WriteToken,
+    RemovalProgress, SealReport, SealedActivation, SealedTurn, TokenRenewal, TurnPass, WriteToken,
 };
 use crate::actor::table::ActorTable;
 
@@ -80,6 +84,8 @@ pub struct ActivationFence {
     /// Sealed instances without a removal under way.
     doubtful: BTreeSet<usize>,
     floors: BTreeMap<PartitionId, TokenFloor>,
+    /// The partitions whose latest change of the owner was planned.
+    handed_over: BTreeSet<PartitionId>,
     /// The highest token whose activation an owner has ended, by partition.
     closed: BTreeMap<PartitionId, FencingToken>,
     /// The highest recovery generation seen anywhere.
@@ -101,6 +107,7 @@ impl ActivationFence {
             instances: ActorTable::default(),
             doubtful: BTreeSet::new(),
             floors: BTreeMap::new(),
+            handed_over: BTreeSet::new(),
             closed: BTreeMap::new(),
             recovery_generation: 0,
             running: 0,
@@ -258,8 +265,8 @@ impl ActivationFence {
         let Some(at) = self.instances.find(actor) else { return WriteToken::Missing };
         let instance = &self.instances[at];
         let in_turn = instance.keeps_running() && instance.running().any(|flight| flight.sent);
-        let of_turn = instance.token.filter(|token| in_turn && !self.is_below_floor(token));
-        match self.counting_token(at).or(of_turn) {
+        let may_write = in_turn || matches!(instance.state, InstanceState::Live | InstanceState::Closing(_));
+        match instance.token.filter(|token| may_write && !self.is_superseded(token)) {
             Some(token) => {
                 self.begin_write(at);
                 self.last_write += 1;
@@ -307,6 +314,7 @@ impl ActivationFence {
         epoch: Epoch,
         change: OwnershipChange,
     ) -> SealReport {
+        self.note_change(partition, (generation, epoch), change);
         if !self.floors.contains_key(&partition) {
             // No token of this partition was ever seen, so there is no need to look at a million instances.
             self.raise_floor(partition, (generation, epoch));
@@ -325,7 +333,9 @@ impl ActivationFence {
     pub fn succeed_ancestors(&mut self, ancestors: &[AncestorEpoch], change: OwnershipChange) -> SealReport {
         let has_seen_any = ancestors.iter().any(|ancestor| self.floors.contains_key(&ancestor.partition));
         for ancestor in ancestors {
-            self.raise_floor(ancestor.partition, (ancestor.recovery_generation, ancestor.epoch.next()));
+            let floor = (ancestor.recovery_generation, ancestor.epoch.next());
+            self.note_change(ancestor.partition, floor, change);
+            self.raise_floor(ancestor.partition, floor);
         }
         if !has_seen_any {
             return SealReport::default();
@@ -337,6 +347,17 @@ impl ActivationFence {
             report.activations.clear();
         }
         report
+    }
+
+    /// Remembers whether the partition's latest change of the owner was planned. A late seal of an older epoch does not count.
+    fn note_change(&mut self, partition: PartitionId, floor: TokenFloor, change: OwnershipChange) {
+        if self.floors.get(&partition).is_some_and(|known| floor < *known) {
+            return;
+        }
+        match change {
+            OwnershipChange::Planned => self.handed_over.insert(partition),
+            OwnershipChange::Unplanned => self.handed_over.remove(&partition),
+        };
     }
 
     /// Seals instances of older epochs that the partition's next owner has not taken over. Returns how many.
@@ -382,24 +403,28 @@ impl ActivationFence {
         })
     }
 
-    /// After a planned change of owner, gives an instance at rest a token of the next epoch. Returns false if it cannot
-    /// live on: the owner must then open another activation.
-    pub fn retoken(
-        &mut self,
-        actor: &ActorKey,
-        from: FencingToken,
-        to: FencingToken,
-        session: Option<SessionId>,
-    ) -> bool {
+    /// After a planned change of owner, gives an instance a token of the next epoch. Returns false if it cannot live on:
+    /// the owner must then open another activation.
+    ///
+    /// An instance in a turn may be in doubt, and stays so. Only that turn gains by the token: it may go on writing.
+    pub fn retoken(&mut self, actor: &ActorKey, renewal: TokenRenewal, session: Option<SessionId>) -> bool {
+        let TokenRenewal { from, to, is_in_turn } = renewal;
         if self.is_below_floor(&to) || to.rank() <= from.rank() {
             return false;
         }
         let Some(at) = self.instances.find(actor) else { return false };
         let instance = &mut self.instances[at];
-        if instance.state != InstanceState::Live || instance.token != Some(from) || !instance.in_flight.is_empty() {
+        if instance.token != Some(from) {
             return false;
         }
-        instance.occupy(to);
+
+        if is_in_turn && instance.state != InstanceState::CutOff && !instance.is_waited_for() {
+            instance.token = Some(to);
+        } else if instance.state == InstanceState::Live && instance.in_flight.is_empty() {
+            instance.occupy(to);
+        } else {
+            return false;
+        }
         instance.session = session;
         self.raise_floor(to.partition, (to.recovery_generation, to.epoch));
         true
@@ -482,7 +507,7 @@ impl ActivationFence {
     pub fn is_cut_off(&self, actor: &ActorKey) -> bool {
         self.instances.find(actor).is_some_and(|at| {
             let instance = &self.instances[at];
-            let is_superseded = instance.token.is_some_and(|token| self.is_below_floor(&token));
+            let is_superseded = instance.token.is_some_and(|token| self.is_superseded(&token));
             is_superseded || instance.is_waited_for() || instance.state == InstanceState::CutOff
         })
     }
@@ -542,6 +567,13 @@ impl ActivationFence {
             }
             InstanceState::Sealed | InstanceState::Removing(_) | InstanceState::CutOff | InstanceState::Vacant => None,
         }
+    }
+
+    /// Whether the token's epoch has ended, and no new token can follow it.
+    fn is_superseded(&self, token: &FencingToken) -> bool {
+        let may_be_renewed =
+            token.recovery_generation == self.recovery_generation && self.handed_over.contains(&token.partition);
+        self.is_below_floor(token) && !may_be_renewed
     }
 
     fn is_below_floor(&self, token: &FencingToken) -> bool {

@@ -128,6 +128,17 @@ pub enum WriteToken {
     Sealed,
 }
 
+/// A token of the next epoch for an instance that lives on after a planned change of its owner.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TokenRenewal {
+    /// The token that the instance must have.
+    pub from: FencingToken,
+    /// Its token from here on.
+    pub to: FencingToken,
+    /// The next owner has inherited the turn or the deactivation that the instance is in, or has just ended.
+    pub is_in_turn: bool,
+}
+
 /// What a host answers to the claim of a new owner.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SealReport {

@@ -135,13 +135,30 @@ fn a_mark_names_a_gated_turn_only_while_that_runs() {
 }
 
 #[test]
+fn a_turn_without_a_gate_may_publish_until_it_is_cut_off() {
+    let mut table = HandlerTable::default();
+    let mut begin = |id, mark| {
+        let running = handler(ActorDigest::of(&cat(id)), traced(7, mark), HandlerState::Running);
+        table.begin(&cat(id), AppHandler { is_gated: false, ..running })
+    };
+    let [_cut, failed, orphan, _running] = [begin("felix", 1), begin("tom", 2), begin("kit", 3), begin("max", 4)];
+
+    table.cut_off(&cat("felix"));
+    table.set_state(failed, HandlerState::Failed);
+    table.set_state(orphan, HandlerState::Orphan(TIMEOUT));
+
+    let verdicts = [1, 2, 3, 4].map(|mark| table.gated_turn(TurnMark { trace: 7, mark }));
+    assert_eq!(verdicts, [Err(CutOff), Ok(None), Err(CutOff), Ok(None)]);
+}
+
+#[test]
 fn the_oldest_cut_off_turns_are_forgotten_but_no_orphan() {
     let mut table = after_turn(HandlerState::Orphan(TIMEOUT));
     let mut cut_off = |id: &str, mark: usize| {
         let slot = begin(&mut table, id, traced(9, mark as u32));
         table.set_state(slot, HandlerState::CutOff);
         assert_eq!(origins(&table, id, traced(9, mark as u32)), [Err(CutOff); 2]);
-        [table.handlers.len(), table.by_actor.len(), table.gated.len()]
+        [table.handlers.len(), table.by_actor.len(), table.by_mark.len()]
     };
     assert_eq!((0..200).map(|mark| cut_off("tom", mark)).max(), Some([1 + MAX_CUT_OFF_PER_ACTOR; 3]));
     assert_eq!((200..20_000).map(|mark| cut_off(&mark.to_string(), mark)).max(), Some([1 + MAX_CUT_OFF; 3]));

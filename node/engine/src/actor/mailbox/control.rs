@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use callboard_types::{Activation, ActorKey, NodeId};
 
-use super::slot::{InheritedTurn, MailboxSlot};
+use super::slot::{MailboxSlot, SupersededTurn};
 use super::{
     DeactivationTurn, EpochPhase, MailboxCounts, MailboxEffect, MailboxEffects, MailboxTypeConfig, Mailboxes,
     QueuePlace, ReentrancyId, RunningEntry, TurnRefusal, WaitingCall,
@@ -44,7 +44,7 @@ pub enum DrainProgress {
 pub struct EpochEnd {
     /// Calls that never started, in order of arrival: refuse them with [`TurnRefusal::EpochOver`], or route them again.
     pub waiting: Vec<WaitingCall>,
-    /// Entries that were running: their results are not valid any more, and `finish` does nothing for them.
+    /// Entries that were running. `finish` does nothing for them: only an owner that inherits them can end them.
     pub running: Vec<RunningEntry>,
 }
 
@@ -322,7 +322,7 @@ impl Mailboxes {
     /// The epoch is over, or the table is full.
     pub fn hold(&mut self, actor: &ActorKey, chain: Option<ReentrancyId>) -> Result<(), TurnRefusal> {
         let slot = self.slot_for(actor)?;
-        self.slots[slot].work.hold = Some(InheritedTurn { chain });
+        self.slots[slot].work.hold = Some(SupersededTurn { chain });
         Ok(())
     }
 

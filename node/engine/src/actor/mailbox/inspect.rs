@@ -60,6 +60,21 @@ pub struct RunningEntry {
     pub activation: Activation,
     /// `None` until [`Mailboxes::assign_host`].
     pub host: Option<NodeId>,
+    /// Whether [`Mailboxes::dispatch`] has given it a token.
+    pub is_dispatched: bool,
+    /// What the next owner must know of the activation.
+    pub status: ActivationStatus,
+}
+
+/// How far an activation has come.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ActivationStatus {
+    /// The request of an entry that has ended may have reached the app.
+    pub is_opened: bool,
+    /// It ends after its running turn.
+    pub is_ending: bool,
+    /// It may not write any more.
+    pub is_closed: bool,
 }
 
 /// One activation.
@@ -165,6 +180,12 @@ impl Mailboxes {
                     chain: holder.chain.clone(),
                     activation: life.number,
                     host: life.host,
+                    is_dispatched: entry.is_dispatched,
+                    status: ActivationStatus {
+                        is_opened: life.opened,
+                        is_ending: life.ending.is_some(),
+                        is_closed: life.closed || life.is_fenced(),
+                    },
                 })
             })
         })

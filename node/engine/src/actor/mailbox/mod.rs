@@ -24,9 +24,11 @@
 //!   table.
 //!
 //! Absent on purpose: the choice of the host (the shell assigns it), deadlines of callers (the shell cancels), fairness
-//! between actors (they are independent), and storage: locks and queues end with the epoch.
+//! between actors (they are independent), and storage: queues end with the epoch. Only running turns
+//! outlive it, if the next owner inherits them ([`Mailboxes::inherit`]).
 
 mod control;
+mod inherit;
 mod inspect;
 mod queue;
 mod reentrancy;
@@ -47,14 +49,15 @@ use std::sync::Arc;
 use callboard_types::{Activation, ActorKey, FencingToken, NodeId};
 
 pub use self::control::{DrainProgress, EpochEnd};
-pub use self::inspect::{ActivationSummary, ActiveState, MailboxCounts, RunningEntry, WaitingCall};
+pub use self::inherit::InheritedEntry;
+pub use self::inspect::{ActivationStatus, ActivationSummary, ActiveState, MailboxCounts, RunningEntry, WaitingCall};
 use self::queue::{QueuePlace, QueuedCall};
 use self::reentrancy::{LockHolder, TurnEntry};
 pub use self::reentrancy::{ReentrancyId, ReentrancyPolicy};
 use self::slot::{MailboxSlot, SlotWorkBox};
 pub use self::turn::{
     CallId, DeactivationTurn, EpochToken, MailboxEffect, MailboxEffects, MailboxLimits, MailboxTypeConfig, RequestKind,
-    RestartReason, TurnAdmission, TurnEnd, TurnId, TurnKind, TurnRefusal, TurnRequest, TurnStart, WriteOutcome,
+    TurnAdmission, TurnEnd, TurnId, TurnKind, TurnRefusal, TurnRequest, TurnStart, WriteOutcome,
 };
 use crate::Instant;
 use crate::actor::activation::{ActivationLife, EndReason};
@@ -153,9 +156,9 @@ impl Mailboxes {
         match way {
             AdmissionPath::Start => {
                 self.begin(now, slot, kind, chain());
-                TurnAdmission::Start(self.enter(now, slot, Some(request.call), false))
+                TurnAdmission::Start(self.enter(now, slot, Some(request.call)))
             }
-            AdmissionPath::Enter => TurnAdmission::Start(self.enter(now, slot, Some(request.call), true)),
+            AdmissionPath::Enter => TurnAdmission::Start(self.enter(now, slot, Some(request.call))),
             AdmissionPath::Join(at) => {
                 let member = self.arrival(request.call);
                 TurnAdmission::Queued { position: self.slots[slot].work.queue.join(at, member) }
@@ -210,22 +213,21 @@ impl Mailboxes {
         }
     }
 
-    /// Runs a call again that had started: before all others, under another activation.
+    /// The request of an entry goes to its host. Returns the fencing token for it, or `None` if the epoch is over.
+    pub fn dispatch(&mut self, turn: TurnId) -> Option<FencingToken> {
+        self.entry_of(turn)?;
+        let slot = &mut self.slots[turn.slot];
+        let entries = &mut slot.work.holder.as_mut()?.entries;
+        entries.iter_mut().find(|entry| entry.serial == turn.serial)?.is_dispatched = true;
+        slot.life.map(|life| self.base.token(life.number))
+    }
+
+    /// Starts a call again whose activation the host has refused: before all others, under another activation. Nothing
+    /// has reached the app.
     ///
-    /// It may start at once, or wait for the `DELETE` of the old activation (which is among the effects) or for an
-    /// unresolved write. It had its turn before, so it gets its place even in a full mailbox. A nested call of the old
-    /// activation is refused instead, because the turn that made it is not valid any more.
-    ///
-    /// If a call was cut off, its first handler still runs, and the calls of that handler must not join the next turn.
-    /// So that turn gets another chain id from `fresh`, unless the call came with an id (`given`).
-    pub fn reopen(
-        &mut self,
-        now: Instant,
-        turn: TurnId,
-        why: RestartReason,
-        given: Option<&ReentrancyId>,
-        fresh: impl FnOnce() -> ReentrancyId,
-    ) -> (TurnAdmission, MailboxEffects) {
+    /// It may start at once, or wait for an unresolved write. It had its turn before, so it gets its place even in a full
+    /// mailbox. If other entries of its turn still run, it is refused instead: that turn is not valid any more.
+    pub fn reopen(&mut self, now: Instant, turn: TurnId) -> (TurnAdmission, MailboxEffects) {
         let mut effects = MailboxEffects::new();
         let Some(entry) = self.entry_of(turn) else {
             let refusal =
@@ -240,22 +242,9 @@ impl Mailboxes {
             return (TurnAdmission::Refused(TurnRefusal::Superseded), self.finish(now, turn, TurnEnd::Done));
         };
         let life = slot.life.as_mut().expect("a turn has an activation");
-        let again = match why {
-            RestartReason::HostRefused => {
-                life.opened &= !alone;
-                life.end_for(EndReason::Superseded);
-                alone
-            }
-            RestartReason::Cut => {
-                life.opened = true;
-                life.end_for(EndReason::Moved);
-                !entry.nested
-            }
-        };
-        if again {
-            let reentrancy = self.slots[turn.slot].config.reentrancy;
-            let another = || reentrancy.chain_of(kind, given).cloned().unwrap_or_else(fresh);
-            let chain = if why == RestartReason::Cut { chain.map(|_| another()) } else { chain };
+        life.opened &= !alone;
+        life.end_for(EndReason::Superseded);
+        if alone {
             // Before the entry leaves its turn, so that `settle` finds the call at the front of the queue.
             let member = self.arrival(call);
             self.slots[turn.slot].work.queue.push_front(QueuePlace::new(kind, chain, member));
@@ -266,7 +255,7 @@ impl Mailboxes {
             self.settle(now, turn.slot, &mut effects);
         }
         self.report_drained(&mut effects);
-        if !again {
+        if !alone {
             return (TurnAdmission::Refused(TurnRefusal::Superseded), effects);
         }
         match take_start(&mut effects, call) {
@@ -384,13 +373,13 @@ impl Mailboxes {
     }
 
     /// One call becomes an entry of the turn that holds the lock.
-    fn enter(&mut self, now: Instant, slot: usize, call: Option<CallId>, nested: bool) -> TurnStart {
+    fn enter(&mut self, now: Instant, slot: usize, call: Option<CallId>) -> TurnStart {
         let serial = self.next_serial();
         self.counts.running += 1;
         let state = &mut self.slots[slot];
         let holder = state.work.holder.as_mut().expect("an entry needs a turn");
         let life = state.life.as_mut().expect("a turn has an activation");
-        holder.entries.push(TurnEntry { serial, call, nested });
+        holder.entries.push(TurnEntry { serial, call, is_dispatched: false });
         life.last_start = now;
         TurnStart {
             turn: TurnId { slot, serial },
@@ -438,7 +427,7 @@ impl Mailboxes {
             self.counts.waiting -= place.members.len();
             self.begin(now, slot, place.kind, place.chain);
             for member in place.members {
-                let start = self.enter(now, slot, Some(member.call), false);
+                let start = self.enter(now, slot, Some(member.call));
                 effects.push(MailboxEffect::Start { call: member.call, start });
             }
         } else if state.life.is_some() {
@@ -453,7 +442,7 @@ impl Mailboxes {
 
     fn begin_deactivation(&mut self, now: Instant, slot: usize, reason: EndReason) -> DeactivationTurn {
         self.begin(now, slot, TurnKind::Deactivate, None);
-        let start = self.enter(now, slot, None, false);
+        let start = self.enter(now, slot, None);
         let actor = self.slots[slot].actor.clone();
         DeactivationTurn { actor, turn: start.turn, activation: start.activation, host: start.host, reason }
     }
@@ -479,16 +468,17 @@ impl Mailboxes {
 fn after_entry(life: &mut ActivationLife, kind: TurnKind, end: TurnEnd) {
     match (kind, end) {
         // A deactivation ends the activation whatever the answer. An entry that was not dispatched changes nothing.
-        (TurnKind::Deactivate, TurnEnd::Done | TurnEnd::NotDispatched | TurnEnd::Lost)
+        (TurnKind::Deactivate, TurnEnd::Done | TurnEnd::NotDispatched | TurnEnd::Lost | TurnEnd::Cut)
         | (TurnKind::Call | TurnKind::Reminder | TurnKind::Timer | TurnKind::Exclusive, TurnEnd::NotDispatched) => {}
         (TurnKind::Call | TurnKind::Reminder | TurnKind::Timer, TurnEnd::Done) => life.opened = true,
         (TurnKind::Call | TurnKind::Reminder | TurnKind::Timer, TurnEnd::Lost) => {
             life.opened = true;
             life.end_for(EndReason::HostLost);
         }
+        (TurnKind::Call | TurnKind::Reminder | TurnKind::Timer, TurnEnd::Cut) => life.cut_off(),
         // Its `DELETE` has been answered, or none was needed.
         (TurnKind::Exclusive, TurnEnd::Done) => life.opened = false,
-        (TurnKind::Exclusive, TurnEnd::Lost) => life.end_for(EndReason::HostLost),
+        (TurnKind::Exclusive, TurnEnd::Lost | TurnEnd::Cut) => life.end_for(EndReason::HostLost),
     }
 }
 

@@ -28,7 +28,7 @@ enum MailboxEvent {
     Admit { actor: usize, kind: RequestKind, chain: Option<usize> },
     Finish { which: Index, end: TurnEnd },
     FinishAgain { which: Index },
-    Reopen { which: Index, why: RestartReason },
+    Reopen { which: Index },
     Cancel { which: Index },
     Pass { micros: u64 },
     Expire { max: usize },
@@ -51,8 +51,9 @@ fn event() -> impl Strategy<Value = MailboxEvent> {
         1 => Just(RequestKind::Timer),
         1 => Just(RequestKind::Exclusive),
     ];
-    let end = prop_oneof![6 => Just(TurnEnd::Done), 1 => Just(TurnEnd::NotDispatched), 1 => Just(TurnEnd::Lost)];
-    let why = prop_oneof![Just(RestartReason::HostRefused), Just(RestartReason::Cut)];
+    let end = prop_oneof![
+        6 => Just(TurnEnd::Done), 1 => Just(TurnEnd::NotDispatched), 1 => Just(TurnEnd::Lost), 1 => Just(TurnEnd::Cut)
+    ];
     let outcome = prop_oneof![
         4 => Just(WriteOutcome::Definite), 1 => Just(WriteOutcome::Unknown), 1 => Just(WriteOutcome::Fenced)
     ];
@@ -61,7 +62,7 @@ fn event() -> impl Strategy<Value = MailboxEvent> {
         30 => (actor.clone(), kind, chain()).prop_map(|(actor, kind, chain)| MailboxEvent::Admit { actor, kind, chain }),
         24 => (any::<Index>(), end).prop_map(|(which, end)| MailboxEvent::Finish { which, end }),
         2 => any::<Index>().prop_map(|which| MailboxEvent::FinishAgain { which }),
-        4 => (any::<Index>(), why).prop_map(|(which, why)| MailboxEvent::Reopen { which, why }),
+        4 => any::<Index>().prop_map(|which| MailboxEvent::Reopen { which }),
         6 => any::<Index>().prop_map(|which| MailboxEvent::Cancel { which }),
         4 => (1..60_u64).prop_map(|micros| MailboxEvent::Pass { micros }),
         4 => (1..4_usize).prop_map(|max| MailboxEvent::Expire { max }),
@@ -89,7 +90,6 @@ enum TurnFate {
 struct MailboxRun {
     turn: TurnId,
     call: Option<u64>,
-    nested: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -216,9 +216,7 @@ impl MailboxModel {
                     assert!(self.table.finish(self.time(), turn, TurnEnd::Lost).is_empty());
                 }
             }
-            MailboxEvent::Reopen { which, why } => {
-                self.pick_run(which, |world, actor, run| world.reopen(actor, &run, why))
-            }
+            MailboxEvent::Reopen { which } => self.pick_run(which, |world, actor, run| world.reopen(actor, &run)),
             MailboxEvent::Cancel { which } => self.cancel(which),
             MailboxEvent::Pass { micros } => self.now += micros,
             MailboxEvent::Expire { max } => self.expire(max),
@@ -417,7 +415,7 @@ impl MailboxModel {
             }
         }
         watched.last_start = now;
-        watched.running.push(MailboxRun { turn: start.turn, call, nested });
+        watched.running.push(MailboxRun { turn: start.turn, call });
     }
 
     fn finish(&mut self, actor: usize, run: &MailboxRun, end: TurnEnd) {
@@ -437,10 +435,10 @@ impl MailboxModel {
         match (watched.kind.expect("it ran"), end) {
             (TurnKind::Deactivate, _) => watched.end_life(),
             (TurnKind::Exclusive, TurnEnd::Done) => watched.end_life(),
-            (TurnKind::Exclusive, TurnEnd::Lost) => watched.mark_ending(false),
+            (TurnKind::Exclusive, TurnEnd::Lost | TurnEnd::Cut) => watched.mark_ending(false),
             (_, TurnEnd::NotDispatched) => {}
             (_, TurnEnd::Done) => watched.opened = true,
-            (_, TurnEnd::Lost) => {
+            (_, TurnEnd::Lost | TurnEnd::Cut) => {
                 watched.opened = true;
                 watched.mark_ending(false);
             }
@@ -459,31 +457,16 @@ impl MailboxModel {
         self.ended.push(run.turn);
     }
 
-    fn reopen(&mut self, actor: usize, run: &MailboxRun, why: RestartReason) {
+    fn reopen(&mut self, actor: usize, run: &MailboxRun) {
         let Some(call) = run.call else { return };
         self.left(actor, run);
         let watched = &mut self.actors[actor];
         let alone = watched.running.is_empty();
         let (kind, chain) = (watched.kind.expect("it ran"), watched.chain.clone());
-        let again = match why {
-            RestartReason::HostRefused => {
-                watched.mark_ending(true);
-                watched.opened &= !alone;
-                alone
-            }
-            RestartReason::Cut => {
-                watched.opened = true;
-                watched.mark_ending(false);
-                !run.nested
-            }
-        };
+        watched.mark_ending(true);
+        watched.opened &= !alone;
         if alone {
             (watched.kind, watched.chain) = (None, None);
-        }
-        let other = ReentrancyId::from(format!("again-{}", self.fresh));
-        self.fresh += 1;
-        let chain = if why == RestartReason::Cut { chain.map(|_| other.clone()) } else { chain };
-        if again {
             match watched.line.first_mut().filter(|front| chain.is_some() && front.chain == chain) {
                 Some(front) => front.calls.push(call),
                 None => watched.line.insert(0, Line { kind, chain, calls: vec![call] }),
@@ -492,15 +475,15 @@ impl MailboxModel {
         } else {
             self.fate(call, Some(TurnFate::Running), TurnFate::Over);
         }
-        let (admission, effects) = self.table.reopen(self.time(), run.turn, why, None, || other);
+        let (admission, effects) = self.table.reopen(self.time(), run.turn);
         self.settle(actor);
         match admission {
             TurnAdmission::Start(start) => {
-                assert!(again);
+                assert!(alone);
                 self.granted(actor, call, &start);
             }
-            TurnAdmission::Queued { position } => assert!(again && position == 0),
-            TurnAdmission::Refused(refusal) => assert!(!again && refusal == TurnRefusal::Superseded),
+            TurnAdmission::Queued { position } => assert!(alone && position == 0),
+            TurnAdmission::Refused(refusal) => assert!(!alone && refusal == TurnRefusal::Superseded),
         }
         self.watch(effects);
     }
@@ -596,7 +579,7 @@ impl MailboxModel {
                     assert!(watched.may_start() && watched.opened && watched.must_end.is_some());
                     assert_eq!(watched.number, Some(deactivation.activation.0));
                     watched.kind = Some(TurnKind::Deactivate);
-                    watched.running.push(MailboxRun { turn: deactivation.turn, call: None, nested: false });
+                    watched.running.push(MailboxRun { turn: deactivation.turn, call: None });
                 }
                 MailboxEffect::Drained => {
                     assert!(self.quiesced && !self.drained, "`Drained` is reported once, when nothing runs");

@@ -89,8 +89,8 @@ pub(super) struct TurnEntry {
     pub(super) serial: u64,
     /// `None`: a deactivation, which the table starts by itself.
     pub(super) call: Option<CallId>,
-    /// It came in while the chain held the lock: a handler of this turn made the call.
-    pub(super) nested: bool,
+    /// Its request may be on the way to the host, or in the app.
+    pub(super) is_dispatched: bool,
 }
 
 impl LockHolder {

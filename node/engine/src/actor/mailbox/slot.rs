@@ -32,7 +32,7 @@ pub(super) struct SlotWork {
     /// Writes that may still take effect: no turn starts while there is one.
     pub(super) unresolved: usize,
     /// A turn of an older epoch may still run on a host: no turn starts.
-    pub(super) hold: Option<InheritedTurn>,
+    pub(super) hold: Option<SupersededTurn>,
 }
 
 /// The [`SlotWork`] of an actor. Reading it costs no memory; the first change allocates it.
@@ -63,7 +63,7 @@ impl DerefMut for SlotWorkBox {
 
 /// A turn under an older epoch, as its host reported it.
 #[derive(Debug)]
-pub(super) struct InheritedTurn {
+pub(super) struct SupersededTurn {
     /// Calls of this chain come from inside that turn. They are refused: that turn would wait for them, and they would
     /// wait for that turn.
     pub(super) chain: Option<ReentrancyId>,

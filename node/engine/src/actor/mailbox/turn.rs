@@ -183,16 +183,7 @@ pub enum TurnEnd {
     NotDispatched,
     /// The host or its app was lost while the app had the request: a handler may still run. The activation ends.
     Lost,
-}
-
-/// Why a started call must run again.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RestartReason {
-    /// The host's activation fence refused the token: nothing reached the app, and the host does not have the
-    /// activation.
-    HostRefused,
-    /// The actor moves to another host, and the drain time is over: the caller stops waiting for the request. The
-    /// activation ends first, then the call runs again.
+    /// Its drain time is over, and nobody waits for the request any more. The activation may not write, and ends.
     Cut,
 }
 

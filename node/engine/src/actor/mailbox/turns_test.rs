@@ -554,18 +554,13 @@ fn an_exclusive_turn_that_could_not_reach_the_app_leaves_the_activation() {
     assert_eq!(one_deactivation(table.finish(T, exclusive, TurnEnd::Lost)).reason, EndReason::HostLost);
 }
 
-/// The chain of a call that runs again.
-fn other() -> ReentrancyId {
-    ReentrancyId::from("other")
-}
-
 #[test]
 fn a_call_that_the_host_refused_runs_again_at_the_front_under_another_activation() {
     let mut table = table();
     let a = cat("a");
     let first = started(call(&mut table, &a, 1));
     queued(call(&mut table, &a, 2));
-    let (admission, effects) = table.reopen(T, first.turn, RestartReason::HostRefused, None, other);
+    let (admission, effects) = table.reopen(T, first.turn);
     let again = started(admission);
     assert!(effects.is_empty());
     assert_eq!((again.opens, again.activation, again.host), (true, Activation(2), None));
@@ -574,33 +569,89 @@ fn a_call_that_the_host_refused_runs_again_at_the_front_under_another_activation
 }
 
 #[test]
-fn a_cut_call_runs_again_after_the_delete_of_the_old_activation() {
+fn a_cut_turn_may_not_write_and_the_next_call_runs_after_the_delete_of_its_activation() {
     let mut table = table();
     let a = cat("a");
-    let first = started(call_in(&mut table, &a, 1, "x"));
-    queued(call_in(&mut table, &a, 2, "y"));
-    let (admission, effects) = table.reopen(T, first.turn, RestartReason::Cut, None, other);
-    assert_eq!(queued(admission), 0);
-    let deactivation = one_deactivation(effects);
+    let first = started(call(&mut table, &a, 1));
+    queued(call(&mut table, &a, 2));
+    table.deactivate(T, &a, EndReason::AppGone);
+
+    let deactivation = one_deactivation(table.finish(T, first.turn, TurnEnd::Cut));
     assert_eq!((deactivation.activation, deactivation.reason), (Activation(1), EndReason::Moved));
-    let (again, start) = one_start(table.finish(T, deactivation.turn, TurnEnd::Done));
-    assert_eq!((again, start.opens, start.activation), (1, true, Activation(2)));
-    assert_eq!(start.chain, Some(other()), "a call of the first handler does not join this turn");
+    assert!(!table.may_write(&a, Activation(1)));
+
+    let (next, start) = one_start(table.finish(T, deactivation.turn, TurnEnd::Done));
+    assert_eq!((next, start.opens, start.activation), (2, true, Activation(2)));
 }
 
 #[test]
-fn a_nested_entry_is_never_run_again_since_its_caller_was_cut_off() {
-    for why in [RestartReason::HostRefused, RestartReason::Cut] {
-        let mut table = table();
-        let a = cat("a");
-        let outer = started(call_in(&mut table, &a, 1, "x"));
-        let inner = started(call_in(&mut table, &a, 2, "x"));
-        let (admission, effects) = table.reopen(T, inner.turn, why, None, other);
-        assert_eq!(refused(admission), TurnRefusal::Superseded);
-        assert!(effects.is_empty());
-        let deactivation = one_deactivation(table.finish(T, outer.turn, TurnEnd::Done));
-        assert_eq!(deactivation.activation, Activation(1));
+fn a_nested_entry_that_the_host_refused_is_not_run_again() {
+    let mut table = table();
+    let a = cat("a");
+    let outer = started(call_in(&mut table, &a, 1, "x"));
+    let inner = started(call_in(&mut table, &a, 2, "x"));
+    let (admission, effects) = table.reopen(T, inner.turn);
+    assert_eq!(refused(admission), TurnRefusal::Superseded);
+    assert!(effects.is_empty());
+    let deactivation = one_deactivation(table.finish(T, outer.turn, TurnEnd::Done));
+    assert_eq!(deactivation.activation, Activation(1));
+}
+
+/// Ends the epoch of `former`, and gives its running entries to the table of the next one.
+fn handed_over(former: &mut Mailboxes) -> (Mailboxes, Vec<TurnStart>) {
+    let mut next = table();
+    let mut starts = Vec::new();
+    for RunningEntry { actor, call, kind, chain, status, .. } in former.end_all().running {
+        let chain = chain.as_ref();
+        let entry = InheritedEntry { actor: &actor, call, kind, chain, host: NodeId(8), status, config: REENTRANT };
+        starts.push(next.inherit(T, entry).expect("the table is empty"));
     }
+    (next, starts)
+}
+
+#[test]
+fn an_inherited_turn_keeps_its_lock_and_takes_the_calls_of_its_chain() {
+    let mut former = table();
+    let a = cat("a");
+    started(call_in(&mut former, &a, 1, "x"));
+    started(call_in(&mut former, &a, 2, "x"));
+
+    let (mut table, inherited) = handed_over(&mut former);
+    queued(call_in(&mut table, &a, 3, "y"));
+    let nested = started(call_in(&mut table, &a, 4, "x"));
+    assert_eq!((nested.activation, nested.host), (inherited[0].activation, Some(NodeId(8))));
+    assert_eq!(refused(call_in(&mut table, &a, 5, "x")), TurnRefusal::StackDepth);
+    assert!(table.may_write(&a, nested.activation));
+
+    assert!(table.finish(T, nested.turn, TurnEnd::Done).is_empty());
+    assert!(table.finish(T, inherited[1].turn, TurnEnd::Done).is_empty());
+    let (next, start) = one_start(table.finish(T, inherited[0].turn, TurnEnd::Done));
+    assert_eq!((next, start.opens, start.activation), (3, false, nested.activation));
+}
+
+#[test]
+fn an_inherited_activation_that_was_to_end_ends_after_its_turn() {
+    let mut former = table();
+    let a = cat("a");
+    let activation = started(call(&mut former, &a, 1)).activation;
+    former.close_writes(&a, activation);
+    former.deactivate(T, &a, EndReason::WriteUnknown);
+
+    let (mut table, inherited) = handed_over(&mut former);
+    assert!(!table.may_write(&a, inherited[0].activation));
+    one_deactivation(table.finish(T, inherited[0].turn, TurnEnd::Done));
+}
+
+#[test]
+fn an_entry_is_either_dispatched_before_the_end_of_the_epoch_or_never() {
+    let mut table = table();
+    let early = started(call(&mut table, &cat("a"), 1));
+    let late = started(call(&mut table, &cat("b"), 2));
+    assert_eq!(table.dispatch(early.turn), Some(table.token(early.activation)));
+
+    let dispatched: Vec<_> = table.end_all().running.iter().map(|entry| entry.is_dispatched).collect();
+    assert_eq!(dispatched, [true, false]);
+    assert_eq!(table.dispatch(late.turn), None);
 }
 
 #[test]
@@ -654,7 +705,7 @@ fn when_the_epoch_is_over_waiting_calls_are_returned_and_running_turns_no_longer
     assert_eq!(end.waiting.iter().map(|waiting| waiting.call.0).collect::<Vec<_>>(), [2, 3]);
     assert_eq!(end.running.iter().map(|running| running.call).collect::<Vec<_>>(), [Some(CallId(1))]);
     assert!(table.finish(T, first.turn, TurnEnd::Done).is_empty());
-    assert_eq!(refused(table.reopen(T, first.turn, RestartReason::Cut, None, other).0), TurnRefusal::EpochOver);
+    assert_eq!(refused(table.reopen(T, first.turn).0), TurnRefusal::EpochOver);
     assert_eq!(refused(call(&mut table, &a, 4)), TurnRefusal::EpochOver);
     assert_eq!(table.write_started(&a), Err(TurnRefusal::EpochOver));
     assert_eq!(table.resume(T), []);

@@ -1,0 +1,155 @@
+//! The turns that this node has dispatched and then handed to another owner.
+//!
+//! This node stays their *origin*: it gets the app's response, and has the connection to the caller. The lock and the held
+//! writes are at the owner. So the two end such a turn together:
+//!
+//! ```text
+//!   owner  -> origin   AwaitTurn     answered with the outcome when the app has responded
+//!   owner                            commits the held writes, frees the lock, checks its lease
+//!   owner  -> origin   TurnVerdict   the origin releases the response, or reports that the outcome is not known
+//! ```
+//!
+//! The origin keeps the outcome until it has a verdict. So if the partition moves again, the next owner asks anew.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use callboard_base::clock;
+use callboard_engine::Instant;
+use callboard_engine::actor::drain::MAX_DRAIN;
+use callboard_engine::actor::mailbox::TurnEnd;
+use callboard_types::{Activation, ActorKey};
+use parking_lot::Mutex;
+use tokio::sync::{oneshot, watch};
+
+use crate::cancel_set::CancelSet;
+use crate::protocol::handover::TurnOutcome;
+use crate::protocol::owner_error::Error;
+
+/// How long a response waits for its verdict. None comes if the next owner has failed, or has not got the notice.
+const VERDICT_WITHIN: Duration = Duration::from_secs(15);
+
+/// Whether the response of a turn may be released.
+pub(crate) type TurnVerdict = Result<(), Error>;
+
+/// The handed turns of one node. Clones share them.
+#[derive(Clone, Default)]
+pub struct HandedTurns(Arc<Mutex<OriginTable>>);
+
+#[derive(Default)]
+struct OriginTable {
+    by_number: BTreeMap<u64, AwaitedTurn>,
+    last_number: u64,
+}
+
+/// A turn without a verdict.
+struct AwaitedTurn {
+    actor: ActorKey,
+    handed_at: Instant,
+    outcome: watch::Sender<Option<TurnOutcome>>,
+    verdict: oneshot::Sender<TurnVerdict>,
+    /// Cancelling this activation in this set ends the wait for the app.
+    activation: Activation,
+    cuts: Arc<CancelSet<Activation>>,
+}
+
+impl HandedTurns {
+    /// Adds a turn that waits for its app until `cuts` has its activation.
+    pub(super) fn add(
+        &self,
+        actor: &ActorKey,
+        activation: Activation,
+        cuts: &Arc<CancelSet<Activation>>,
+    ) -> HandedRequest {
+        let outcome = watch::Sender::new(None);
+        let (send_verdict, verdict) = oneshot::channel();
+        let turn = AwaitedTurn {
+            actor: actor.clone(),
+            handed_at: clock::monotonic(),
+            outcome: outcome.clone(),
+            verdict: send_verdict,
+            activation,
+            cuts: cuts.clone(),
+        };
+
+        // The wall clock gives a number above those of the node's previous process.
+        let mut table = self.0.lock();
+        let number = (table.last_number + 1).max(u64::try_from(clock::wall().as_micros()).unwrap_or(0));
+        table.last_number = number;
+        table.by_number.insert(number, turn);
+        HandedRequest { turns: self.clone(), number, outcome, verdict }
+    }
+
+    /// Waits until the request of the turn has ended. `None`: this node has given the turn up, so it is cut off.
+    pub(crate) async fn outcome(&self, number: u64) -> Option<(ActorKey, TurnOutcome)> {
+        let (actor, mut outcome) = {
+            let table = self.0.lock();
+            let turn = table.by_number.get(&number)?;
+            (turn.actor.clone(), turn.outcome.subscribe())
+        };
+        let outcome = outcome.wait_for(Option::is_some).await.ok()?.clone()?;
+        Some((actor, outcome))
+    }
+
+    /// Ends a turn. If its app has not responded yet, the caller does not wait for that any more.
+    pub(crate) fn conclude(&self, number: u64, verdict: TurnVerdict) {
+        let Some(turn) = self.0.lock().by_number.remove(&number) else { return };
+        if turn.outcome.borrow().is_none() {
+            turn.outcome.send_replace(Some(TurnOutcome::unanswered(TurnEnd::Cut)));
+            turn.cuts.cancel([turn.activation]);
+        }
+        // The task of the turn may have ended with the node.
+        let _ = turn.verdict.send(verdict);
+    }
+
+    /// Cuts all turns off, because this node cannot wait for them any longer.
+    pub(crate) fn cut_all(&self) {
+        let numbers: Vec<u64> = self.0.lock().by_number.keys().copied().collect();
+        for number in numbers {
+            self.conclude(number, Err(Error::Cut));
+        }
+    }
+
+    /// Whether no caller depends on this node for the response of a handed turn.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.lock().by_number.is_empty()
+    }
+
+    /// How many turns a drain of this node waits for. One that hangs counts only for [`MAX_DRAIN`].
+    pub fn awaited(&self) -> usize {
+        let oldest = clock::monotonic().saturating_sub(MAX_DRAIN);
+        self.0.lock().by_number.values().filter(|turn| turn.handed_at >= oldest).count()
+    }
+}
+
+/// The origin's part of one handed turn. If this is dropped before its end, the turn is cut off.
+pub(super) struct HandedRequest {
+    turns: HandedTurns,
+    number: u64,
+    outcome: watch::Sender<Option<TurnOutcome>>,
+    verdict: oneshot::Receiver<TurnVerdict>,
+}
+
+impl HandedRequest {
+    pub fn number(&self) -> u64 {
+        self.number
+    }
+
+    /// Gives the outcome to the owner, and waits for its verdict.
+    pub async fn end(mut self, outcome: TurnOutcome) -> TurnVerdict {
+        self.outcome.send_modify(|known| {
+            known.get_or_insert(outcome);
+        });
+        match tokio::time::timeout(VERDICT_WITHIN, &mut self.verdict).await {
+            Ok(Ok(verdict)) => verdict,
+            Ok(Err(_)) | Err(_) => Err(Error::Unknown("the partition's next owner has not ended the turn".into())),
+        }
+    }
+}
+
+impl Drop for HandedRequest {
+    fn drop(&mut self) {
+        self.turns.0.lock().by_number.remove(&self.number);
+    }
+}

@@ -1,0 +1,236 @@
+//! Ends an epoch in order, and describes its running turns for the next owner.
+//!
+//! A turn has two parts. Its *request* is in the app, and this node waits for the response. Its *lock* and its held writes are
+//! in the epoch's table. A hand-over gives the second part to the next owner ([`InheritedTurns`](super::inherited)), and keeps
+//! the first ([`HandedTurns`]). So it waits for no app: calls pause only for the commits that are under way.
+//!
+//! The epoch ends in one step, under the table's lock. Before it, this owner ends each turn, and takes each write. After it,
+//! this owner takes none, and the notice has all turns that may be in an app.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use callboard_base::clock;
+use callboard_engine::Instant;
+use callboard_engine::actor::mailbox::{ActivationStatus, RunningEntry, TurnKind};
+use callboard_machine::partition;
+use callboard_network::node_client::MAX_BODY;
+use callboard_raft::OwnerLease;
+use callboard_types::NodeId;
+
+use super::context::OwnerContext;
+use super::handed_turns::HandedTurns;
+use super::host_client::HostClient;
+use super::scheduler::TurnScheduler;
+use super::table::{HandoverPhase, OwnerTable};
+use crate::protocol::handover::{HandedTurn, HandoverNotice, TurnOrigin};
+
+/// How often a hand-over checks whether the commits under way have ended. Calls wait meanwhile.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// How long the commits under way have, even if the time for the hand-over is over.
+const SHORTEST_SETTLING: Duration = Duration::from_millis(100);
+/// If a turn cannot be handed over, calls pause for its end, and are then served for as long. The time doubles from the first
+/// pause to the longest.
+const FIRST_PAUSE: Duration = Duration::from_millis(50);
+const LONGEST_PAUSE: Duration = Duration::from_millis(1_600);
+/// The most that the turns of a notice may need, in bytes.
+const MAX_NOTICE_BYTES: usize = MAX_BODY / 2;
+/// What a turn or a held write needs in a notice beside its names and values, in bytes.
+const ENTRY_OVERHEAD: usize = 128;
+/// What the description of a turn needs beside the name of its actor, in bytes.
+const DESCRIPTION_BYTES: usize = 1_024;
+
+/// The hand-over of one epoch.
+pub(super) struct EpochHandover {
+    node: NodeId,
+    lease: OwnerLease,
+    scheduler: Arc<TurnScheduler>,
+    handed: HandedTurns,
+    hosts: HostClient,
+}
+
+impl EpochHandover {
+    pub fn new(context: &OwnerContext, lease: OwnerLease, scheduler: Arc<TurnScheduler>) -> Self {
+        Self {
+            node: context.node,
+            lease,
+            scheduler,
+            handed: context.handed_turns.clone(),
+            hosts: context.hosts.clone(),
+        }
+    }
+
+    /// Ends the epoch, and returns the notice for the next owner.
+    ///
+    /// A write from outside the app is waited for, and so are turns whose held writes do not fit into the notice. At `by`, these
+    /// are given up.
+    ///
+    /// `None`: the epoch has ended by itself, or a commit was in the way until `by`. The next owner then begins as after a failure.
+    pub async fn end_epoch(&self, by: Instant) -> Option<HandoverNotice> {
+        let mut pause = Duration::ZERO;
+        while !self.scheduler.is_over() {
+            let attempt = CallsPaused::begin(&self.scheduler);
+            sleep_within(pause, by).await;
+            let is_last = clock::monotonic() >= by;
+            if let Some(notice) = self.attempt(by, is_last).await {
+                return Some(notice);
+            }
+            if is_last {
+                tracing::warn!(partition = %self.scheduler.partition(), "the partition moves without its running turns");
+                break;
+            }
+
+            drop(attempt);
+            sleep_within(pause, by).await;
+            pause = (pause * 2).clamp(FIRST_PAUSE, LONGEST_PAUSE);
+        }
+        self.lease.resign();
+        None
+    }
+
+    /// Waits for a moment without a commit, and ends the epoch then. Only the last attempt gives turns up.
+    async fn attempt(&self, by: Instant, is_last: bool) -> Option<HandoverNotice> {
+        let by = by.max(clock::monotonic().saturating_add(SHORTEST_SETTLING));
+        loop {
+            {
+                let mut table = self.scheduler.table();
+                if table.mailboxes.is_ended() {
+                    return None;
+                }
+                table.phase = HandoverPhase::Settling;
+                if table.pending_commits == 0 && table.mailboxes.counts().unresolved == 0 {
+                    return self.take_turns(&mut table, is_last);
+                }
+            }
+            if clock::monotonic() >= by {
+                return None;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn take_turns(&self, table: &mut OwnerTable, is_last: bool) -> Option<HandoverNotice> {
+        let running: Vec<_> = table.mailboxes.running().collect();
+        if !is_last && running.iter().any(|entry| entry.kind == TurnKind::Exclusive) {
+            return None;
+        }
+
+        let mut described: Vec<_> =
+            running.iter().filter_map(|entry| Some((entry, self.describe(table, entry)?))).collect();
+        let mut bytes = 0;
+        for (_, turn) in &mut described {
+            if bytes + size_of_turn(turn) > MAX_NOTICE_BYTES {
+                if !is_last {
+                    return None;
+                }
+                give_up_writes(turn);
+            }
+            bytes += size_of_turn(turn);
+        }
+
+        self.lease.resign();
+        table.phase = HandoverPhase::HandedOver;
+        table.mailboxes.end_all();
+        self.scheduler.gates.hand_over();
+
+        let mut turns = Vec::with_capacity(described.len());
+        for (entry, mut turn) in described {
+            if turn.kind != TurnKind::Deactivate {
+                turn.origin = Some(self.origin_of(table, entry));
+            }
+            turns.push(turn);
+        }
+
+        // The next owner must hear from the hosts of these turns, even if their leases have lapsed.
+        let without_turn = |host: &NodeId| turns.iter().all(|turn| turn.host != *host);
+        let expired =
+            table.host_leases.expired_hosts(clock::monotonic(), self.hosts.others().into_iter().filter(without_turn));
+        Some(HandoverNotice { epoch: self.lease.epoch(), expired, turns })
+    }
+
+    /// What the next owner must know of an entry, but for its origin. `None`: nothing, because it is never dispatched.
+    fn describe(&self, table: &OwnerTable, entry: &RunningEntry) -> Option<HandedTurn> {
+        let mut turn = HandedTurn {
+            actor: entry.actor.clone(),
+            kind: entry.kind,
+            chain: entry.chain.clone(),
+            host: entry.host?,
+            token: table.mailboxes.token(entry.activation),
+            status: entry.status,
+            origin: None,
+            gate: None,
+            description: None,
+        };
+        if entry.is_dispatched && !matches!(entry.kind, TurnKind::Deactivate | TurnKind::Exclusive) {
+            let gate = self.scheduler.gates.of(&entry.actor).filter(|gate| gate.token == turn.token);
+            turn.gate = gate.and_then(|gate| gate.handed());
+            turn.description = self.scheduler.calls.describe_turn(&entry.actor, entry.turn).map(Box::new);
+            return Some(turn);
+        }
+
+        // Otherwise the next owner would take an activation that must end for one at rest.
+        let is_ending = entry.status.is_ending || entry.kind == TurnKind::Exclusive;
+        let must_end = entry.kind == TurnKind::Deactivate || (is_ending && entry.status.is_opened);
+        must_end.then_some(HandedTurn { kind: TurnKind::Deactivate, chain: None, ..turn })
+    }
+
+    /// Who waits for the response of the entry: this node, unless it has inherited the turn itself.
+    fn origin_of(&self, table: &mut OwnerTable, entry: &RunningEntry) -> TurnOrigin {
+        if let Some(origin) = table.inherited.remove(&entry.turn) {
+            return origin;
+        }
+        let request = self.handed.add(&entry.actor, entry.activation, &self.scheduler.cut_activations);
+        let origin = TurnOrigin { node: self.node, number: request.number() };
+        table.handed.insert(entry.turn, request);
+        origin
+    }
+}
+
+/// No turn starts until this is dropped. If the epoch goes on then, so do its calls and writes.
+struct CallsPaused<'a>(&'a Arc<TurnScheduler>);
+
+impl<'a> CallsPaused<'a> {
+    fn begin(scheduler: &'a Arc<TurnScheduler>) -> Self {
+        scheduler.table().mailboxes.quiesce();
+        Self(scheduler)
+    }
+}
+
+impl Drop for CallsPaused<'_> {
+    fn drop(&mut self) {
+        let mut table = self.0.table();
+        if table.phase == HandoverPhase::Settling {
+            table.phase = HandoverPhase::Serving;
+        }
+        drop(table);
+        self.0.begin_waiting();
+    }
+}
+
+async fn sleep_within(time: Duration, by: Instant) {
+    let time = time.min(by.saturating_since(clock::monotonic()));
+    if !time.is_zero() {
+        tokio::time::sleep(time).await;
+    }
+}
+
+/// Makes the turn one whose commit has failed: it keeps its lock, but leaves nothing, and its caller gets an error.
+fn give_up_writes(turn: &mut HandedTurn) {
+    turn.description = None;
+    if turn.gate.take().is_some() {
+        turn.status = ActivationStatus { is_ending: true, is_closed: true, ..turn.status };
+    }
+}
+
+/// An upper bound for the bytes of the turn in a notice.
+fn size_of_turn(turn: &HandedTurn) -> usize {
+    let names = [&turn.actor.namespace, &turn.actor.actor_type, &turn.actor.actor_id];
+    let per_entry = ENTRY_OVERHEAD + names.iter().map(|name| name.len()).sum::<usize>();
+    let chain = turn.chain.as_ref().map_or(0, |chain| chain.as_str().len());
+    let writes = turn.gate.iter().flat_map(|gate| &gate.writes);
+    let description = turn.description.as_ref().map_or(0, |_| per_entry + DESCRIPTION_BYTES);
+    per_entry
+        + chain
+        + description
+        + writes.map(|write| per_entry + partition::check_op(&write.op).unwrap_or(0)).sum::<usize>()
+}

@@ -1,0 +1,191 @@
+//! Turns that run during a hand-over. The node follows itself, so the test sees both owners.
+
+use callboard_base::clock;
+use callboard_engine::actor::drain::DrainCause;
+use callboard_engine::actor::fence::WriteToken;
+use callboard_engine::actor::handlers::WriteOrigin;
+use callboard_machine::partition::ActorOp;
+use callboard_types::FencingToken;
+
+use super::stage_test::{Asked, Call, Stage, TIMEOUT, answered, cat, upsert};
+use super::{Error, OwnerState};
+use crate::protocol::{ActorRequest, WriteAuthor};
+
+/// The token that the host gives to a write of felix.
+fn token(stage: &Stage) -> FencingToken {
+    match stage.context.hosts.local().write_token(&cat("felix")).0 {
+        WriteToken::Token(token, _) => token,
+        refused @ (WriteToken::Missing | WriteToken::Sealed) => panic!("{refused:?}"),
+    }
+}
+
+async fn write(owner: &OwnerState, token: FencingToken, op: ActorOp) -> Result<(), Error> {
+    let author = Some(WriteAuthor { token, number: None, origin: WriteOrigin::Turn });
+    let request = ActorRequest::Commit { author, ops: vec![op], now: clock::wall() };
+    answered(owner.requests.answer(&cat("felix"), &request)).await.map(drop)
+}
+
+/// A turn of felix that has written fish.
+async fn in_turn(mut stage: Stage) -> (Stage, Call, Asked) {
+    let mut call = stage.call("felix");
+    let asked = stage.asked_by(&mut call).await;
+    write(&stage.owner, token(&stage), upsert("food", "fish")).await.expect("the turn may write");
+    (stage, call, asked)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_turn_keeps_its_lock_and_its_instance_and_writes_only_under_the_new_token() {
+    let (mut stage, call, asked) = in_turn(Stage::open().await).await;
+    let old_token = token(&stage);
+    let former = stage.hand_over().await;
+
+    let late = write(&former, old_token, upsert("toy", "old")).await;
+    assert!(matches!(late, Err(Error::NotServing(_))), "{late:?}");
+    let late = write(&stage.owner, old_token, upsert("toy", "old")).await;
+    assert!(matches!(late, Err(Error::Fenced)), "{late:?}");
+    write(&stage.owner, token(&stage), upsert("toy", "ball")).await.expect("the turn may write");
+
+    let mut next = stage.call("felix");
+    stage.not_asked_by(&mut next).await;
+    let mut other = stage.call("tom");
+    stage.asked_by(&mut other).await.answer();
+    answered(other).await.expect("other actors go on");
+
+    asked.answer();
+    assert_eq!(answered(call).await.expect("an answer").body(), "purr");
+    let asked = stage.asked_by(&mut next).await;
+    assert_eq!(asked.line, "PUT /actors/Cat/felix/method/stroke");
+    asked.answer();
+    answered(next).await.expect("an answer");
+    assert!(stage.context.handed_turns.is_empty());
+    drop(former);
+    stage.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn held_writes_of_three_epochs_commit_together_or_not_at_all() {
+    for (status, is_stored) in [(200, true), (500, false)] {
+        let (mut stage, call, asked) = in_turn(Stage::open_committing().await).await;
+        for key in ["toy", "bed"] {
+            stage.hand_over().await;
+            write(&stage.owner, token(&stage), upsert(key, "new")).await.expect("it is held");
+        }
+        let stored = |stage: &Stage| ["food", "toy", "bed"].map(|key| stage.stored("felix", key).is_some());
+        assert_eq!(stored(&stage), [false; 3]);
+
+        asked.answer_with(status);
+        assert_eq!(answered(call).await.expect("an answer").status(), status);
+        assert_eq!(stored(&stage), [is_stored; 3]);
+        stage.answer_until_quiet().await;
+        stage.end().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_hand_over_between_two_epochs_passes_the_turns_on() {
+    let (mut stage, call, asked) = in_turn(Stage::open().await).await;
+    let first = answered(stage.partition.hand_over(DrainCause::OwnerMove)).await.notice;
+    let second = answered(stage.partition.hand_over(DrainCause::OwnerMove)).await.notice;
+    assert_eq!(first.as_ref().map(|notice| notice.turns.len()), Some(1));
+    assert_eq!(first, second);
+
+    stage.claim_again().await;
+    asked.answer();
+    answered(call).await.expect("an answer");
+    stage.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_from_outside_that_outlasts_the_time_costs_no_other_turn() {
+    let (mut stage, call, asked) = in_turn(Stage::open().await).await;
+    let mut other = stage.call("tom");
+    stage.asked_by(&mut other).await.answer();
+    answered(other).await.expect("an answer");
+    let owner = stage.owner.clone();
+    let request = ActorRequest::Delete { begins_by: clock::monotonic().saturating_add(TIMEOUT) };
+    let mut deletion = Box::pin(async move { owner.requests.answer(&cat("tom"), &request).await });
+    let delete = stage.asked_by(&mut deletion).await;
+
+    answered(stage.partition.hand_over(DrainCause::Shutdown { by: clock::monotonic() })).await;
+    stage.claim_again().await;
+
+    asked.answer();
+    answered(call).await.expect("an answer");
+    delete.answer();
+    let deleted = answered(deletion).await;
+    assert!(matches!(deleted, Err(Error::NotServing(_))), "{deleted:?}");
+    stage.answer_until_quiet().await;
+    assert!(!stage.owner.scheduler.has_activation(&cat("tom")));
+    stage.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_response_is_released_if_the_next_owner_has_lost_the_partition() {
+    let (mut stage, call, asked) = in_turn(Stage::open_committing().await).await;
+    stage.hand_over().await;
+
+    stage.owner.lease.resign();
+    asked.answer();
+
+    let answer = answered(call).await;
+    assert!(matches!(answer, Err(Error::Unknown(_) | Error::Cut)), "{answer:?}");
+    assert_eq!(stage.stored("felix", "food"), None);
+    stage.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_turn_that_its_origin_cuts_off_leaves_nothing() {
+    let (mut stage, call, asked) = in_turn(Stage::open_committing().await).await;
+    stage.hand_over().await;
+
+    stage.context.handed_turns.cut_all();
+    assert!(matches!(answered(call).await, Err(Error::Cut)));
+
+    asked.answer();
+    stage.answer_until_quiet().await;
+    assert_eq!(stage.stored("felix", "food"), None);
+    assert!(!stage.owner.scheduler.has_activation(&cat("felix")));
+    stage.end().await;
+}
+
+/// Its instance may have the discarded write in its memory.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_activation_that_is_being_deleted_does_not_live_on() {
+    let (mut stage, call, asked) = in_turn(Stage::open_committing().await).await;
+    asked.answer_with(500);
+    answered(call).await.expect("an answer");
+    let delete = stage.asked_by(&mut std::future::pending::<()>()).await;
+
+    stage.hand_over().await;
+    let saved = write(&stage.owner, token(&stage), upsert("food", "fish")).await;
+    assert!(matches!(saved, Err(Error::Fenced)), "{saved:?}");
+
+    delete.answer();
+    stage.answer_until_quiet().await;
+    assert!(!stage.owner.scheduler.has_activation(&cat("felix")));
+    stage.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_from_outside_holds_a_hand_over_up_but_not_the_calls_that_it_needs() {
+    let (mut stage, call, asked) = in_turn(Stage::open().await).await;
+    asked.answer();
+    answered(call).await.expect("an answer");
+    let owner = stage.owner.clone();
+    let request = ActorRequest::Delete { begins_by: clock::monotonic().saturating_add(TIMEOUT) };
+    let mut deletion = Box::pin(async move { owner.requests.answer(&cat("felix"), &request).await });
+    let delete = stage.asked_by(&mut deletion).await;
+
+    let partition = stage.partition.clone();
+    let ended = tokio::spawn(async move { partition.hand_over(DrainCause::OwnerMove).await.notice });
+    stage.not_asked_by(&mut deletion).await;
+    let mut other = stage.call("tom");
+    stage.asked_by(&mut other).await.answer();
+    answered(other).await.expect("an answer");
+    assert!(!ended.is_finished());
+
+    delete.answer();
+    answered(deletion).await.expect("it is deleted");
+    assert_eq!(answered(ended).await.expect("no panic").expect("a notice").turns, []);
+    stage.end().await;
+}

@@ -1,0 +1,229 @@
+//! Runs the turns that the former owner has handed over ([`EpochHandover`](super::handover)).
+//!
+//! Such a turn is an ordinary one: it holds the actor's lock, its app reads and writes through this owner, and calls of its
+//! chain join it. Only its response goes to another node, its origin. This owner asks the origin for the outcome, ends the
+//! turn, and sends the verdict back ([`HandedTurns`]).
+//!
+//! | who fails | what becomes of the turn |
+//! |---|---|
+//! | the origin | it is lost: its held writes are discarded, and its activation ends when the app has responded |
+//! | this owner | it is fenced like all turns of the epoch. The origin gets no verdict, and releases no response |
+//! | the host | the origin reports it as lost |
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use callboard_base::clock;
+use callboard_base::tasks::{TaskKind, Tasks};
+use callboard_engine::actor::fence::TokenRenewal;
+use callboard_engine::actor::mailbox::{DeactivationTurn, InheritedEntry, TurnEnd, TurnId, TurnStart};
+use callboard_network::node_client::LinkError;
+use callboard_proto::calls as wire;
+use callboard_raft::OwnerLease;
+use callboard_types::{ActorKey, NodeId};
+
+use super::call_tracker::TrackedCall;
+use super::context::OwnerContext;
+use super::handed_turns::{HandedTurns, TurnVerdict};
+use super::host_client::HostClient;
+use super::scheduler::{StartedTurn, TurnEnding, TurnScheduler};
+use super::table::mailbox_config;
+use super::turn::TurnRunner;
+use super::turn_commits::GatedTurn;
+use super::writes::OwnerWrites;
+use crate::protocol::handover::{HandedTurn, TurnOrigin, TurnOutcome};
+use crate::protocol::owner_error::Error;
+use crate::protocol::{convert_handover, failure};
+
+/// How long the origin has to take a verdict.
+const VERDICT_LIMIT: Duration = Duration::from_secs(3);
+/// If the origin has crashed, the actor waits for all these attempts.
+const ATTEMPTS: usize = 5;
+const ATTEMPT_PAUSE: Duration = Duration::from_millis(250);
+
+/// Continues the turns of the epoch before.
+pub(super) struct InheritedTurns {
+    node: NodeId,
+    lease: OwnerLease,
+    scheduler: Arc<TurnScheduler>,
+    turns: Arc<TurnRunner>,
+    writes: Arc<OwnerWrites>,
+    handed: HandedTurns,
+    hosts: HostClient,
+    tasks: Tasks,
+}
+
+/// A turn that has its lock in this epoch, and waits for [`InheritedTurns::resume`].
+pub(super) struct InheritedTurn {
+    pub actor: ActorKey,
+    pub host: NodeId,
+    /// The host must get this before the turn can write.
+    pub renewal: TokenRenewal,
+    start: TurnStart,
+    purpose: InheritedPurpose,
+    gated: Option<Box<GatedTurn>>,
+}
+
+enum InheritedPurpose {
+    Request(TurnOrigin, TrackedCall),
+    Deactivation(DeactivationTurn),
+}
+
+impl InheritedTurns {
+    pub fn new(
+        context: &OwnerContext,
+        lease: OwnerLease,
+        scheduler: Arc<TurnScheduler>,
+        turns: Arc<TurnRunner>,
+        writes: Arc<OwnerWrites>,
+    ) -> Self {
+        Self {
+            node: context.node,
+            lease,
+            scheduler,
+            turns,
+            writes,
+            handed: context.handed_turns.clone(),
+            hosts: context.hosts.clone(),
+            tasks: context.tasks.clone(),
+        }
+    }
+
+    /// Gives the turn its lock and its gate. `None`: the actor has another turn of the same notice, which also ends the
+    /// activation if this one would.
+    pub fn inherit(&self, turn: HandedTurn) -> Option<InheritedTurn> {
+        let HandedTurn { actor, kind, chain, host, token, status, origin, gate, description } = turn;
+        let config = mailbox_config(self.hosts.catalog().last_config(&actor).unwrap_or_default());
+
+        let mut table = self.scheduler.table();
+        let call = origin.map(|_| table.next_call());
+        let entry = InheritedEntry { actor: &actor, call, kind, chain: chain.as_ref(), host, status, config };
+        let start = table.mailboxes.inherit(clock::monotonic(), entry).ok()?;
+        table.inherited.extend(origin.map(|origin| (start.turn, origin)));
+        let renewal = TokenRenewal { from: token, to: table.mailboxes.token(start.activation), is_in_turn: true };
+        drop(table);
+
+        let gated = gate.map(|gate| self.turns.commits.inherit(&actor, renewal.to, host, &start, gate));
+        let purpose = match origin {
+            Some(origin) => {
+                InheritedPurpose::Request(origin, self.scheduler.calls.inherit(&actor, &start, description))
+            }
+            None => InheritedPurpose::Deactivation(DeactivationTurn {
+                actor: actor.clone(),
+                turn: start.turn,
+                activation: start.activation,
+                host: Some(host),
+                reason: status.end_reason(),
+            }),
+        };
+        Some(InheritedTurn { actor, host, renewal, start, purpose, gated })
+    }
+
+    /// Follows the turn to its end, in a task of its own.
+    pub fn resume(self: &Arc<Self>, turn: InheritedTurn) {
+        let InheritedTurn { actor, start, purpose, gated, .. } = turn;
+        match purpose {
+            InheritedPurpose::Deactivation(deactivation) => self.scheduler.spawn_deactivation(deactivation, None),
+            InheritedPurpose::Request(origin, tracked) => {
+                let follow = self.clone().follow(actor, start, origin, tracked, gated);
+                self.tasks.spawn(TaskKind::Work, "inherited", follow);
+            }
+        }
+    }
+
+    async fn follow(
+        self: Arc<Self>,
+        actor: ActorKey,
+        start: TurnStart,
+        origin: TurnOrigin,
+        tracked: TrackedCall,
+        gated: Option<Box<GatedTurn>>,
+    ) {
+        let started = self.scheduler.started(start.turn);
+        let outcome = tokio::select! {
+            biased;
+            () = self.tasks.stopping() => return,
+            () = self.lease.ended() => None,
+            () = self.scheduler.cut_activations.cancelled(start.activation) => Some(TurnOutcome::unanswered(TurnEnd::Cut)),
+            outcome = self.outcome(&actor, origin) => Some(outcome),
+        };
+
+        let ending = started.begin_end();
+        if !self.is_still_here(start.turn) {
+            return;
+        }
+        let verdict = match (outcome, ending) {
+            (Some(outcome), TurnEnding::Here(_pending)) => self.finish(&actor, started, gated, outcome).await,
+            (None, _) | (_, TurnEnding::HandedOver(_) | TurnEnding::EpochOver) => {
+                Err(Error::Unknown("another node may own the partition by now".into()))
+            }
+        };
+        drop(tracked);
+        self.send_verdict(origin, verdict).await;
+    }
+
+    /// Whether this owner gives the verdict. False: it has handed the turn on.
+    fn is_still_here(&self, turn: TurnId) -> bool {
+        self.scheduler.table().inherited.remove(&turn).is_some()
+    }
+
+    async fn finish(
+        &self,
+        actor: &ActorKey,
+        started: StartedTurn,
+        gated: Option<Box<GatedTurn>>,
+        mut outcome: TurnOutcome,
+    ) -> TurnVerdict {
+        let end = outcome.end;
+        let after_turn = outcome.after_turn.take();
+        let finished = self.turns.finish(started, gated, outcome);
+        match after_turn {
+            Some(op) => self.writes.commit_after(actor, finished, *op).await?,
+            None => finished.await?,
+        }
+
+        // The origin may still get a response from the app, which it must not release.
+        match end {
+            TurnEnd::Done | TurnEnd::NotDispatched => Ok(()),
+            TurnEnd::Lost => Err(Error::Unknown("the partition's owner has lost the turn".into())),
+            TurnEnd::Cut => Err(Error::Cut),
+        }
+    }
+
+    /// Waits until the app has responded to the origin. The turn is lost if the origin cannot be reached.
+    async fn outcome(&self, actor: &ActorKey, origin: TurnOrigin) -> TurnOutcome {
+        if origin.node == self.node {
+            let ended = self.handed.outcome(origin.number).await;
+            return ended.map_or(TurnOutcome::unanswered(TurnEnd::Cut), |(_, outcome)| outcome);
+        }
+
+        let message = wire::AwaitTurn { number: origin.number };
+        let limit = self.hosts.local().turn_limit();
+        let answer = repeated(|| self.hosts.links().ask(origin.node, &message, limit)).await;
+        let outcome = answer.ok().and_then(|outcome| convert_handover::decode_outcome(actor, &outcome).ok());
+        outcome.unwrap_or(TurnOutcome::unanswered(TurnEnd::Lost))
+    }
+
+    async fn send_verdict(&self, origin: TurnOrigin, verdict: TurnVerdict) {
+        if origin.node == self.node {
+            return self.handed.conclude(origin.number, verdict);
+        }
+        let error = verdict.err().map(|error| failure::encode(&error, None));
+        let message = wire::TurnVerdict { number: origin.number, error };
+        if let Err(error) = repeated(|| self.hosts.links().ask(origin.node, &message, VERDICT_LIMIT)).await {
+            tracing::debug!(origin = %origin.node, %error, "the origin of a turn has not got its verdict");
+        }
+    }
+}
+
+/// Sends a request to the origin until it is answered, [`ATTEMPTS`] times at most. Both requests are idempotent, and a link may
+/// break although its node lives.
+async fn repeated<R, F: Future<Output = Result<R, LinkError>>>(send: impl Fn() -> F) -> Result<R, LinkError> {
+    for _ in 1..ATTEMPTS {
+        if let Ok(response) = send().await {
+            return Ok(response);
+        }
+        tokio::time::sleep(ATTEMPT_PAUSE).await;
+    }
+    send().await
+}

@@ -1,0 +1,83 @@
+//! Spaces out the attempts to give a group to the same node.
+//!
+//! Each attempt pauses the calls of a partition. A transfer that succeeds counts, too: a node that is unfit loses the group
+//! again, and would get it back at once.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use callboard_engine::Instant;
+use callboard_types::{GroupId, NodeId};
+
+/// The wait after the first attempt. It doubles with each further one, up to the longest.
+const FIRST_WAIT: Duration = Duration::from_secs(1);
+const LONGEST_WAIT: Duration = Duration::from_secs(16);
+/// Attempts are forgotten when there has been none for this long.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(30);
+
+/// A group, and the start of a node that is to lead it. A node that has started again begins without attempts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct TransferTarget {
+    pub group: GroupId,
+    pub node: NodeId,
+    pub node_start: u64,
+}
+
+/// The recent attempts of this node.
+#[derive(Debug, Default)]
+pub(super) struct TransferBackoff {
+    /// When the last attempt has ended, and how long the next one waits after it.
+    attempts: BTreeMap<TransferTarget, (Instant, Duration)>,
+}
+
+impl TransferBackoff {
+    /// Whether the next attempt may begin.
+    pub fn permits(&self, target: TransferTarget, now: Instant) -> bool {
+        self.attempts.get(&target).is_none_or(|(ended, wait)| now.saturating_since(*ended) >= *wait)
+    }
+
+    /// An attempt has ended, with any result.
+    pub fn attempted(&mut self, target: TransferTarget, now: Instant) {
+        self.attempts.retain(|_, (ended, _)| now.saturating_since(*ended) < FORGOTTEN_AFTER);
+        let wait = self.attempts.get(&target).map_or(FIRST_WAIT, |(_, wait)| LONGEST_WAIT.min(*wait * 2));
+        self.attempts.insert(target, (now, wait));
+    }
+
+    /// The node was too slow for an attempt. No call has waited for that, so the wait does not grow.
+    pub fn postponed(&mut self, target: TransferTarget, now: Instant) {
+        self.attempts.entry(target).or_insert((now, FIRST_WAIT)).0 = now;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TARGET: TransferTarget = TransferTarget { group: GroupId::Meta, node: NodeId(1), node_start: 1 };
+
+    fn at(seconds: u64) -> Instant {
+        Instant(seconds * 1_000_000)
+    }
+
+    #[test]
+    fn the_wait_doubles_up_to_its_limit_and_begins_anew_after_a_calm_time() {
+        let mut backoff = TransferBackoff::default();
+        let mut attempts = Vec::new();
+        for second in (0..70).chain(120..124) {
+            if backoff.permits(TARGET, at(second)) {
+                backoff.attempted(TARGET, at(second));
+                attempts.push(second);
+            }
+        }
+        assert_eq!(attempts, [0, 1, 3, 7, 15, 31, 47, 63, 120, 121, 123]);
+    }
+
+    #[test]
+    fn another_node_or_another_start_does_not_wait() {
+        let mut backoff = TransferBackoff::default();
+        backoff.attempted(TARGET, at(0));
+        assert!(!backoff.permits(TARGET, at(0)));
+        assert!(backoff.permits(TransferTarget { node: NodeId(2), ..TARGET }, at(0)));
+        assert!(backoff.permits(TransferTarget { node_start: 2, ..TARGET }, at(0)));
+    }
+}
