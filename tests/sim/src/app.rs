@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,7 +27,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::event_history::{GROUPS, NumberedOrder};
-use crate::history::{ClientCall, Schedule, Written};
+use crate::history::{Schedule, Written};
 use crate::machine::{Host, network, now};
 use crate::request::{self, Response};
 use crate::world::World;
@@ -39,6 +40,8 @@ pub const TALLY: &str = "tally";
 pub const ORPHAN_TIMEOUT: Duration = Duration::from_secs(4);
 /// An orphan with a context goes on for this long after the restart of its node.
 const LONGEST_ORPHAN: Duration = Duration::from_secs(12);
+/// A long turn works for up to this time before each of its nested calls.
+const LONGEST_STEP_MILLIS: u64 = 3_000;
 const TRACEPARENT: &str = "traceparent";
 const REENTRANCY_ID: &str = "dapr-reentrancy-id";
 
@@ -235,14 +238,14 @@ impl ActorHandler {
         match method.split_once('/').unwrap_or((&method, "")) {
             ("get", _) => self.load(&instance).await.map(Value::from),
             ("append", _) => {
-                let began = Duration::from_millis(self.body["began"].as_u64()?);
-                let call = ClientCall { number: self.body["call"].as_u64()?, began };
+                self.begins()?;
                 let old = self.load(&instance).await?;
                 app.spend_time().await;
-                let new = self.write(old, Some(call)).await?;
+                let new = self.write(old).await?;
                 *instance.lock() = Some(new);
                 Some(new.into())
             }
+            ("pay", _) => self.pay(&instance).await.map(Value::from),
             ("reenter", _) => {
                 let chain = self.header(REENTRANCY_ID).map(|id| (REENTRANCY_ID, id));
                 let answer = self.ask("POST", "method/append", chain, self.body.clone()).await?;
@@ -259,6 +262,47 @@ impl ActorHandler {
         }
     }
 
+    fn begins(&self) -> Option<()> {
+        let call = self.body["call"].as_u64()?;
+        self.app.world.check(|history| history.begins(call));
+        Some(())
+    }
+
+    /// A long turn that writes at its beginning and at its end, and calls other actors in between.
+    async fn pay(&self, instance: &Cached) -> Option<Written> {
+        self.begins()?;
+        let world = &self.app.world;
+        let mut value = self.load(instance).await?;
+        // Until the last write has its answer, the instance does not know what is stored.
+        *instance.lock() = None;
+        value = self.write(value).await?;
+
+        for nested in self.body["nested"].as_array()? {
+            sleep(world.dice(|dice| dice.millis(0, LONGEST_STEP_MILLIS))).await;
+            self.call_nested(nested["actor"].as_str()?, nested).await?;
+        }
+
+        let read = stored_value(&self.ask("GET", "state/v", None, Value::Null).await?)?;
+        if read != value && !world.plan.has_faults() {
+            world.fail(format!("{} has written {value} in its turn, and reads {read}", self.actor));
+        }
+        value = self.write(value).await?;
+        *instance.lock() = Some(value);
+        world.long_turns.fetch_add(1, Ordering::Relaxed);
+        Some(value)
+    }
+
+    async fn call_nested(&self, actor: &str, body: &Value) -> Option<()> {
+        let known = self.app.world.history(|history| history.known(actor));
+        let line = format!("POST /v1.0/actors/{ACTOR_TYPE}/{actor}/method/append");
+        let answer = request::send(self.app.host, &line, self.context(), body.clone()).await;
+        tracing::debug!("app {}: {} calls {actor}: {answer:?}", self.app.host, self.actor);
+
+        let value = answer.filter(|answer| answer.status == 200)?.json().as_u64()?;
+        self.app.world.check(|history| history.sees(actor, known, value));
+        Some(())
+    }
+
     /// The handler of a `DELETE` may save the instance's state.
     async fn deactivate(&self) -> Option<Value> {
         let instance = self.app.instances.lock().remove(&self.actor);
@@ -268,7 +312,7 @@ impl ActorHandler {
         self.app.spend_time().await;
         let old = instance.and_then(|instance| *instance.lock());
         if let Some(old) = old.filter(|_| self.app.world.dice(|dice| dice.one_in(4))) {
-            self.write(old, None).await;
+            self.write(old).await;
         }
         Some(Value::Null)
     }
@@ -307,9 +351,9 @@ impl ActorHandler {
         Some(value)
     }
 
-    async fn write(&self, old: Written, call: Option<ClientCall>) -> Option<Written> {
+    async fn write(&self, old: Written) -> Option<Written> {
         let world = &self.app.world;
-        let new = world.history(|history| history.begin_write(old, call, now()));
+        let new = world.history(|history| history.begin_write(old));
         let operations = json!([{ "operation": "upsert", "request": { "key": "v", "value": new } }]);
         let answer = self.save(operations).await;
         tracing::debug!("app {}: {} becomes {new} after {old}: {answer:?}", self.app.host, self.actor);
@@ -327,7 +371,6 @@ impl ActorHandler {
 
     async fn register_reminder(&self) -> Option<Value> {
         let (world, name) = (&self.app.world, format!("r{}", self.body["call"]));
-        // A call that runs again must register the same.
         let number = self.body["call"].as_u64()?;
         let (due, period, repeats) = (number * 37 % 1_500, 1 + number % 2, 1 + number % 3);
         let (first_due, fired) = (now() + Duration::from_millis(due), BTreeSet::new());
@@ -344,6 +387,12 @@ impl ActorHandler {
 
     fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name)?.to_str().ok()
+    }
+
+    /// The header that names this turn, if the SDK passes it on.
+    fn context(&self) -> Option<(&str, &str)> {
+        let context = self.header(TRACEPARENT).filter(|_| self.app.world.plan.passes_context)?;
+        Some((TRACEPARENT, context))
     }
 
     /// Sends a transaction. If the node has ended, it tries again and again.
@@ -373,8 +422,7 @@ impl ActorHandler {
         if self.has_given_up() {
             return None;
         }
-        let context = self.header(TRACEPARENT).filter(|_| self.app.world.plan.passes_context);
-        let header = header.or(context.map(|context| (TRACEPARENT, context)));
+        let header = header.or(self.context());
         let line = format!("{method} /v1.0/actors/{ACTOR_TYPE}/{}/{path}", self.actor);
         request::send(self.app.host, &line, header, body).await
     }

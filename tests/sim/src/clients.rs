@@ -15,11 +15,15 @@ use crate::world::World;
 
 /// How long a client waits that does not leave early.
 pub const TIMEOUT: Duration = Duration::from_secs(12);
+/// The same for a long turn.
+const LONG_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
     /// A method of the app.
     Call(&'static str),
+    /// A method that takes seconds, and calls other actors.
+    LongTurn,
     /// Reads the stored value without a turn.
     Read,
 }
@@ -55,24 +59,47 @@ impl Clients {
             let limit = if leaves { world.dice(|dice| dice.millis(5, 500)) } else { TIMEOUT };
             let (host, actor) = world.dice(|dice| (dice.pick(&entrances), dice.pick(&plan.actors)));
             if let Some((host, actor)) = host.zip(actor) {
-                match self.ask(*host, actor, operation, limit).await {
-                    Ok(()) => drop(self.answered.fetch_add(1, Ordering::Relaxed)),
-                    Err(why) => self.failures.lock().push(why),
-                }
+                self.note(self.ask(*host, actor, operation, limit).await);
             }
             sleep(world.dice(|dice| dice.millis(1, 2 * plan.pause_millis))).await;
         }
     }
 
+    /// A client whose actor always has a long turn, until all have to stop. That turn calls two of the other actors.
+    pub async fn run_long_turns(self: Arc<Self>, actor: String) {
+        let world = &self.world;
+        while !self.stops.load(Ordering::Relaxed) {
+            let entrances: Vec<Host> = world.entrances.lock().iter().copied().collect();
+            if let Some(host) = world.dice(|dice| dice.pick(&entrances)) {
+                self.note(self.ask(*host, &actor, Operation::LongTurn, LONG_TIMEOUT).await);
+            }
+            sleep(world.dice(|dice| dice.millis(1, 20))).await;
+        }
+    }
+
+    fn note(&self, result: Result<(), String>) {
+        match result {
+            Ok(()) => drop(self.answered.fetch_add(1, Ordering::Relaxed)),
+            Err(why) => self.failures.lock().push(why),
+        }
+    }
+
+    fn next_call(&self) -> u64 {
+        self.calls.fetch_add(1, Ordering::Relaxed)
+    }
+
     /// One operation through the node of `host`. The history checks its answer.
     pub async fn ask(&self, host: Host, actor: &str, operation: Operation, limit: Duration) -> Result<(), String> {
         let (began, known) = (now(), self.world.history(|history| history.known(actor)));
-        let call = self.calls.fetch_add(1, Ordering::Relaxed);
+        let call = self.next_call();
         let path = format!("/v1.0/actors/{ACTOR_TYPE}/{actor}");
         let (line, body) = match operation {
             Operation::Read => (format!("GET {path}/state/v"), Value::Null),
-            Operation::Call(method) => {
-                (format!("POST {path}/method/{method}"), json!({ "call": call, "began": began.as_millis() as u64 }))
+            Operation::Call(method) => (format!("POST {path}/method/{method}"), json!({ "call": call })),
+            Operation::LongTurn => {
+                let callees = self.world.dice(|dice| [(); 2].map(|()| dice.pick(&self.world.plan.actors)));
+                let nested = callees.map(|callee| json!({ "actor": callee, "call": self.next_call() }));
+                (format!("POST {path}/method/pay"), json!({ "call": call, "nested": nested }))
             }
         };
         let answer = timeout(limit, request::send(host, &line, None, body)).await;

@@ -122,11 +122,14 @@ impl SimCluster {
         let resources = plan.retention.map(resources_flag);
         // Corrupt data that no request reads is found only by this check.
         let data_check = (plan.scenario == Scenario::FailingDisk).then_some("--data-check-interval=10s");
+        // That of the Helm chart.
+        let grace = plan.has_long_turns.then_some("--dapr-graceful-shutdown-seconds=30");
         let argv = usual
             .split(' ')
             .chain(commits.as_deref())
             .chain(resources.as_deref())
             .chain(data_check)
+            .chain(grace)
             .chain(flags)
             .map(OsString::from)
             .collect();
@@ -213,9 +216,6 @@ impl SimCluster {
             let Machine { node: Some(node), clock, is_paused: false, .. } = &mut self.machines[host] else { continue };
             machine::enter(host, *clock);
             disk::with(host, disk::Disk::end_sync);
-            if node.shutdown.graceful.is_cancelled() {
-                self.world.history(|history| history.last_stopping = now());
-            }
             let ended = node.process.run();
             disk::with(host, disk::Disk::begin_sync);
             if let Some(result) = ended {

@@ -14,26 +14,15 @@ use crate::Verdict;
 /// The number of a write, from 1. 0: the actor has no value.
 pub type Written = u64;
 
-/// A call of a client.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ClientCall {
-    pub number: u64,
-    pub began: Duration,
-}
-
 #[derive(Default)]
 pub struct History {
-    /// A planned move cuts a turn off after this time, and its call then runs again.
-    drain_timeout: Duration,
     /// The wall clocks of two machines differ by at most this much.
     clock_error: Duration,
-    /// The last moment at which a node was stopping. Such a node cuts its turns off earlier.
-    pub last_stopping: Duration,
     writes: Vec<Write>,
     /// For each actor, the values that are known to have been stored, in their order.
     paths: BTreeMap<String, Vec<Written>>,
-    /// The calls that have had an effect.
-    done: BTreeSet<ClientCall>,
+    /// The numbers of the calls whose handlers have begun.
+    begun: BTreeSet<u64>,
     reminders: BTreeMap<String, Schedule>,
 }
 
@@ -41,8 +30,6 @@ struct Write {
     replaces: Written,
     /// The length of the path that ends with it.
     depth: usize,
-    call: Option<ClientCall>,
-    at: Duration,
 }
 
 pub struct Schedule {
@@ -54,13 +41,18 @@ pub struct Schedule {
 }
 
 impl History {
-    pub fn new(drain_timeout: Duration, clock_error: Duration) -> Self {
-        Self { drain_timeout, clock_error, ..Self::default() }
+    pub fn new(clock_error: Duration) -> Self {
+        Self { clock_error, ..Self::default() }
+    }
+
+    /// A handler begins. No client repeats a call, so Callboard must not either, whatever has happened.
+    pub fn begins(&mut self, call: u64) -> Verdict {
+        if self.begun.insert(call) { Ok(()) } else { Err(format!("call {call} runs a second time")) }
     }
 
     /// An app is about to write. Returns the new value.
-    pub fn begin_write(&mut self, replaces: Written, call: Option<ClientCall>, at: Duration) -> Written {
-        self.writes.push(Write { replaces, depth: self.depth(replaces) + 1, call, at });
+    pub fn begin_write(&mut self, replaces: Written) -> Written {
+        self.writes.push(Write { replaces, depth: self.depth(replaces) + 1 });
         self.writes.len() as Written
     }
 
@@ -89,16 +81,7 @@ impl History {
             return Err(format!("{actor}: value number {depth} was answered after number {known} had been seen"));
         }
         path.extend(new.iter().rev());
-        new.iter().rev().try_for_each(|value| self.takes_effect(*value))
-    }
-
-    /// A call has an effect once, unless a planned move has cut its turn off.
-    fn takes_effect(&mut self, value: Written) -> Verdict {
-        let Write { call: Some(call), at, .. } = self.writes[value as usize - 1] else { return Ok(()) };
-        if self.done.insert(call) || at - call.began >= self.drain_timeout || self.last_stopping > call.began {
-            return Ok(());
-        }
-        Err(format!("call {} has had a second effect: {value}", call.number))
+        Ok(())
     }
 
     fn depth(&self, value: Written) -> usize {
@@ -148,9 +131,9 @@ mod tests {
     #[test]
     fn a_lost_update_and_a_stale_read_are_found() {
         let mut history = History::default();
-        let first = history.begin_write(0, None, SECOND);
-        let [second, rival] = [first; 2].map(|replaces| history.begin_write(replaces, None, SECOND));
-        let [third, after_rival] = [second, rival].map(|replaces| history.begin_write(replaces, None, SECOND));
+        let first = history.begin_write(0);
+        let [second, rival] = [first; 2].map(|replaces| history.begin_write(replaces));
+        let [third, after_rival] = [second, rival].map(|replaces| history.begin_write(replaces));
         assert_eq!(history.sees("tom", 0, second), Ok(()));
         assert_eq!(history.known("tom"), 2, "the first value must have been stored, too");
         assert_eq!(history.sees("tom", 1, first), Ok(()), "both were under way");
@@ -161,14 +144,9 @@ mod tests {
     }
 
     #[test]
-    fn a_call_that_runs_twice_is_found_unless_its_drain_time_has_passed() {
-        for (again_at, is_allowed) in [(SECOND, false), (2 * SECOND, true)] {
-            let mut history = History::new(2 * SECOND, Duration::ZERO);
-            let call = Some(ClientCall { number: 1, began: Duration::ZERO });
-            let first = history.begin_write(0, call, Duration::ZERO);
-            let second = history.begin_write(first, call, again_at);
-            assert_eq!(history.sees("tom", 0, second).is_ok(), is_allowed);
-        }
+    fn a_call_that_runs_twice_is_found() {
+        let mut history = History::default();
+        assert_eq!([1, 2, 1].map(|call| history.begins(call).is_ok()), [true, true, false]);
     }
 
     #[test]

@@ -11,6 +11,7 @@
 //!   clients    callers                 app      the app beside each node     history  checks what both have seen
 //!   publishers of events, in the seeds from `seeds::EVENTS` on            event_history  checks their events
 //!   workflows  their clients, in the seeds from `seeds::WORKFLOWS` on
+//!   handovers  crashes at each step of a planned move, in the seeds from `seeds::LONG_TURNS` on
 //!   machine/   clocks, random numbers, network, disks, and processes
 //! ```
 //!
@@ -28,6 +29,7 @@ mod cluster;
 mod event_history;
 mod faults;
 mod gateways;
+mod handovers;
 mod history;
 mod machine;
 mod plan;

@@ -11,8 +11,8 @@ use crate::random::Random;
 /// The most by which a fault sets a wall clock, in milliseconds.
 pub const MAX_CLOCK_OFFSET: u64 = 450;
 
-/// See the function of the same name in [`crate::scenarios`], [`crate::splits`], [`crate::gateways`] or
-/// [`crate::workflows`].
+/// See the function of the same name in [`crate::scenarios`], [`crate::splits`], [`crate::gateways`],
+/// [`crate::handovers`] or [`crate::workflows`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scenario {
     PlannedMoves,
@@ -29,6 +29,7 @@ pub enum Scenario {
     WorkflowCrashes,
     SplitCrashes,
     SleepThroughSplits,
+    HandoverCrashes,
     Gateways,
     /// Of three nodes; a bit for each direction that is closed: six for TCP, and six for UDP above them.
     ClosedPorts(u16),
@@ -38,6 +39,8 @@ pub enum Scenario {
 pub const GATEWAYS: u64 = 500_000_000;
 /// Seeds from here on stand for [`Scenario::ClosedPorts`].
 pub const CLOSED_PORTS: u64 = 1_000_000_000;
+/// In the seeds from here on, some actors always have a long turn that calls other actors.
+pub const LONG_TURNS: u64 = 1_500_000_000;
 /// Seeds from here on also have publishers and subscribers. This one stands for [`Scenario::EventCrashes`].
 pub const EVENTS: u64 = 2_000_000_000;
 /// In the seeds from here on, partitions split. Every third one has events.
@@ -156,6 +159,8 @@ pub struct Plan {
     pub retention: Option<Duration>,
     /// Whether each app has a worker, and clients start workflows.
     pub has_workflows: bool,
+    /// Whether further clients keep actors in long turns. Nodes then have a grace time of 30 seconds.
+    pub has_long_turns: bool,
 }
 
 impl Plan {
@@ -163,7 +168,12 @@ impl Plan {
         let usual = SCENARIOS[seed as usize % SCENARIOS.len()];
         let scenario = match seed {
             GATEWAYS..CLOSED_PORTS => Scenario::Gateways,
-            CLOSED_PORTS..EVENTS => Scenario::ClosedPorts((seed - CLOSED_PORTS) as u16 % (1 << 12)),
+            CLOSED_PORTS..LONG_TURNS => Scenario::ClosedPorts((seed - CLOSED_PORTS) as u16 % (1 << 12)),
+            LONG_TURNS..EVENTS => match seed % 4 {
+                0 | 1 => Scenario::PlannedMoves,
+                2 => Scenario::HandoverCrashes,
+                _ => Scenario::Storm,
+            },
             EVENTS => Scenario::EventCrashes,
             // A recovery may lose the last steps of a workflow.
             WORKFLOWS.. if seed % 10 == 1 || usual == Scenario::LostMajority => Scenario::WorkflowCrashes,
@@ -173,7 +183,8 @@ impl Plan {
         };
         let is_of_splits = matches!(scenario, Scenario::SplitCrashes | Scenario::SleepThroughSplits);
         let splits = match seed {
-            ..SPLITS => false,
+            ..LONG_TURNS | EVENTS..SPLITS => false,
+            LONG_TURNS..EVENTS => seed % 8 < 4 && seed % 4 != 0,
             SPLITS..WORKFLOWS => true,
             WORKFLOWS.. => is_of_splits || seed % 3 == 2,
         };
@@ -224,8 +235,14 @@ impl Plan {
             events: has_events.then_some(if seed == EVENTS { EventLoad::LARGE } else { EventLoad::SMALL }),
             retention: (has_events && seed % 7 < 4).then(|| Duration::from_secs(seed % 7)),
             has_workflows: seed >= WORKFLOWS,
+            has_long_turns: (LONG_TURNS..EVENTS).contains(&seed),
         };
         Self { commits_at_turn_end: !plan.is_reentrant && seed.is_multiple_of(3), ..plan }
+    }
+
+    /// Whether anything happens but planned changes.
+    pub fn has_faults(&self) -> bool {
+        self.scenario != Scenario::PlannedMoves
     }
 
     /// By how much the wall clocks of two machines may differ.

@@ -16,7 +16,7 @@ use crate::machine::{Host, disk, now};
 use crate::plan::Scenario;
 use crate::publishers::RunningPublishers;
 use crate::workflows::{WorkflowClients, workflow_crashes};
-use crate::{Verdict, gateways, splits};
+use crate::{Verdict, gateways, handovers, splits};
 
 /// After a fault has begun or ended, every actor is served again within this time.
 pub const SERVED_WITHIN: Duration = seconds(10);
@@ -37,7 +37,10 @@ pub fn run(cluster: &mut SimCluster) -> Verdict {
     form(cluster, &hosts)?;
     let publishers = world.plan.events.map(|load| RunningPublishers::start(cluster, load)).transpose()?;
     let workflows = world.workflows.clone().map(|load| WorkflowClients::start(cluster, load));
-    let clients: Vec<_> = (0..world.plan.clients).map(|_| cluster.spawn(cluster.clients.clone().run())).collect();
+    let mut clients: Vec<_> = (0..world.plan.clients).map(|_| cluster.spawn(cluster.clients.clone().run())).collect();
+    if world.plan.has_long_turns {
+        clients.extend(handovers::start_long_turns(cluster));
+    }
     cluster.pass(world.dice(|dice| dice.millis(200, 1_000)))?;
     let operator = world.plan.has_splits.then(|| cluster.spawn(splits::split_at_any_time(cluster)));
     match world.plan.scenario {
@@ -58,6 +61,7 @@ pub fn run(cluster: &mut SimCluster) -> Verdict {
         Scenario::WorkflowCrashes => planned_moves(cluster).and_then(|()| workflow_crashes(cluster, &hosts)),
         Scenario::SplitCrashes => splits::split_crashes(cluster, &hosts),
         Scenario::SleepThroughSplits => splits::sleep_through_splits(cluster, &hosts),
+        Scenario::HandoverCrashes => handovers::handover_crashes(cluster, &hosts),
         Scenario::Gateways => gateways::gateways(cluster, &hosts),
     }?;
     cluster.complete(futures_util::future::join_all(operator))?;
@@ -66,6 +70,9 @@ pub fn run(cluster: &mut SimCluster) -> Verdict {
     cluster.expect_service(&each_of(&running), SERVED_WITHIN, "after the faults")?;
     cluster.clients.stops.store(true, Ordering::Relaxed);
     cluster.complete(futures_util::future::join_all(clients))?;
+    if !world.plan.has_faults() {
+        expect_no_failed_call(cluster)?;
+    }
     let missing = |cluster: &SimCluster| cluster.world.history(|history| history.missing_reminder());
     cluster
         .pass_until(seconds(20), |cluster| now().subsec_millis().is_multiple_of(100) && missing(cluster).is_none())?;
@@ -142,8 +149,12 @@ fn planned_moves(cluster: &mut SimCluster) -> Verdict {
         cluster.expect_service(&[vec![host]], SETTLES_WITHIN, "after a planned start")?;
         world.entrances.lock().insert(host);
     }
+    expect_no_failed_call(cluster)
+}
+
+fn expect_no_failed_call(cluster: &SimCluster) -> Verdict {
     let failed = cluster.clients.failures.lock().first().cloned();
-    let failed = failed.or_else(|| world.workflows.as_ref()?.failures().first().cloned());
+    let failed = failed.or_else(|| cluster.world.workflows.as_ref()?.failures().first().cloned());
     failed.map_or(Ok(()), |why| Err(format!("a call has failed, although there were only planned moves: {why}")))
 }
 

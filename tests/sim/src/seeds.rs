@@ -14,7 +14,7 @@ use tracing_subscriber::fmt::format::Writer;
 
 use crate::cluster::SimCluster;
 use crate::machine::{self, OUTSIDE, network, now};
-pub use crate::plan::{CLOSED_PORTS, EVENTS, GATEWAYS, SPLITS, WORKFLOWS};
+pub use crate::plan::{CLOSED_PORTS, EVENTS, GATEWAYS, LONG_TURNS, SPLITS, WORKFLOWS};
 use crate::world::World;
 use crate::{Verdict, scenarios};
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use callboard_tests::workflow_load::WorkflowLoad;
@@ -23,6 +23,8 @@ pub struct World {
     pub starts: Mutex<BTreeMap<Host, Vec<Duration>>>,
     /// Apps are sometimes very slow, and clients leave early.
     pub is_rough: AtomicBool,
+    /// How many long turns have come to the end of their handlers.
+    pub long_turns: AtomicU64,
     pub events: Mutex<EventHistory>,
     pub workflows: Option<Arc<WorkflowLoad>>,
     history: Mutex<History>,
@@ -35,12 +37,13 @@ impl World {
         let mut dice = Random::new(seed);
         let plan = Plan::of(seed, &mut dice);
         Self {
-            history: Mutex::new(History::new(plan.drain_timeout, plan.clock_error())),
+            history: Mutex::new(History::new(plan.clock_error())),
             workflows: plan.has_workflows.then(|| WorkflowLoad::new("app", plan.clock_error())),
             plan,
             entrances: Mutex::default(),
             starts: Mutex::default(),
             is_rough: AtomicBool::new(false),
+            long_turns: AtomicU64::new(0),
             events: Mutex::default(),
             dice: Mutex::new(dice),
             violation: Mutex::default(),

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use callboard_sim::seeds::{self, CLOSED_PORTS, EVENTS, GATEWAYS, SPLITS, WORKFLOWS};
+use callboard_sim::seeds::{self, CLOSED_PORTS, EVENTS, GATEWAYS, LONG_TURNS, SPLITS, WORKFLOWS};
 
 /// The test that runs a seed when it is in a process of its own.
 const CHILD: &str = "all_promises_hold_for_every_seed";
@@ -17,6 +17,8 @@ const WITH_EVENTS: u64 = 6;
 const WITH_SPLITS: u64 = 8;
 /// And for the runs with workflows.
 const WITH_WORKFLOWS: u64 = 4;
+/// And for the runs with long turns.
+const WITH_LONG_TURNS: u64 = 8;
 /// And for the runs with a few gateways.
 const WITH_GATEWAYS: u64 = 3;
 
@@ -62,6 +64,13 @@ fn the_same_promises_hold_while_partitions_split() {
 fn workflows_end_with_the_right_output_in_the_same_scenarios() {
     let first = WORKFLOWS + number("CALLBOARD_SIM_FROM").unwrap_or(1);
     let count = number("CALLBOARD_SIM_SEEDS").map_or(WITH_WORKFLOWS, |count| count.div_ceil(4));
+    expect_no_failure(first..first + count);
+}
+
+#[test]
+fn long_and_nested_turns_outlive_planned_moves_and_no_crash_repeats_them() {
+    let first = LONG_TURNS + number("CALLBOARD_SIM_FROM").unwrap_or(1);
+    let count = number("CALLBOARD_SIM_SEEDS").map_or(WITH_LONG_TURNS, |count| count.div_ceil(4));
     expect_no_failure(first..first + count);
 }
 
