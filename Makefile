@@ -17,7 +17,7 @@ SEEDS ?= 500
 DOSE ?= full
 
 .PHONY: help tools binaries build dist install test test-crate test-one sim sdk sdk-all pictures conversations mutants \
-	faults faults-small faults-full soak demo bench fuzz fmt lint package test-image image chart check-version push-image publish ci
+	rehearsal faults faults-small faults-full soak demo bench fuzz fmt lint package test-image image chart check-version push-image publish ci
 
 help: ## this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 18
@@ -73,7 +73,7 @@ chart: ## the Helm chart as an archive, in the target folder's packages/
 check-version push-image publish:
 	@.ci/release $@
 
-sdk: PAIRS := console:: own:: blocks:: deadlocks:: orphans:: events::of_python:: workflows::of_python:: registry:: ingress:: oauth::
+sdk: PAIRS := console:: own:: blocks:: deadlocks:: orphans:: events::of_python:: workflows::of_python:: registry:: ingress:: oauth:: rehearsal::short
 sdk: conversations ## published packages, unmodified: each actor host with the client of its own package, and clients of registries
 sdk-all: conversations ## every actor host with every client, plain HTTP among them
 
@@ -87,9 +87,13 @@ KUBERNETES := kubernetes-server=1.34.3 kubernetes-client=1.34.3 kubernetes-helm=
 sdk-all: export CALLBOARD_INCREMENTS := 10000
 sdk-all: DATABASES := aiosmtpd redis postgresql etcd jq
 conversations: binaries
-	@.ci/packages python3-venv nodejs java curl chromium $(DATABASES)
+	@.ci/packages python3-venv nodejs java curl chromium promtool $(DATABASES)
 	@variables=$$(.ci/sdk $(PAIRS)); $(if $(filter-out kubernetes::,$(PAIRS)),,variables+=" CALLBOARD_KUBERNETES=$$(.ci/conda $(KUBERNETES))";) \
 		env $$variables .ci/test -p callboard-tests --test sdk -- --ignored --test-threads=3 $(PAIRS)
+
+rehearsal: binaries ## an ordinary day of a shop in Python: a rollout, restarts, growth with a split, and shrinking, under load
+	@.ci/packages python3-venv nodejs java promtool
+	@env $$(.ci/sdk rehearsal::) $(PROGRESS) cargo test --locked -p callboard-tests --test sdk -- --ignored --nocapture rehearsal::whole
 
 mutants: tools ## takes out each rule that makes this safe: a test must go red (MUTANT=name tries one)
 	@.ci/mutants $(MUTANT)

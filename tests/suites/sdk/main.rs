@@ -25,6 +25,7 @@ mod openapi;
 mod orphans;
 mod readme;
 mod registry;
+mod rehearsal;
 mod survival;
 mod tutorials;
 mod workflows;

@@ -1,0 +1,230 @@
+//! The customers of the shop, and the audit of its books. No customer repeats a call.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use callboard_tests::http::{Outgoing, request};
+use callboard_tests::wait::{TIMEOUT, busy, eventually};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
+
+/// The turn of a slow order takes this long.
+const SLOW_ORDER: Duration = Duration::from_secs(8);
+/// So many slow orders run at any time. Most partitions then never have a moment without one.
+const SLOW_CUSTOMERS: u32 = 48;
+const QUICK_CUSTOMERS: u32 = 2;
+const ACCOUNTS: usize = 16;
+/// Each of these has an actor of its own, which is free whenever it is called.
+const SHELVES: usize = 16;
+/// The pause of a customer between two short calls, and between two quick orders.
+const PAUSE: Duration = Duration::from_millis(400);
+/// The limit of a call, which is that of the SDKs, and of a workflow.
+const CALL_LIMIT: Duration = Duration::from_secs(60);
+const WORKFLOW_LIMIT: Duration = Duration::from_secs(300);
+
+#[derive(Debug, Clone, Copy)]
+pub struct WorkflowSizes {
+    /// The activities of `restock`, one after the other.
+    pub steps: u64,
+    /// The children of `stocktaking`, all at once.
+    pub children: u64,
+}
+
+pub struct ShopLoad {
+    customers: Arc<Customers>,
+    tasks: JoinSet<()>,
+}
+
+#[derive(Default)]
+struct Customers {
+    entrances: Vec<SocketAddr>,
+    stops: AtomicBool,
+    /// The number of orders that have begun. Order n pays n + 1 into the account n modulo [`ACCOUNTS`].
+    orders: AtomicUsize,
+    slow_orders_placed: AtomicUsize,
+    /// The calls of each shelf.
+    looks: Mutex<BTreeMap<usize, u64>>,
+    workflows: AtomicUsize,
+    waits: Mutex<Vec<Duration>>,
+    failures: Mutex<Vec<String>>,
+}
+
+impl ShopLoad {
+    pub fn start(entrances: Vec<SocketAddr>, sizes: WorkflowSizes) -> Self {
+        let customers = Arc::new(Customers { entrances, ..Customers::default() });
+        let mut tasks = JoinSet::new();
+        for number in 0..SLOW_CUSTOMERS {
+            tasks.spawn(customers.clone().place_orders(SLOW_ORDER * number / SLOW_CUSTOMERS, SLOW_ORDER));
+        }
+        for number in 0..QUICK_CUSTOMERS {
+            tasks.spawn(customers.clone().place_orders(PAUSE * number / QUICK_CUSTOMERS, Duration::ZERO));
+        }
+        for shelf in 0..SHELVES {
+            tasks.spawn(customers.clone().look_at(shelf));
+        }
+        tasks.spawn(customers.clone().run_workflows("restock", sizes.steps));
+        tasks.spawn(customers.clone().run_workflows("stocktaking", sizes.children));
+        Self { customers, tasks }
+    }
+
+    /// Waits until some more slow orders have ended.
+    pub async fn advance(&self) {
+        let placed = || self.customers.slow_orders_placed.load(Ordering::Relaxed);
+        let wanted = placed() + 4;
+        eventually(CALL_LIMIT, "slow orders end", async || (placed() >= wanted).then_some(())).await;
+    }
+
+    /// How long each short call since the last time has taken.
+    pub fn take_waits(&self) -> Vec<Duration> {
+        std::mem::take(&mut *self.customers.waits.lock())
+    }
+
+    pub fn expect_no_failure(&self, when: &str) {
+        let failures = self.customers.failures.lock();
+        assert!(failures.is_empty(), "{when}: {} calls have failed: {failures:#?}", failures.len());
+    }
+
+    /// Waits for the running calls and workflows, and compares the books with what the customers have done.
+    /// `auditor` is a sidecar of the app, because no other may read its actors.
+    pub async fn stop_and_audit(mut self, auditor: SocketAddr) -> String {
+        self.customers.stops.store(true, Ordering::Relaxed);
+        while let Some(ended) = self.tasks.join_next().await {
+            ended.expect("no customer panics");
+        }
+        self.expect_no_failure("at the end");
+
+        let customers = &self.customers;
+        let books = Books(auditor);
+        let orders = customers.orders.load(Ordering::Relaxed);
+        let (reminders, events) = books.audit_orders(orders).await;
+        books.audit_accounts(orders).await;
+        let looks = customers.looks.lock().clone();
+        for (shelf, count) in &looks {
+            assert_eq!(books.stored("Shelf", *shelf, "total").await, *count, "calls of shelf {shelf}");
+        }
+
+        let looks: u64 = looks.values().sum();
+        let workflows = customers.workflows.load(Ordering::Relaxed);
+        format!(
+            "{orders} orders, {looks} short calls and {workflows} workflows, each once. \
+             Of what comes at least once, {reminders} reminders and {events} events came again"
+        )
+    }
+}
+
+impl Customers {
+    fn goes_on(&self) -> bool {
+        !self.stops.load(Ordering::Relaxed)
+    }
+
+    fn request(&self, number: usize, method: &str, path: &str) -> Outgoing {
+        request(self.entrances[number % self.entrances.len()], method, path).within(CALL_LIMIT)
+    }
+
+    /// Sends the request once, and notes a failure.
+    async fn send(&self, what: &str, request: Outgoing) {
+        match request.try_send().await {
+            Ok(answer) if (200..300).contains(&answer.status) => {}
+            Ok(answer) => self.failures.lock().push(format!("{what}: {} {}", answer.status, answer.text())),
+            Err(error) => self.failures.lock().push(format!("{what}: {error}")),
+        }
+    }
+
+    async fn place_orders(self: Arc<Self>, first_after: Duration, takes: Duration) {
+        busy(first_after).await;
+        while self.goes_on() {
+            let number = self.orders.fetch_add(1, Ordering::Relaxed);
+            let order =
+                json!({ "account": (number % ACCOUNTS).to_string(), "amount": number + 1, "seconds": takes.as_secs() });
+            let path = format!("/v1.0/actors/Order/{number}/method/place");
+            self.send(&path, self.request(number, "POST", &path).json(&order)).await;
+
+            if takes.is_zero() {
+                busy(PAUSE).await;
+            } else {
+                self.slow_orders_placed.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+    }
+
+    async fn look_at(self: Arc<Self>, shelf: usize) {
+        let path = format!("/v1.0/actors/Shelf/{shelf}/method/look");
+        busy(PAUSE * shelf as u32 / SHELVES as u32).await;
+        while self.goes_on() {
+            let began = Instant::now();
+            self.send(&path, self.request(shelf, "POST", &path)).await;
+            self.waits.lock().push(began.elapsed());
+            *self.looks.lock().entry(shelf).or_default() += 1;
+            busy(PAUSE).await;
+        }
+    }
+
+    /// Runs one instance after the other. Each returns its input.
+    async fn run_workflows(self: Arc<Self>, name: &'static str, size: u64) {
+        while self.goes_on() {
+            let number = self.workflows.fetch_add(1, Ordering::Relaxed);
+            let start = format!("/v1.0/workflows/dapr/{name}/start?instanceID={name}-{number}");
+            self.send(&start, self.request(number, "POST", &start).json(&size)).await;
+
+            let output = tokio::time::timeout(WORKFLOW_LIMIT, self.output_of(name, number)).await;
+            assert_eq!(output, Ok(json!(size.to_string())), "the output of {name}-{number}");
+        }
+    }
+
+    /// Waits for the end of a workflow.
+    async fn output_of(&self, name: &str, number: usize) -> Value {
+        let path = format!("/v1.0/workflows/dapr/{name}-{number}");
+        loop {
+            busy(SLOW_ORDER / 4).await;
+            let state = self.request(number, "GET", &path).send().await.expect(200).json();
+            assert!(state["runtimeStatus"] != "FAILED", "{state}");
+            if state["runtimeStatus"] == "COMPLETED" {
+                return state["properties"]["dapr.workflow.output"].clone();
+            }
+        }
+    }
+}
+
+/// The state of the actors, as this sidecar reads it.
+struct Books(SocketAddr);
+
+impl Books {
+    /// Each order has run once, and has had its reminder and its event. Returns how many of these two came again.
+    async fn audit_orders(&self, orders: usize) -> (u64, u64) {
+        let mut repeated = (0, 0);
+        for order in 0..orders {
+            let runs = [self.stored("Order", order, "begun").await, self.stored("Order", order, "placed").await];
+            assert_eq!(runs, [1, 1], "how often order {order} has begun and ended");
+
+            let (shipped, mailed) = eventually(TIMEOUT, &format!("order {order} is shipped and mailed"), async || {
+                let counts =
+                    (self.stored("Order", order, "shipped").await, self.stored("Order", order, "mailed").await);
+                (counts.0 > 0 && counts.1 > 0).then_some(counts)
+            })
+            .await;
+            repeated = (repeated.0 + shipped - 1, repeated.1 + mailed - 1);
+        }
+        repeated
+    }
+
+    /// Each payment is in its account once, by a call, and in its ledger once, by an event.
+    async fn audit_accounts(&self, orders: usize) {
+        for account in 0..ACCOUNTS {
+            let paid: u64 = (account..orders).step_by(ACCOUNTS).map(|order| order as u64 + 1).sum();
+            assert_eq!(self.stored("Account", account, "total").await, paid, "account {account}");
+
+            let booked = async || Some(self.stored("Ledger", account, "total").await).filter(|booked| *booked >= paid);
+            assert_eq!(eventually(TIMEOUT, "the ledger has all payments", booked).await, paid, "ledger {account}");
+        }
+    }
+
+    /// A number in the state of an actor. 0 if it has none.
+    async fn stored(&self, kind: &str, id: usize, key: &str) -> u64 {
+        let answer = request(self.0, "GET", &format!("/v1.0/actors/{kind}/{id}/state/{key}")).send().await;
+        if answer.status == 204 { 0 } else { answer.expect(200).json().as_u64().expect("a number") }
+    }
+}

@@ -1,0 +1,204 @@
+//! The processes of the shop, and the changes that an operator makes to them. They start and stop as in Kubernetes.
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::process::Command;
+use std::time::Duration;
+
+use callboard_tests::node::{Node, Setup};
+use callboard_tests::ports;
+use callboard_tests::process::Process;
+use callboard_tests::wait::eventually;
+use futures_util::future::join_all;
+use rustix::process::Signal;
+use serde_json::Value;
+
+use super::alerts::MetricsRecorder;
+use crate::{Kit, STARTED_WITHIN, python};
+
+/// The grace time of the chart's storage nodes, and the default of Kubernetes for an app.
+const GRACE: Duration = Duration::from_secs(30);
+/// All replicas have moved within this time.
+const SETTLES_WITHIN: Duration = Duration::from_secs(180);
+
+/// What a pod runs.
+#[derive(Debug, Clone, Copy)]
+pub enum Program {
+    App,
+    Worker,
+}
+
+/// A process of the shop with its sidecar.
+struct Pod {
+    sidecar: Node,
+    process: Process,
+}
+
+pub struct ShopSite {
+    storage: Vec<Node>,
+    /// The sidecars of the callers. They stay.
+    entrances: Vec<Node>,
+    /// The oldest first.
+    apps: VecDeque<Pod>,
+    workers: VecDeque<Pod>,
+    metrics: MetricsRecorder,
+}
+
+impl ShopSite {
+    /// Three storage nodes, two pods of the app, a worker, and two sidecars for callers.
+    pub async fn open() -> Self {
+        let mut site = Self {
+            storage: Vec::new(),
+            entrances: Vec::new(),
+            apps: VecDeque::new(),
+            workers: VecDeque::new(),
+            metrics: MetricsRecorder::start(),
+        };
+        for _ in 0..3 {
+            site.add_storage_node().await;
+        }
+        site.settle().await;
+
+        // They have the app id of the worker, so that they can start its workflows.
+        site.entrances = join_all([(); 2].map(|()| site.sidecar("stock").ready())).await;
+        site.entrances.iter().for_each(|node| site.metrics.watch(node));
+        for program in [Program::App, Program::App, Program::Worker] {
+            site.add_pod(program).await;
+        }
+        site
+    }
+
+    pub fn entrances(&self) -> Vec<SocketAddr> {
+        self.entrances.iter().map(Node::http).collect()
+    }
+
+    pub fn sidecar_of_app(&self) -> SocketAddr {
+        self.apps[0].sidecar.http()
+    }
+
+    /// Starts a new pod, and then ends the oldest one: first its process, and after that its sidecar.
+    pub async fn replace_oldest_pod(&mut self, program: Program) {
+        self.add_pod(program).await;
+        let Pod { mut sidecar, mut process } = self.pods(program).pop_front().expect("an older pod");
+
+        process.signal(Signal::TERM);
+        process.wait_end(GRACE).await;
+        stop(&mut sidecar).await;
+        self.metrics.forget(&sidecar);
+        expect_no_exception(&process);
+    }
+
+    pub async fn restart_storage_node(&mut self, index: usize) {
+        stop(&mut self.storage[index]).await;
+        self.storage[index].restart_ready().await;
+        self.settle().await;
+    }
+
+    /// Adds storage nodes. Returns the number of partitions before and after that.
+    pub async fn grow(&mut self, nodes: usize) -> (u64, u64) {
+        let before = self.settle().await;
+        for _ in 0..nodes {
+            self.add_storage_node().await;
+        }
+        eventually(SETTLES_WITHIN, "the partitions split", async || (self.settle().await > before).then_some(())).await;
+        (before, self.settle().await)
+    }
+
+    /// Lets the latest storage nodes leave, one after the other.
+    pub async fn shrink(&mut self, nodes: usize) {
+        for _ in 0..nodes {
+            let mut node = self.storage.pop().expect("a storage node");
+            let leave = format!("/cluster/v1/leave?wait={}", SETTLES_WITHIN.as_secs());
+            node.post(&leave).within(SETTLES_WITHIN).send().await.expect(200);
+            assert!(node.wait_end(GRACE * 2).await.success(), "{}", node.log());
+            self.metrics.forget(&node);
+            self.settle().await;
+        }
+    }
+
+    /// No call of a handler has failed, and no alert would fire.
+    pub async fn expect_no_trouble(self) {
+        self.apps.iter().chain(&self.workers).for_each(|pod| expect_no_exception(&pod.process));
+        self.metrics.expect_no_alert().await;
+    }
+
+    fn pods(&mut self, program: Program) -> &mut VecDeque<Pod> {
+        match program {
+            Program::App => &mut self.apps,
+            Program::Worker => &mut self.workers,
+        }
+    }
+
+    fn joining(&self, setup: Setup) -> Setup {
+        let peers: Vec<_> = self.storage.iter().take(3).map(|node| node.peer().to_string()).collect();
+        if peers.is_empty() { setup } else { setup.arg(format!("--join={}", peers.join(","))) }
+    }
+
+    fn sidecar(&self, app_id: &str) -> Setup {
+        self.joining(Setup::new(app_id).splitting().arg("--role=gateway"))
+    }
+
+    async fn add_storage_node(&mut self) {
+        let name = format!("--node-name=storage-{}", self.storage.len());
+        let grace = format!("--dapr-graceful-shutdown-seconds={}", GRACE.as_secs());
+        let setup = Setup::new("callboard").splitting().args(&["--role=storage", &name, &grace]);
+        let node = self.joining(setup).ready().await;
+        self.metrics.watch(&node);
+        self.storage.push(node);
+    }
+
+    async fn add_pod(&mut self, program: Program) {
+        let port = ports::free();
+        let (setup, argument) = match program {
+            Program::App => (self.sidecar("shop").app_at(([127, 0, 0, 1], port).into()), "app"),
+            Program::Worker => (self.sidecar("stock"), "worker"),
+        };
+        let sidecar = setup.start().await;
+        self.metrics.watch(&sidecar);
+
+        let mut command = Command::new(python());
+        command.args([&Kit::source("python", "shop.py"), argument]).envs(Kit::Python.environment());
+        let ports =
+            [("APP_PORT", port), ("DAPR_HTTP_PORT", sidecar.http().port()), ("DAPR_GRPC_PORT", sidecar.grpc().port())];
+        command.envs(ports.map(|(name, port)| (name, port.to_string())));
+        let mut process = Process::start(&mut command, &sidecar.setup().home().join(argument));
+
+        eventually(STARTED_WITHIN, "the pod is ready", async || {
+            assert!(process.is_running(), "{}", process.log());
+            is_ready(program, &sidecar.metadata().await).then_some(())
+        })
+        .await;
+        self.pods(program).push_back(Pod { sidecar, process });
+    }
+
+    /// Waits until nothing moves or splits, and a node may fail. Returns the number of partitions.
+    async fn settle(&self) -> u64 {
+        eventually(SETTLES_WITHIN, "the cluster settles", async || {
+            // A survey asks every node, so it must not be a load of its own.
+            tokio::time::sleep(Duration::from_millis(250)).await;
+            let status = self.storage[0].get("/cluster/v1/status").send().await.expect(200).json();
+            let is_whole = status["nodes"]["storage"] == self.storage.len() && status["mayFail"].as_u64()? > 0;
+            let is_at_rest = status["moves"] == 0 && status["partitions"]["splittingTo"].is_null();
+            status["partitions"]["total"].as_u64().filter(|_| is_whole && is_at_rest)
+        })
+        .await
+    }
+}
+
+fn is_ready(program: Program, metadata: &Value) -> bool {
+    match program {
+        Program::App => metadata["actorRuntime"]["activeActors"].as_array().is_some_and(|types| !types.is_empty()),
+        Program::Worker => metadata["workflows"]["connectedWorkers"].as_u64() > Some(0),
+    }
+}
+
+/// A reminder or an event whose handler fails comes again, so only the log shows that a call in it has failed.
+fn expect_no_exception(process: &Process) {
+    let log = process.log();
+    assert!(!log.contains("Traceback"), "{log}");
+}
+
+async fn stop(node: &mut Node) {
+    node.terminate();
+    assert!(node.wait_end(GRACE * 2).await.success(), "{}", node.log());
+}
