@@ -1,6 +1,7 @@
 //! Waits for an event that must happen, and checks that one does not happen.
 
 use std::fmt::Debug;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use tokio::sync::Semaphore;
@@ -39,7 +40,10 @@ pub async fn busy(during: Duration) {
 
 /// Holds back the handlers of an app: they wait here until the test lets them through.
 #[derive(Debug)]
-pub struct Gate(Semaphore);
+pub struct Gate {
+    passes: Semaphore,
+    entered: AtomicUsize,
+}
 
 impl Default for Gate {
     fn default() -> Self {
@@ -49,20 +53,26 @@ impl Default for Gate {
 
 impl Gate {
     pub const fn closed() -> Self {
-        Self(Semaphore::const_new(0))
+        Self { passes: Semaphore::const_new(0), entered: AtomicUsize::new(0) }
     }
 
     /// Waits until the test lets this handler through; [`Gate::let_through`] says for how many handlers.
     pub async fn enter(&self) {
-        self.0.acquire().await.expect("a gate is never closed for good").forget();
+        self.entered.fetch_add(1, Ordering::SeqCst);
+        self.passes.acquire().await.expect("a gate is never closed for good").forget();
+    }
+
+    /// How many handlers have come to the gate.
+    pub fn entered(&self) -> usize {
+        self.entered.load(Ordering::SeqCst)
     }
 
     pub fn let_through(&self, count: usize) {
-        self.0.add_permits(count);
+        self.passes.add_permits(count);
     }
 
     /// Lets every handler through from now on.
     pub fn open(&self) {
-        self.0.add_permits(Semaphore::MAX_PERMITS / 2);
+        self.passes.add_permits(Semaphore::MAX_PERMITS / 2);
     }
 }

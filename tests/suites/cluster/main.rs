@@ -16,6 +16,7 @@ mod forming;
 mod gateways;
 mod growth;
 mod grpc;
+mod handovers;
 mod import;
 mod moves;
 mod mtls;

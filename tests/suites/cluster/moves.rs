@@ -9,8 +9,7 @@ use std::time::{Duration, Instant};
 use callboard_tests::app::{Call, Reply};
 use callboard_tests::cluster::{Cluster, ids};
 use callboard_tests::http::request;
-use callboard_tests::wait::{TIMEOUT, busy, eventually};
-use callboard_types::{ActorKey, PartitionMap};
+use callboard_tests::wait::{TIMEOUT, eventually};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -264,61 +263,4 @@ async fn a_dead_host_does_not_affect_the_actors_of_other_hosts_in_a_handover() {
     assert!(homes_of(&cluster, &[1, 2], &actors).await.iter().all(|home| *home == 4));
     assert_eq!(deleted(&cluster, CAT), let_go, "actors at rest outlive the hand-over");
     assert!(cluster.overlaps(CAT).is_empty(), "{:#?}", cluster.overlaps(CAT));
-}
-
-/// The ids of the nodes are random, and decide which partitions each one owns. Every owner has some of these actors.
-fn one_per_partition(prefix: &str) -> Vec<String> {
-    let placed = |id: String| (PartitionMap::new(16).partition_of(&ActorKey::new("default", CAT, id.as_str())), id);
-    ids(prefix, 200).into_iter().map(placed).collect::<BTreeMap<_, _>>().into_values().collect()
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_turn_that_outlives_the_drain_time_of_a_moving_partition_is_run_again_by_the_next_owner() {
-    let cluster = Cluster::of(3, &[CAT]).await;
-    let (long, short) = (one_per_partition("long"), one_per_partition("short"));
-    for at in 0..3 {
-        cluster.app(at).on(&format!("/actors/{CAT}/long-"), move |call| async move {
-            if call.method != "DELETE" {
-                busy(Duration::from_secs(5)).await;
-            }
-            Reply::ok().body(at.to_string())
-        });
-        cluster.app(at).on(&format!("/actors/{CAT}/short-"), move |call| async move {
-            if call.method != "DELETE" {
-                busy(Duration::from_secs(1)).await;
-            }
-            Reply::ok().body(at.to_string())
-        });
-    }
-    let calls = join_all(long.iter().chain(&short).enumerate().map(async |(n, id)| {
-        let path = format!("/v1.0/actors/{CAT}/{id}/method/who");
-        cluster.node(n % 3).post(&path).within(DRAINED).send().await.expect(200)
-    }));
-    let drained = async {
-        let all = long.len() + short.len();
-        eventually(TIMEOUT, "all turns have begun", async || (cluster.seen(CAT).len() >= all).then_some(())).await;
-        cluster.node(0).post("/cluster/v1/drain").within(DRAINED).send().await.expect(200);
-    };
-    tokio::join!(calls, drained);
-    let seen = cluster.seen(CAT);
-    let runs = |id: &String| seen[id].iter().filter(|(_, call)| call.method != "DELETE").count();
-    assert!(short.iter().all(|id| runs(id) == 1), "a short turn notices nothing: {seen:#?}");
-    let again: Vec<_> = long.iter().filter(|id| runs(id) == 2).collect();
-    assert!(!again.is_empty(), "some of the long ones had to run again");
-    // A node cannot stop a handler. After a handler's turn was cut off, the handler has no effect, and its instance
-    // ends when it returns.
-    let mut overlaps = cluster.overlaps(CAT);
-    overlaps.retain(|text| !again.iter().any(|id| text.starts_with(&format!("{id}: "))));
-    assert!(overlaps.is_empty(), "{overlaps:#?}");
-    for id in again {
-        let (host, cut_off) = &seen[id][0];
-        eventually(TIMEOUT, "the instance of a handler that was cut off ends", async || {
-            let path = format!("/actors/{CAT}/{id}");
-            let ends = cluster.app(*host).calls_to(&path);
-            let end = ends.into_iter().find(|call| call.method == "DELETE" && call.path == path)?;
-            assert!(cut_off.ended.is_some_and(|ended| ended <= end.begun), "{id}: {:?}", seen[id]);
-            Some(())
-        })
-        .await;
-    }
 }

@@ -331,17 +331,15 @@ async fn a_rolling_restart_cuts_no_stream_of_a_second() {
     roll(takes, INSTANCES, &["--role=storage", "--app-protocol=grpc"], json!({}), Speech::Streams(takes)).await;
 }
 
-/// Calls that take longer than the default drain time need longer times for the node and its actors.
+/// Calls that take longer need a longer grace time.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_restart_fails_no_call_of_four_seconds() {
-    let config = json!({"drainOngoingCallTimeout": "10s"});
-    roll(Duration::from_secs(4), INSTANCES, &["--dapr-graceful-shutdown-seconds=10"], config, Speech::Calls).await;
+    roll(Duration::from_secs(4), INSTANCES, &["--dapr-graceful-shutdown-seconds=10"], json!({}), Speech::Calls).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_restart_of_different_apps_fails_no_call_of_four_seconds() {
-    let config = json!({"drainOngoingCallTimeout": "10s"});
-    roll(Duration::from_secs(4), APPS, &["--dapr-graceful-shutdown-seconds=10"], config, Speech::Calls).await;
+    roll(Duration::from_secs(4), APPS, &["--dapr-graceful-shutdown-seconds=10"], json!({}), Speech::Calls).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

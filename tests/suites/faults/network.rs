@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use callboard_bench::relay::{LinkConditions, RelayNetwork};
 use callboard_tests::cluster::Cluster;
-use callboard_tests::wait::busy;
+use callboard_tests::wait::{TIMEOUT, busy, stays};
 use serde_json::json;
 
 use crate::dose::{ROUNDS, dose};
 use crate::register::KIND;
-use crate::scene::{Scene, report};
+use crate::scene::{Owners, Scene, report};
 
 async fn cluster() -> (Cluster, Arc<RelayNetwork>) {
     let relays = Arc::new(RelayNetwork::start().expect("start the relays"));
@@ -55,6 +55,23 @@ async fn a_slow_and_lossy_network_only_delays_calls() {
             &format!("{during} calls answered meanwhile; {}", outcome.text()),
         );
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_slow_node_gets_its_partitions_back_only_when_it_is_prompt_again() {
+    let (mut cluster, relays) = cluster().await;
+    cluster.node(2).terminate();
+    cluster.node_mut(2).wait_end(TIMEOUT).await;
+    Owners::of(&cluster, 0).await;
+    let ended_epochs = |cluster: &Cluster| [0, 1].map(|at| cluster.node(at).log().matches("no longer owns").count());
+    let before = ended_epochs(&cluster);
+
+    relays.set(2, LinkConditions::with_round_trip(Duration::from_millis(500)));
+    cluster.node_mut(2).restart_ready().await;
+    stays(Duration::from_secs(12), "the number of ended epochs", before, async || ended_epochs(&cluster)).await;
+
+    relays.set(2, LinkConditions::FINE);
+    cluster.settled().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

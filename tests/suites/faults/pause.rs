@@ -74,6 +74,47 @@ async fn a_pause_or_crash_of_only_the_owner_or_only_the_host_breaks_no_guarantee
     }
 }
 
+/// The owner's lease lapses, but its term goes on. The turns end in that gap.
+#[tokio::test(flavor = "multi_thread")]
+async fn calls_with_a_key_wait_like_plain_ones_while_both_followers_pause() {
+    let storage: (&[&str], _) = (&["--role=storage"], json!({}));
+    let cluster = Cluster::each_as(&[(&[], json!({"entities": [KIND]})), storage.clone(), storage]).await;
+    let (own, gate) = (cluster.node(0).http(), Arc::new(Gate::closed()));
+    let held_at = gate.clone();
+    cluster.app(0).on(&format!("/actors/{KIND}/"), move |call| {
+        let gate = held_at.clone();
+        async move {
+            let Some((actor, _method)) = call.path.split_once("/method/") else { return Reply::ok() };
+            let write = json!([{"operation": "upsert", "request": {"key": "k", "value": 1}}]);
+            let written = request(own, "PUT", &format!("/v1.0{actor}/state")).json(&write).send().await;
+            gate.enter().await;
+            Reply::status(if written.status == 204 { 200 } else { 500 })
+        }
+    });
+
+    let mut actors = Owners::of(&cluster, 0).await.owned_by(0, &ids("waits", 128));
+    actors.truncate(16);
+    let calls = actors.iter().enumerate().map(|(n, actor)| {
+        let call = cluster.node(0).post(&format!("/v1.0/actors/{KIND}/{actor}/method/save"));
+        tokio::spawn(if n % 2 == 0 { call.header("callboard-idempotency-key", "once").send() } else { call.send() })
+    });
+    let calls: Vec<_> = calls.collect();
+    eventually(TIMEOUT, "all are in their turns", async || (gate.entered() == calls.len()).then_some(())).await;
+
+    cluster.node(1).pause();
+    cluster.node(2).pause();
+    busy(LEASE).await;
+    gate.open();
+    busy(LEASE / 10).await;
+    cluster.node(1).resume();
+    cluster.node(2).resume();
+
+    for call in calls {
+        call.await.expect("sent").expect(200);
+    }
+    assert_eq!(gate.entered(), actors.len(), "a call has run again");
+}
+
 /// The request waits in the socket of the paused node while other nodes write. The node reads it first when it resumes.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_former_owner_that_resumes_serves_no_stale_read() {

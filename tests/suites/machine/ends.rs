@@ -45,7 +45,7 @@ async fn no_call_fails_and_no_actor_ends_when_the_holder_of_the_store_stops_on_a
 }
 
 /// Stops the service at `stops` while a turn of four seconds runs in the service at `host`, the only one that hosts the
-/// type. That is longer than the drain time. At its end, the turn calls another actor of the type. The service at 0 holds
+/// type. At its end, the turn calls another actor of the type. The service at 0 holds
 /// the store.
 async fn ends_its_turn(stops: usize, host: usize) {
     let home = tempfile::tempdir().expect("a folder");
@@ -89,7 +89,6 @@ async fn a_long_turn_ends_when_its_only_host_stops_and_holds_the_store() {
     ends_its_turn(0, 0).await;
 }
 
-/// The turn could run again elsewhere, but its handler may not be made for that.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_long_turn_ends_when_one_of_its_hosts_stops() {
     let home = tempfile::tempdir().expect("a folder");
@@ -113,7 +112,8 @@ async fn a_long_turn_ends_when_one_of_its_hosts_stops() {
     assert_eq!(services.iter().map(|service| service.app.count(&method)).sum::<usize>(), 1, "it runs once");
 }
 
-/// The turn takes longer than its node may let it run. It runs again after the restart, so its first run must not save.
+/// The turn takes longer than its node may let it run. Its call has a key and runs again after the restart, so its first
+/// run must not save.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_turn_that_outlives_its_only_host_counts_once() {
     let home = tempfile::tempdir().expect("a folder");
@@ -132,7 +132,8 @@ async fn a_turn_that_outlives_its_only_host_counts_once() {
         }
     });
     reaches(caller.node.http(), "cart").await;
-    let call = tokio::spawn(caller.node.post(&format!("/v1.0{path}method/work")).within(TIMEOUT).send());
+    let call = caller.node.post(&format!("/v1.0{path}method/work")).header("callboard-idempotency-key", "once");
+    let call = tokio::spawn(call.within(TIMEOUT).send());
     host.app.wait_for(1, &format!("{path}method/"), TIMEOUT).await;
     host.stop().await;
     host.node.restart_ready().await;

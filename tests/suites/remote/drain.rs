@@ -1,5 +1,5 @@
-//! What happens to running turns when their host gives up their types: they get their drain time, and after that the
-//! next host runs them again.
+//! What happens to running turns when their host gives up their types: they get the drain time that their app has sent,
+//! and are cut off after it. Unlike Dapr, Callboard has no default of two seconds, and does not run the call again.
 //!
 //! All tests use the same steps: an app with a turn of each type fails its health check, and another app hosts the same
 //! types. Dapr limits drain times that are longer than a round of its placement service. There is no such round here:
@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use callboard_tests::app::{App, Reply};
+use callboard_tests::app::{App, Call, Reply, unique};
 use callboard_tests::http::request;
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::wait::{Gate, TIMEOUT, busy, eventually};
@@ -20,8 +20,11 @@ use tokio::sync::OnceCell;
 
 use crate::stage::{guest, stage};
 
+/// The call of this type has an idempotency key.
+const KEYED: &str = "drain-keyed";
 /// Each type with its drain time, as the app's configuration has it.
-const TYPES: [(&str, Option<&str>); 5] = [
+const TYPES: [(&str, Option<&str>); 6] = [
+    (KEYED, Some("1s")),
     ("drain-default", None),
     ("drain-1s", Some("1s")),
     ("drain-2s", Some("2s")),
@@ -36,22 +39,29 @@ const NOTICED: Duration = Duration::from_secs(2);
 /// What happened to one turn.
 #[derive(Debug, Clone, Default)]
 struct Fate {
-    /// When the next host received the call, counted from the failure of the health check.
-    moved: Option<Duration>,
-    /// The answer that its caller got.
+    /// When its caller got an answer, counted from the failure of the health check.
+    answered: Duration,
+    /// The body of that answer, or the code of its error.
     answer: String,
     /// How many calls the first app received, and how many the second one.
     runs: (usize, usize),
     /// The status that the first handler got when it wrote state at its end.
     write: u16,
+    /// The same for its publish.
+    publish: u16,
 }
 
-/// Waits at the gate, then writes state through its own node.
-async fn handler(gate: Arc<Gate>, node: SocketAddr, kind: &str, wrote: Arc<Mutex<Option<u16>>>) -> Reply {
+/// The statuses that a handler has got for its write and its publish.
+type Effects = Arc<Mutex<Option<(u16, u16)>>>;
+
+/// Waits at the gate, then writes state and publishes through its own node.
+async fn handler(gate: Arc<Gate>, node: SocketAddr, kind: &str, call: Call, effects: Effects) -> Reply {
     gate.enter().await;
     let words = json!([{"operation": "upsert", "request": {"key": "last", "value": 1}}]);
-    let path = format!("/v1.0/actors/{kind}/a/state");
-    *wrote.lock() = Some(request(node, "PUT", &path).json(&words).send().await.status);
+    let write = request(node, "PUT", &format!("/v1.0/actors/{kind}/a/state")).json(&words).send().await;
+    let publish = request(node, "POST", "/v1.0/publish/pubsub/drained").json(&1);
+    let publish = publish.header("traceparent", call.header("traceparent").unwrap_or_default()).send().await;
+    *effects.lock() = Some((write.status, publish.status));
     Reply::ok().body("first")
 }
 
@@ -78,19 +88,16 @@ async fn played(name: &str, types: &[&str], config: Value) -> Option<BTreeMap<St
     let mut calls = Vec::new();
     let caller: &Node = stage().await.node(0);
     for kind in types {
-        let (wrote, moved) = (Arc::<Mutex<Option<u16>>>::default(), Arc::<Mutex<Option<Instant>>>::default());
-        let (gate, seen, name) = (gate.clone(), wrote.clone(), (*kind).to_owned());
-        first.on(&format!("/actors/{kind}/a/"), move |_| {
-            let (gate, wrote, name) = (gate.clone(), seen.clone(), name.clone());
-            async move { handler(gate, node, &name, wrote).await }
+        let effects = Effects::default();
+        let (gate, seen, name) = (gate.clone(), effects.clone(), (*kind).to_owned());
+        first.on(&format!("/actors/{kind}/a/"), move |call| {
+            let (gate, effects, name) = (gate.clone(), seen.clone(), name.clone());
+            async move { handler(gate, node, &name, call, effects).await }
         });
-        let noted = moved.clone();
-        second.on(&format!("/actors/{kind}/"), move |_| {
-            noted.lock().get_or_insert_with(Instant::now);
-            async { Reply::ok().body("second") }
-        });
+        second.answers(&format!("/actors/{kind}/"), 200, "second");
         let call = caller.post(&format!("/v1.0/actors/{kind}/a/method/foo")).within(Duration::from_secs(60));
-        calls.push((*kind, wrote, moved, tokio::spawn(call.send())));
+        let call = if *kind == KEYED { call.header("callboard-idempotency-key", &unique("key")) } else { call };
+        calls.push((*kind, effects, tokio::spawn(async { (call.send().await, Instant::now()) })));
         first.wait_for(1, &format!("/actors/{kind}/a/"), TIMEOUT).await;
     }
     let _stays = guest(Setup::new(&format!("{name}-second")).app(&second)).await;
@@ -104,12 +111,14 @@ async fn played(name: &str, types: &[&str], config: Value) -> Option<BTreeMap<St
     busy(LET_THROUGH.saturating_sub(failed.elapsed())).await;
     gate.open();
     let mut fates = BTreeMap::new();
-    for (kind, wrote, moved, call) in calls {
-        let answer = call.await.expect("sent").expect(200).text();
-        let write = eventually(TIMEOUT, "the first handler ends", async || *wrote.lock()).await;
-        let moved = moved.lock().map(|at| at.saturating_duration_since(failed));
+    for (kind, effects, call) in calls {
+        let (answer, answered) = call.await.expect("sent");
+        let answered = answered.saturating_duration_since(failed);
+        let code = || answer.json()["errorCode"].as_str().unwrap_or_default().to_owned();
+        let answer = if answer.status == 200 { answer.text() } else { code() };
+        let (write, publish) = eventually(TIMEOUT, "the first handler ends", async || *effects.lock()).await;
         let runs = (first.count(&format!("/actors/{kind}/a/")), second.count(&format!("/actors/{kind}/a/")));
-        fates.insert(kind.to_owned(), Fate { moved, answer, runs, write });
+        fates.insert(kind.to_owned(), Fate { answered, answer, runs, write, publish });
     }
     println!("{fates:#?}");
     (!leaves.log().contains("the owner does not answer")).then_some(fates)
@@ -135,29 +144,35 @@ async fn fate(kind: &str) -> Fate {
 
 #[track_caller]
 fn was_cut(fate: &Fate, after: Duration) {
-    let moved = fate.moved.expect("the next host was asked");
-    assert!(moved >= after && moved < after + NOTICED, "{fate:?}");
-    assert_eq!((fate.answer.as_str(), fate.runs), ("second", (1, 1)), "the next host ran the call again");
-    assert_ne!(fate.write, 204, "what a handler writes that was cut off is refused: {fate:?}");
+    assert!(fate.answered >= after && fate.answered < after + NOTICED, "{fate:?}");
+    assert_eq!((fate.answer.as_str(), fate.runs), ("ERR_OUTCOME_UNKNOWN", (1, 0)), "the call does not run again");
+    assert!(fate.write != 204 && fate.publish != 204, "a handler that was cut off has no effect: {fate:?}");
 }
 
 #[track_caller]
 fn has_ended(fate: &Fate) {
-    assert_eq!((fate.moved, fate.answer.as_str(), fate.runs, fate.write), (None, "first", (1, 0), 204));
+    assert_eq!((fate.answer.as_str(), fate.runs, fate.write, fate.publish), ("first", (1, 0), 204, 204));
 }
 
-/// actors/dissemination/drain/default.go
+/// actors/dissemination/drain/default.go, where the turn is cut after two seconds.
 #[tokio::test]
-async fn by_default_a_turn_is_cut_after_two_seconds_and_runs_at_the_next_host() {
-    was_cut(&fate("drain-default").await, Duration::from_secs(2));
+async fn by_default_a_turn_is_not_cut() {
+    has_ended(&fate("drain-default").await);
 }
 
 /// actors/dissemination/drain/timeout.go
 #[tokio::test]
-async fn a_call_that_has_run_again_is_a_listed_problem() {
-    assert_eq!(fate("drain-default").await.runs, (1, 1));
+async fn a_call_with_an_idempotency_key_runs_again_at_the_next_host() {
+    let fate = fate(KEYED).await;
+    assert_eq!((fate.answer.as_str(), fate.runs), ("second", (1, 1)));
+    assert!(fate.write != 204 && fate.publish != 204, "{fate:?}");
+}
+
+#[tokio::test]
+async fn a_cut_turn_is_a_listed_problem() {
+    assert_eq!(fate("drain-1s").await.answer, "ERR_OUTCOME_UNKNOWN");
     let node = stage().await.node(0);
-    eventually(TIMEOUT, "the status lists it", async || node.listed_problem("calls-repeated").await).await;
+    eventually(TIMEOUT, "the status lists it", async || node.listed_problem("turns-cut").await).await;
 }
 
 #[tokio::test]
@@ -202,11 +217,11 @@ async fn an_actor_comes_back_to_an_app_when_the_handler_that_was_cut_off_there_h
     let setup = Setup::new("comes-back-first").app(&first).args(&checked);
     let node = SocketAddr::from(([127, 0, 0, 1], setup.http_port()));
     let _host = guest(setup).await;
-    let (gate, wrote): (_, Arc<Mutex<Option<u16>>>) = (Arc::new(Gate::closed()), Arc::default());
+    let (gate, wrote) = (Arc::new(Gate::closed()), Effects::default());
     let (door, seen) = (gate.clone(), wrote.clone());
-    first.on(&format!("{method}stuck"), move |_| {
+    first.on(&format!("{method}stuck"), move |call| {
         let (door, seen) = (door.clone(), seen.clone());
-        async move { handler(door, node, kind, seen).await }
+        async move { handler(door, node, kind, call, seen).await }
     });
     first.answers(&format!("{method}next"), 200, "back");
     second.answers(method, 200, "second");
@@ -220,7 +235,8 @@ async fn an_actor_comes_back_to_an_app_when_the_handler_that_was_cut_off_there_h
     first.wait_for(1, method, TIMEOUT).await;
     let mut other = guest(Setup::new("comes-back-second").app(&second)).await;
     first.answers("/healthz", 500, "");
-    assert_eq!(stuck.await.expect("sent").expect(200).text(), "second");
+    stuck.await.expect("sent").expect_error(500, "ERR_OUTCOME_UNKNOWN", "cut off");
+    assert_eq!(call("a/next").await.expect(200).text(), "second");
     first.answers("/healthz", 200, "");
     other.terminate();
     other.wait_end(TIMEOUT).await;
@@ -233,5 +249,5 @@ async fn an_actor_comes_back_to_an_app_when_the_handler_that_was_cut_off_there_h
     gate.open();
     assert_eq!(next.await.expect(200).text(), "back");
     assert_eq!(first.count_of("DELETE", &instance), 1, "what it has left is gone before the next turn");
-    assert!(wrote.lock().is_some_and(|status| status != 204), "{wrote:?}");
+    assert!(wrote.lock().is_some_and(|(write, _)| write != 204), "{wrote:?}");
 }
