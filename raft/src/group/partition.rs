@@ -62,8 +62,8 @@ impl PartitionReplica {
     ///
     /// # Errors
     ///
-    /// As [`PartitionReplica::propose`]. Also `NotReady` if the claim was applied while the leadership is being
-    /// transferred.
+    /// As [`PartitionReplica::propose`]. Also `NotReady` if the leadership is being transferred. The claim may
+    /// have been applied then.
     pub async fn claim(
         &self,
         nonce: u64,
@@ -78,11 +78,15 @@ impl PartitionReplica {
             max_clock_offset_micros: u64::try_from(max_clock_offset.as_micros()).unwrap_or(u64::MAX),
         };
         let replica = &self.source.replica;
+        let is_transferring = ProposeError::NotReady { group: GroupId::Partition(self.source.partition), leader: None };
+        // No lease could begin, and the next owner inherits turns only from the epoch right before its own.
+        if replica.has_stopped_leading(replica.vote().leader_id.term) {
+            return Err(is_transferring);
+        }
+
         let proposed = replica.propose(LogProposal::Partition(Arc::new(PartitionCommand::Claim(claim)))).await?;
         if replica.has_stopped_leading(proposed.term) {
-            // The claim was applied, but the leadership is being transferred.
-            let group = GroupId::Partition(self.source.partition);
-            return Err(ProposeError::NotReady { group, leader: None });
+            return Err(is_transferring);
         }
         match proposed.answer {
             ProposalAnswer::Partition(PartitionResponse::Claimed { epoch }) => {
