@@ -53,7 +53,7 @@ impl ActorDrain<'_> {
         if self.wait_until(half, |_host, counts| counts.running == 0 && counts.waiting == 0).await {
             self.finish_turns(turns_by).await;
         }
-        self.finish_handed_turns(turns_by).await;
+        let has_cut_none = self.finish_handed_turns(turns_by).await;
         let now = clock::monotonic();
         self.wait_for_successors(now.saturating_add(SUCCESSOR_WAIT.min(end.saturating_since(now) / 2))).await;
         self.stop.close();
@@ -69,7 +69,8 @@ impl ActorDrain<'_> {
             tracing::info!(actors, "the app has not been told in time that these actors end");
         }
         // Actors whose `DELETE` takes long are no reason to report a failure.
-        finished || (self.host.is_quiet() && !self.owners.serving().iter().any(|state| state.scheduler.runs_calls()))
+        let runs_calls = || self.owners.serving().iter().any(|state| state.scheduler.runs_calls());
+        has_cut_none && (finished || (self.host.is_quiet() && !runs_calls()))
     }
 
     /// Waits until owners on other nodes have no turns in this app, until `by` at most. An app that calls its own
@@ -85,13 +86,16 @@ impl ActorDrain<'_> {
     }
 
     /// Waits for the turns that other owners have inherited, because their responses pass through this node. Cuts off those
-    /// that still run at `by`.
-    async fn finish_handed_turns(&self, by: Instant) {
+    /// that still run at `by`, and returns false then.
+    async fn finish_handed_turns(&self, by: Instant) -> bool {
         let handed = self.owners.handed_turns();
         while !handed.is_empty() && clock::monotonic() < by {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+
+        let have_ended = handed.is_empty();
         handed.cut_all();
+        have_ended
     }
 
     /// Waits until this node knows the next owner of each partition that it has handed over, and until the owners have

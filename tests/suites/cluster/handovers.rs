@@ -189,36 +189,24 @@ async fn place(node: SocketAddr, gate: Arc<Gate>, call: Call) -> Reply {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn turns_outlive_the_stops_of_two_owners_in_a_row() {
-    let mut shop = Shop::open(LONG_GRACE).await;
-    shop.cluster.join_as(&["--role=storage", LONG_GRACE], json!({})).await;
-    shop.cluster.settled().await;
-    let running = shop.begin_orders("place", None).await;
-
-    // A node that stops still votes until its turns have ended.
-    for index in [0, 1] {
-        shop.cluster.node(index).terminate();
-        shop.until_without_owner(index).await;
-    }
-
-    shop.expect_all_to_end(running).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_drain_moves_the_partitions_at_once_and_ends_with_the_last_turn() {
+async fn turns_outlive_a_join_a_drain_and_a_stop_and_the_drain_ends_with_the_last_turn() {
     let mut shop = Shop::open(LONG_GRACE).await;
     let running = shop.begin_orders("place", None).await;
     let joined = shop.cluster.join_as(&["--role=storage"], json!({})).await;
     shop.cluster.settled().await;
     assert!(shop.owners().await.contains(&json!(shop.cluster.node(joined).app_id())));
 
-    let drain = shop.cluster.node(0).post("/cluster/v1/drain?wait=60").within(MOVED);
-    let drain = tokio::spawn(drain.send());
-    shop.until_without_owner(0).await;
-    assert!(!drain.is_finished(), "responses still have to pass through the node");
+    let drain = |wait| shop.cluster.node(0).post(&format!("/cluster/v1/drain?wait={wait}")).within(MOVED).send();
+    let is_empty = async || Some(drain(1).await).filter(|answer| answer.json()["held"] == 0);
+    // Responses still have to pass through the node.
+    eventually(MOVED, "the node has no replica", is_empty).await.expect(202);
+    let drained = tokio::spawn(drain(60));
+
+    shop.cluster.node(1).terminate();
+    shop.until_without_owner(1).await;
 
     shop.expect_all_to_end(running).await;
-    drain.await.expect("sent").expect(200);
+    drained.await.expect("sent").expect(200);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -226,6 +214,22 @@ async fn turns_outlive_the_stop_of_a_node_that_is_their_owner_and_their_host() {
     let node: (&[&str], Value) = (&[PARTITIONS, LONG_GRACE], hosting());
     let entrance: (&[&str], Value) = (&["--role=gateway"], json!({}));
     let mut shop = Shop::of(Cluster::each_as(&[node.clone(), node.clone(), node, entrance]).await);
+    let running = shop.begin_orders("place", None).await;
+
+    shop.cluster.node(0).terminate();
+    shop.until_without_owner(0).await;
+
+    shop.expect_all_to_end(running).await;
+    assert!(shop.cluster.node_mut(0).wait_end(TIMEOUT).await.success());
+}
+
+/// Each group has one vote, which moves with the partition.
+#[tokio::test(flavor = "multi_thread")]
+async fn turns_outlive_the_stop_of_one_of_two_storage_nodes() {
+    let storage: (&[&str], Value) = (&["--role=storage", PARTITIONS, LONG_GRACE], json!({}));
+    let gateway = |config| (["--role=gateway"].as_slice(), config);
+    let members = [storage.clone(), storage, gateway(json!({})), gateway(json!({})), gateway(hosting())];
+    let mut shop = Shop::of(Cluster::each_as(&members).await);
     let running = shop.begin_orders("place", None).await;
 
     shop.cluster.node(0).terminate();
@@ -330,7 +334,7 @@ async fn the_end_of_the_grace_of_their_origin_cuts_turns_which_then_neither_writ
     assert!(!cut.is_empty());
 
     shop.cluster.node(0).terminate();
-    shop.cluster.node_mut(0).wait_end(TIMEOUT).await;
+    assert_eq!(shop.cluster.node_mut(0).wait_end(TIMEOUT).await.code(), Some(1));
     for call in cut.into_values() {
         call.await.expect("sent").expect_error(500, "ERR_OUTCOME_UNKNOWN", "cut off");
     }

@@ -210,7 +210,7 @@ fn a_reentrant_type_that_should_commit_at_the_end_of_a_turn_is_not_hosted() {
 }
 
 /// The digest of types A and B under the defaults.
-const DIGEST_OF_TWO_DEFAULTS: u64 = 545_398_623_500_520_792;
+const DIGEST_OF_TWO_DEFAULTS: u64 = 3_141_625_091_968_666_941;
 
 proptest! {
     #[test]
