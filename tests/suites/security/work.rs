@@ -317,8 +317,9 @@ fn memory_of_child(id: u32) -> Option<u64> {
     Some(rest.split_whitespace().next()?.parse::<u64>().ok()? << 10)
 }
 
+/// Beside other tests, the registry may not get the CPU time to read the largest upload within its time limit.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_worst_inputs_stall_nothing_and_stay_within_the_body_memory() {
+async fn the_worst_inputs_stall_nothing_and_stay_within_the_body_memory_on_a_quiet_machine() {
     let rows: Vec<_> = [xml_rows(), json_rows(), text_rows(), variable_rows()].into_iter().flatten().collect();
     let covered: BTreeSet<_> = rows.iter().map(|row| row.kind).collect();
     assert_eq!(covered, BTreeSet::from(POLICY_TYPES), "each type of policy needs a row");
