@@ -184,7 +184,7 @@ impl Plan {
         let is_of_splits = matches!(scenario, Scenario::SplitCrashes | Scenario::SleepThroughSplits);
         let splits = match seed {
             ..LONG_TURNS | EVENTS..SPLITS => false,
-            LONG_TURNS..EVENTS => seed % 8 < 4 && seed % 4 != 0,
+            LONG_TURNS..EVENTS => seed % 8 < 4 && !seed.is_multiple_of(4),
             SPLITS..WORKFLOWS => true,
             WORKFLOWS.. => is_of_splits || seed % 3 == 2,
         };

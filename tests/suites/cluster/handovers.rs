@@ -141,7 +141,7 @@ fn hosting() -> Value {
 }
 
 /// Adds 1 to a number in the state of the actor that `call` is for.
-async fn add_one(node: SocketAddr, call: &Call, key: &str) -> Result<(), Answer> {
+async fn add_one(node: SocketAddr, call: &Call, key: &str) -> Result<(), String> {
     let state = format!("/v1.0{}/state", call.path.split("/method/").next().unwrap_or_default());
     let stored = succeeded(request(node, "GET", &format!("{state}/{key}")).send().await)?;
     let count = if stored.status == 204 { 1 } else { stored.json().as_u64().expect("a number") + 1 };
@@ -149,12 +149,12 @@ async fn add_one(node: SocketAddr, call: &Call, key: &str) -> Result<(), Answer>
     succeeded(request(node, "POST", &state).json(&save).send().await).map(drop)
 }
 
-fn succeeded(answer: Answer) -> Result<Answer, Answer> {
-    if answer.status < 300 { Ok(answer) } else { Err(answer) }
+fn succeeded(answer: Answer) -> Result<Answer, String> {
+    if answer.status < 300 { Ok(answer) } else { Err(answer.text()) }
 }
 
-fn reply(result: Result<(), Answer>) -> Reply {
-    result.map_or_else(|answer| Reply::status(500).body(answer.text()), |()| Reply::ok())
+fn reply(result: Result<(), String>) -> Reply {
+    result.map_or_else(|error| Reply::status(500).body(error), |()| Reply::ok())
 }
 
 async fn pay(node: SocketAddr, call: Call) -> Reply {
@@ -162,7 +162,7 @@ async fn pay(node: SocketAddr, call: Call) -> Reply {
 }
 
 /// One step of an order: a write, and a publish with the context of its turn.
-async fn step(node: SocketAddr, call: &Call) -> Result<(), Answer> {
+async fn step(node: SocketAddr, call: &Call) -> Result<(), String> {
     let publish = request(node, "POST", "/v1.0/publish/pubsub/steps").json(&json!(1));
     let published = publish.header("traceparent", call.header("traceparent").unwrap_or_default()).send().await;
     add_one(node, call, "steps").await?;

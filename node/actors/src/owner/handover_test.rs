@@ -177,15 +177,18 @@ async fn a_write_from_outside_holds_a_hand_over_up_but_not_the_calls_that_it_nee
     let delete = stage.asked_by(&mut deletion).await;
 
     let partition = stage.partition.clone();
-    let ended = tokio::spawn(async move { partition.hand_over(DrainCause::OwnerMove).await.notice });
-    stage.not_asked_by(&mut deletion).await;
-    let mut other = stage.call("tom");
-    stage.asked_by(&mut other).await.answer();
-    answered(other).await.expect("an answer");
-    assert!(!ended.is_finished());
+    let hand_over = async { partition.hand_over(DrainCause::OwnerMove).await.notice };
+    let meanwhile = async {
+        stage.not_asked_by(&mut deletion).await;
+        let mut other = stage.call("tom");
+        stage.asked_by(&mut other).await.answer();
+        answered(other).await.expect("the epoch goes on");
 
-    delete.answer();
-    answered(deletion).await.expect("it is deleted");
-    assert_eq!(answered(ended).await.expect("no panic").expect("a notice").turns, []);
+        delete.answer();
+        answered(deletion).await.expect("it is deleted");
+    };
+    let (notice, ()) = tokio::join!(answered(hand_over), meanwhile);
+
+    assert_eq!(notice.expect("a notice").turns, []);
     stage.end().await;
 }
