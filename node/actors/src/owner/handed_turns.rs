@@ -9,7 +9,7 @@
 //!   owner  -> origin   TurnVerdict   the origin releases the response, or reports that the outcome is not known
 //! ```
 //!
-//! The origin keeps the outcome until it has a verdict. So if the partition moves again, the next owner asks anew.
+//! The origin keeps the outcome until it has a verdict. So if the partition moves again, the next owner repeats `AwaitTurn`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -389,7 +389,7 @@ pub(super) enum TurnEnding {
     Here(PendingCommit),
     /// The owner that has inherited it.
     HandedOver(HandedRequest),
-    /// Nobody who waits for this node: the epoch is over.
+    /// No owner: the epoch is over, and the turn was not handed over.
     EpochOver,
 }
 

@@ -42,7 +42,7 @@ pub struct HandedTurn {
     pub token: FencingToken,
     /// How far the activation has come.
     pub status: ActivationStatus,
-    /// `None` for a deactivation: nobody waits for its response, and the next owner asks the host itself.
+    /// `None` for a deactivation: it has no caller, and the next owner sends its own request to the host.
     pub origin: Option<TurnOrigin>,
     /// `None`: each write of the turn commits by itself.
     pub gate: Option<HandedGate>,

@@ -183,7 +183,7 @@ pub enum TurnEnd {
     NotDispatched,
     /// The host or its app was lost while the app had the request: a handler may still run. The activation ends.
     Lost,
-    /// Its drain time is over, and nobody waits for the request any more. The activation may not write, and ends.
+    /// Its drain timeout has passed, and the owner has stopped waiting for the app. The activation may not write, and ends.
     Cut,
 }
 
