@@ -6,10 +6,14 @@ use std::time::Duration;
 
 use callboard_base::clock;
 use callboard_engine::Instant;
+use callboard_engine::actor::final_drain::{FinalDrain, NeededCalls};
 use callboard_engine::actor::mailbox::MailboxCounts;
+use callboard_network::questions::NodeQuestions;
+use callboard_types::NodeId;
 
 use crate::host::ActorHost;
-use crate::owner::PartitionOwner;
+use crate::live_calls::CallSurvey;
+use crate::owner::{NextOwner, OwnerState, PartitionOwner};
 use crate::owner_cache::OwnerCache;
 use crate::partition_owners::PartitionOwners;
 use crate::stop_flags::StopFlags;
@@ -19,11 +23,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a node that stops waits for the next owners of its partitions. After that they wait for its leases to
 /// expire.
 const SUCCESSOR_WAIT: Duration = Duration::from_secs(2);
-
-/// How long a node that stops serves the calls of its app to actors that only this app hosts, and how long they wait
-/// then. Most turns end within such a pause.
-const CALLS_BETWEEN_PAUSES: Duration = Duration::from_secs(2);
-const CALL_PAUSE: Duration = Duration::from_secs(1);
+/// The pause between two requests for the turns that run in this node's app.
+const SURVEY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// When the running turns of this node's partitions must have ended, if it is told to stop now. The rest of its grace
 /// time is for the moves of the partitions, and for the `DELETE` of the actors in its app.
@@ -37,25 +38,31 @@ pub(crate) struct ActorDrain<'a> {
     pub owner_cache: &'a OwnerCache,
     pub host: &'a ActorHost,
     pub stop: &'a StopFlags,
+    pub questions: &'a NodeQuestions,
+    pub node: NodeId,
+    pub partition_count: usize,
 }
 
 impl ActorDrain<'_> {
-    /// Waits for running turns, half of `grace` at most. Turns of owners on other nodes, in this app or handed over
-    /// to them, have until `turns_by`. Then starts no more turns, and ends every activation with a `DELETE` to the app
-    /// within the rest of `grace`. Returns false if the time was not enough.
+    /// Waits for running turns until `turns_by`: those in this node's app, those that it has handed over, and those of
+    /// partitions that no other node has taken. Then starts no more turns, and ends every activation with a `DELETE` to the
+    /// app within the rest of `grace`. Returns false if the time was not enough.
     pub async fn run(&self, grace: Duration, turns_by: Instant) -> bool {
-        let now = clock::monotonic();
-        let (half, end) = (now.saturating_add(grace / 2), now.saturating_add(grace));
+        let end = clock::monotonic().saturating_add(grace);
         for state in self.owners.serving() {
             state.stop_firing();
         }
         self.stop.begin_drain();
-        if self.wait_until(half, |_host, counts| counts.running == 0 && counts.waiting == 0).await {
-            self.finish_turns(turns_by).await;
+
+        let has_other_owners = self.owners.serving().len() < self.partition_count;
+        if has_other_owners {
+            self.finish_hosted_turns(turns_by).await;
         }
         let has_cut_none = self.finish_handed_turns(turns_by).await;
         let now = clock::monotonic();
         self.wait_for_successors(now.saturating_add(SUCCESSOR_WAIT.min(end.saturating_since(now) / 2))).await;
+        OwnerState::at_rest(&self.owners.serving(), NextOwner::AfterRestart, turns_by).await;
+
         self.stop.close();
         for state in self.owners.serving() {
             state.drain.close();
@@ -73,15 +80,28 @@ impl ActorDrain<'_> {
         has_cut_none && (finished || (self.host.is_quiet() && !runs_calls()))
     }
 
-    /// Waits until owners on other nodes have no turns in this app, until `by` at most. An app that calls its own
-    /// actors all the time would always have one, so such calls have to wait now and then.
-    async fn finish_turns(&self, by: Instant) {
-        for (pauses, lasts) in [(false, CALLS_BETWEEN_PAUSES), (true, CALL_PAUSE)].into_iter().cycle() {
-            self.stop.set_pauses_calls(pauses);
-            let until = clock::monotonic().saturating_add(lasts).min(by);
-            if self.wait_until(until, |host, _counts| host.is_quiet()).await || until == by {
-                return;
-            }
+    /// Waits until this node's app has no turn, until `by` at most.
+    async fn finish_hosted_turns(&self, by: Instant) {
+        self.stop.serve_only(NeededCalls::default());
+        tokio::select! {
+            biased;
+            _in_time = self.wait_until(by, |host, _counts| host.is_quiet()) => {}
+            () = self.serve_nested_calls(by) => {}
+        }
+        self.stop.serve_only(NeededCalls::default());
+    }
+
+    /// Lets the turns in this node's app call actors that no other app hosts. Runs until it is dropped.
+    async fn serve_nested_calls(&self, by: Instant) {
+        let mut final_drain = FinalDrain::new(clock::monotonic(), by);
+        // In a rollout, other apps take all calls, and the owners need not be asked.
+        self.stop.call_held().await;
+
+        loop {
+            let mut turns = CallSurvey::take(self.questions, Duration::ZERO).await.calls;
+            turns.retain(|turn| turn.host == Some(self.node.0));
+            self.stop.serve_only(final_drain.observe(clock::monotonic(), &turns));
+            tokio::time::sleep(SURVEY_INTERVAL).await;
         }
     }
 

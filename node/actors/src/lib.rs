@@ -53,7 +53,7 @@
 //! stops, the turn has nine tenths of its grace time.
 //!
 //! The next holder of a shared store starts only when the last one has ended, so it cannot inherit turns. There, calls
-//! wait in pauses until no turn runs (`node/engine/src/actor/drain.rs`, `CallPauses`).
+//! wait until no turn runs, unless a turn may need them (`node/engine/src/actor/final_drain.rs`).
 
 // The future of a request nests router, owner and log, which is deeper than the default allows.
 #![recursion_limit = "256"]

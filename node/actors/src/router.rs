@@ -130,14 +130,13 @@ impl ActorRouter {
         }
     }
 
-    /// Whether this node stops, and no app but its own hosts the actor's type. Not during the pauses of
-    /// [`Actors::drain`](crate::Actors::drain).
-    fn is_last_host(&self, actor: &ActorKey) -> bool {
+    /// Whether this node stops, no app but its own hosts the actor's type, and that app still gets the call.
+    fn is_last_host(&self, turn: &ActorTurn) -> bool {
         let hosts = &self.catalog;
         hosts.local().is_draining()
-            && !self.stop.pauses_calls()
-            && hosts.hosts(self.node, actor)
-            && !hosts.hosted_elsewhere(actor)
+            && hosts.hosts(self.node, &turn.actor)
+            && !hosts.hosted_elsewhere(&turn.actor)
+            && self.stop.serves_as_last_host(turn)
     }
 
     /// Waits until an app hosts the actor's type: it may still start, or restart.
@@ -209,7 +208,7 @@ impl ActorRouter {
         loop {
             self.check_not_closed(actor, request)?;
             if let ActorRequest::Turn(turn) = &mut *request {
-                let last_host = self.is_last_host(actor).then_some(self.node);
+                let last_host = self.is_last_host(turn).then_some(self.node);
                 if turn.last_host != last_host {
                     Arc::make_mut(turn).last_host = last_host;
                 }

@@ -170,11 +170,14 @@ impl Actors {
         self.inner.prover.prove(timeout).await
     }
 
-    /// Lets running turns end, and removes all actors from the app, within `grace`. Turns of owners on other nodes have
+    /// Lets running turns end, and removes all actors from the app, within `grace`. Turns have
     /// until `turns_by`. Returns false if the time was not enough.
-    pub async fn drain(&self, grace: Duration, turns_by: Instant) -> bool {
-        let ActorRouter { owners, owner_cache, stop, .. } = &*self.inner.router;
-        ActorDrain { owners, owner_cache, host: &self.inner.host, stop }.run(grace, turns_by).await
+    pub async fn drain(&self, questions: &NodeQuestions, grace: Duration, turns_by: Instant) -> bool {
+        let ActorRouter { node, owners, owner_cache, partitions, stop, .. } = &*self.inner.router;
+        let partition_count = partitions.map().count() as usize;
+        ActorDrain { owners, owner_cache, host: &self.inner.host, stop, questions, node: *node, partition_count }
+            .run(grace, turns_by)
+            .await
     }
 
     /// The key of an actor in this node's namespace.

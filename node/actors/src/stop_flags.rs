@@ -2,11 +2,18 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use callboard_engine::actor::final_drain::NeededCalls;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::protocol::ActorTurn;
+
 /// All flags are off until the node is told to stop.
 #[derive(Default)]
 pub(crate) struct StopFlags {
     draining: AtomicBool,
-    pauses_calls: AtomicBool,
+    needed_calls: Mutex<Option<NeededCalls>>,
+    call_held: Notify,
     closed: AtomicBool,
 }
 
@@ -20,13 +27,23 @@ impl StopFlags {
         self.draining.store(true, Ordering::Release);
     }
 
-    /// Calls from this node's app to actors that only this app hosts have to wait.
-    pub fn pauses_calls(&self) -> bool {
-        self.pauses_calls.load(Ordering::Acquire)
+    /// Whether this node's app still gets a call that has come in here, and that no other app could take.
+    pub fn serves_as_last_host(&self, turn: &ActorTurn) -> bool {
+        let is_served = self.needed_calls.lock().as_ref().is_none_or(|needed| turn.is_among(needed));
+        if !is_served {
+            self.call_held.notify_one();
+        }
+        is_served
     }
 
-    pub fn set_pauses_calls(&self, pauses: bool) {
-        self.pauses_calls.store(pauses, Ordering::Release);
+    /// From here on, [`Self::serves_as_last_host`] accepts only these calls.
+    pub fn serve_only(&self, needed: NeededCalls) {
+        *self.needed_calls.lock() = Some(needed);
+    }
+
+    /// Resolves when [`Self::serves_as_last_host`] has refused a call.
+    pub async fn call_held(&self) {
+        self.call_held.notified().await;
     }
 
     /// No turn begins in this node's app or at its owners.

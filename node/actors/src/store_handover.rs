@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use prost::Message;
 
 use crate::host::sessions::PING_EVERY;
-use crate::owner::{OwnerState, StoreHandover};
+use crate::owner::{NextOwner, OwnerState, StoreHandover};
 use crate::protocol::convert_handover;
 use crate::runtime::Actors;
 
@@ -34,7 +34,7 @@ pub async fn hand_over(actors: &Actors, dir: &Path, by: Instant, limit: Duration
     let handed = Mutex::new(BTreeMap::new());
     let owners = actors.owners().all();
     let quiesced = async {
-        OwnerState::at_rest(&actors.owners().serving(), by).await;
+        OwnerState::at_rest(&actors.owners().serving(), NextOwner::StartsAtOnce, by).await;
         let retired = owners.iter().map(|owner| async {
             let ended = owner.hand_over(DrainCause::Shutdown { by }).await;
             owner.retire();

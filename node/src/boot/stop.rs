@@ -156,7 +156,7 @@ pub async fn drain(node: &NodeContext, servers: &RunningServers, child: Option<S
     let deadline = grace_ends.max(clock::monotonic().saturating_add(LAST_STEPS));
     let left = || deadline.saturating_since(clock::monotonic());
     tracing::debug!(left = ?left(), "what the node owned is handed over");
-    let mut in_order = node.actors.drain(left(), turns_by).await;
+    let mut in_order = node.actors.drain(&node.cluster.questions, left(), turns_by).await;
     tracing::debug!(left = ?left(), in_order, "its actors have ended");
     // Otherwise the next line would wait for open streams.
     node.app().end_streams();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use async_trait::async_trait;
-use callboard_actors::owner::OwnerState;
+use callboard_actors::owner::{NextOwner, OwnerState};
 use callboard_actors::store_handover;
 use callboard_api::BuildingBlocks;
 use callboard_cluster::ClusterMember;
@@ -47,7 +47,7 @@ struct StoreBlocks(Arc<BuildingBlocks>);
 #[async_trait]
 impl StoreParts for StoreBlocks {
     async fn at_rest(&self, turns_by: Instant) -> bool {
-        OwnerState::at_rest(&self.0.actors.owners().serving(), turns_by).await
+        OwnerState::at_rest(&self.0.actors.owners().serving(), NextOwner::StartsAtOnce, turns_by).await
     }
 
     async fn hand_over(&self, dir: &Path, turns_by: Instant, limit: Duration) {

@@ -16,7 +16,7 @@ use callboard_tests::wait::{Gate, TIMEOUT, busy, eventually};
 use callboard_types::{ActorKey, PartitionId, PartitionMap};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 
 use crate::growth::MOVED;
 
@@ -353,4 +353,49 @@ async fn the_end_of_the_grace_of_their_origin_cuts_turns_which_then_neither_writ
         call.expect("sent").expect(200);
     }
     assert_eq!(shop.published().await, 2 * orders - cut_ids.len());
+}
+
+/// Stops a node under overlapping orders, each of which works for a while and then pays without a context. The last
+/// member is the only host, and all calls come in there.
+async fn stop_without_successor(members: &[(&[&str], Value)], stopped: usize) {
+    let mut cluster = Cluster::each_as(members).await;
+    let host = members.len() - 1;
+    let node = cluster.node(host).http();
+    let app = cluster.app(host);
+    app.on(&format!("/actors/{ACCOUNT}/"), move |call| pay(node, call));
+    app.on(&format!("/actors/{ORDER}/"), move |call| async move {
+        if call.method == "DELETE" {
+            return Reply::ok();
+        }
+        busy(Duration::from_millis(500)).await;
+        let payment = request(node, "POST", &format!("/v1.0{}", call.path.replace(ORDER, ACCOUNT))).send().await;
+        reply(succeeded(payment).map(drop))
+    });
+
+    let load = tokio::spawn(async move {
+        let mut calls = JoinSet::new();
+        let mut arrivals = tokio::time::interval(Duration::from_millis(100));
+        for id in 0..u32::MAX {
+            arrivals.tick().await;
+            calls.spawn(request(node, "POST", &format!("/v1.0/actors/{ORDER}/{id}/method/run")).try_send());
+        }
+    });
+    app.wait_answered(5, &format!("/actors/{ORDER}/"), TIMEOUT).await;
+    cluster.node(stopped).terminate();
+    let status = cluster.node_mut(stopped).wait_end(2 * TIMEOUT).await;
+    load.abort();
+
+    let turns = |actor_type| cluster.app(host).count_of("PUT", &format!("/actors/{actor_type}/"));
+    assert_eq!(turns(ACCOUNT), turns(ORDER), "each order that has begun is paid");
+    assert!(status.success(), "{status}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nested_turns_under_load_end_before_the_only_node_the_only_owner_or_the_only_host_stops() {
+    let grace = "--dapr-graceful-shutdown-seconds=20";
+    stop_without_successor(&[(&[grace], hosting())], 0).await;
+    for stopped in [0, 1] {
+        let storage: (&[&str], Value) = (&["--role=storage", grace], json!({}));
+        stop_without_successor(&[storage, (&["--role=gateway", grace], hosting())], stopped).await;
+    }
 }

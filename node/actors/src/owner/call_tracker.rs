@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use callboard_base::clock;
 use callboard_engine::Instant;
-use callboard_engine::actor::deadlock::{LiveCall, LiveCallId, TurnMark};
+use callboard_engine::actor::deadlock::{LiveCall, LiveCallId};
 use callboard_engine::actor::mailbox::{ReentrancyId, TurnId, TurnKind, TurnStart};
 use callboard_http::trace_context;
 use callboard_http::trace_context::SpanContext;
@@ -20,11 +20,9 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::host_catalog::HostCatalog;
-use crate::protocol::ActorTurn;
 use crate::protocol::owner_error::Error;
+use crate::protocol::{ActorTurn, turn_mark};
 
-/// How many characters of a method are reported.
-const METHOD_LENGTH: usize = 200;
 /// Longer reentrancy ids are not reported. Those that a node makes are shorter.
 const CHAIN_BYTES: usize = 64;
 
@@ -225,7 +223,6 @@ impl CallTracker {
 
     fn describe(&self, serial: u64, record: &CallRecord) -> LiveCall {
         let (actor, turn) = (&record.actor, record.turn.as_deref());
-        let mark = |span: SpanContext| TurnMark { trace: span.trace, mark: span.mark() };
         let text = |chain: &ReentrancyId| (chain.as_str().len() <= CHAIN_BYTES).then(|| chain.to_string());
         let caller = turn.and_then(|turn| turn.call.headers.get("dapr-caller-app-id")?.to_str().ok());
         let given = turn.and_then(|turn| turn.chain.as_ref());
@@ -239,7 +236,7 @@ impl CallTracker {
             age_ms: u64::try_from(clock::monotonic().saturating_since(record.since).as_millis()).unwrap_or(u64::MAX),
             since: record.arrived.1.saturating_add(record.since.saturating_since(record.arrived.0)).as_micros(),
             caller: caller.map(str::to_owned),
-            cause: turn.and_then(|turn| turn.cause).map(mark),
+            cause: turn.and_then(|turn| turn.cause).map(turn_mark),
             chain: given.and_then(text),
             is_abandoned: turn.is_some_and(|turn| turn.left_behind.0.get().is_some()),
             ..LiveCall::default()
@@ -255,7 +252,7 @@ impl CallTracker {
             CallStage::Running { host, span, chain, .. } => LiveCall {
                 host: host.map(|host| host.0),
                 host_app: host.and_then(|host| self.catalog.app_of(host)),
-                mark: span.map(mark),
+                mark: span.map(turn_mark),
                 chain: chain.as_ref().or(given).and_then(text),
                 begins_chain: chain.is_some() && given.is_none(),
                 ..call
@@ -319,9 +316,7 @@ impl CallRecord {
             TurnKind::Deactivate => "(deactivate)".to_owned(),
             TurnKind::Exclusive => "(write)".to_owned(),
             TurnKind::Call | TurnKind::Reminder | TurnKind::Timer => {
-                // `/actors/{type}/{id}/method/{method}`
-                let method = self.turn.as_ref().and_then(|turn| turn.call.uri.path().splitn(6, '/').nth(5));
-                method.unwrap_or_default().chars().take(METHOD_LENGTH).collect()
+                self.turn.as_ref().map(|turn| turn.method().to_owned()).unwrap_or_default()
             }
         }
     }

@@ -11,13 +11,13 @@ use callboard_base::clock;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_engine::Instant;
 use callboard_engine::actor::activation::EndReason;
-use callboard_engine::actor::drain::{CallPauses, DrainCause};
-use callboard_engine::actor::mailbox::DrainProgress;
-use futures_util::future::join_all;
+use callboard_engine::actor::drain::DrainCause;
+use callboard_engine::actor::final_drain::FinalDrain;
+use callboard_engine::actor::mailbox::{CallId, DrainProgress};
+use futures_util::future::select_all;
 use tokio_util::sync::CancellationToken;
 
 use super::context::OwnerContext;
-use super::host_catalog::HostCatalog;
 use super::scheduler::TurnScheduler;
 use super::table::OwnerTable;
 use crate::protocol::owner_error::Error;
@@ -26,20 +26,29 @@ use crate::protocol::owner_error::Error;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The longest wait for jobs while turns go on.
 const JOB_DRAIN: Duration = Duration::from_secs(20);
+/// How often a node without a successor looks for held calls that its turns need.
+const NESTED_CALL_DELAY: Duration = Duration::from_millis(5);
+
+/// When the partitions of a node that stops are served again, if no running node can inherit their turns.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NextOwner {
+    /// Another process takes the shared store, and serves the waiting calls. Jobs must end before that.
+    StartsAtOnce,
+    /// Waiting calls may fail, so those that came before the stop are still served, for half of the time. Jobs end later.
+    AfterRestart,
+}
 
 /// The drain of one epoch.
 pub(crate) struct OwnerDrain {
     scheduler: Arc<TurnScheduler>,
     /// Cancelled with the node's tasks. Each turn waits for it, so each epoch has a token of its own.
     stopped: CancellationToken,
-    catalog: Arc<HostCatalog>,
     tasks: Tasks,
 }
 
 impl OwnerDrain {
     pub(super) fn new(context: &OwnerContext, scheduler: Arc<TurnScheduler>) -> Self {
-        let catalog = context.hosts.catalog().clone();
-        Self { scheduler, stopped: context.tasks.stop_token(), catalog, tasks: context.tasks.clone() }
+        Self { scheduler, stopped: context.tasks.stop_token(), tasks: context.tasks.clone() }
     }
 
     /// Waits for the running jobs, and lets no other begin until the result is dropped. The next owner repeats a job that
@@ -75,50 +84,59 @@ impl OwnerDrain {
         }
     }
 
-    /// Waits for a moment in which none of these partitions has a running turn or job, because their node stops before the
-    /// next owner starts. From that moment on, none begins. Returns false if there is no such moment until `by`.
+    /// Waits for a moment in which none of these partitions has a running turn, because their node stops before the next
+    /// owner starts. From that moment on, none begins. Returns false if there is no such moment until `by`.
     ///
-    /// Calls that come meanwhile wait, but not all the time: a running turn may need one of them ([`CallPauses`]).
-    pub async fn at_rest(partitions: &[&Self], by: Instant) -> bool {
-        let longest = partitions.iter().filter_map(|drain| drain.longest_drain()).max();
-        let mut pauses = CallPauses::new(clock::monotonic(), longest, by);
-        loop {
-            let until = pauses.pause(clock::monotonic());
-            let drained = join_all(partitions.iter().map(|drain| drain.is_drained_by(until))).await;
-            if !drained.contains(&false) {
-                return true;
-            }
+    /// Calls that come meanwhile wait, unless a running turn may need them ([`FinalDrain`]).
+    pub async fn at_rest(partitions: &[&Self], next_owner: NextOwner, by: Instant) -> bool {
+        let began = clock::monotonic();
+        let backlog_until = match next_owner {
+            NextOwner::StartsAtOnce => began,
+            NextOwner::AfterRestart => began.saturating_add(by.saturating_since(began) / 2),
+        };
+        let first_new_calls: Vec<_> = partitions.iter().map(|drain| drain.hold_calls()).collect();
+        let mut final_drain = FinalDrain::new(began, by);
 
-            let Some(until) = pauses.serve(clock::monotonic()) else { return false };
+        loop {
+            let now = clock::monotonic();
+            let mut running = Vec::new();
             for drain in partitions {
-                drain.scheduler.begin_waiting();
+                drain.scheduler.calls.report(|waits, _since| !waits, &mut running);
             }
-            while clock::monotonic() < until && partitions.iter().any(|drain| drain.is_busy()) {
-                tokio::time::sleep(POLL_INTERVAL).await;
+            let needed = final_drain.observe(now, &running);
+
+            let mut is_at_rest = true;
+            for (drain, first_new) in partitions.iter().zip(&first_new_calls) {
+                // Checked before and after: a turn that ends in between may free an actor with a backlog.
+                is_at_rest &= drain.is_at_rest(next_owner);
+                drain.scheduler.begin_selected(|call, _turn| call.0 < first_new.0 && now < backlog_until);
+                is_at_rest &= drain.is_at_rest(next_owner);
             }
+            if is_at_rest || now >= by {
+                return is_at_rest;
+            }
+
+            for drain in partitions {
+                drain.scheduler.begin_selected(|_call, turn| turn.is_among(&needed));
+            }
+            let drained = partitions.iter().map(|drain| Box::pin(drain.scheduler.drained.notified()));
+            let _ = tokio::time::timeout(NESTED_CALL_DELAY, select_all(drained)).await;
         }
     }
 
-    /// Starts no more turns and jobs, and waits until none runs. Returns false if some still run at `limit`.
-    async fn is_drained_by(&self, limit: Instant) -> bool {
-        loop {
-            let drained = self.scheduler.drained.notified();
-            tokio::pin!(drained);
-            drained.as_mut().enable();
-            let progress = self.scheduler.table().mailboxes.quiesce();
-            if progress == DrainProgress::Drained && !self.is_busy() {
-                return true;
-            }
-            if tokio::time::timeout(limit.saturating_since(clock::monotonic()), drained).await.is_err() {
-                return false;
-            }
-        }
+    /// Starts no more turns and jobs. Returns an id above those of all calls that have arrived.
+    fn hold_calls(&self) -> CallId {
+        let mut table = self.scheduler.table();
+        table.mailboxes.quiesce();
+        table.next_call()
     }
 
-    /// The longest drain time that the app of a running turn has sent.
-    fn longest_drain(&self) -> Option<Duration> {
-        let table = self.scheduler.table();
-        table.mailboxes.running().filter_map(|turn| self.catalog.last_config(&turn.actor)?.drain_timeout).max()
+    fn is_at_rest(&self, next_owner: NextOwner) -> bool {
+        let has_no_turn = self.scheduler.table().mailboxes.quiesce() == DrainProgress::Drained;
+        match next_owner {
+            NextOwner::StartsAtOnce => has_no_turn && !self.is_busy(),
+            NextOwner::AfterRestart => has_no_turn,
+        }
     }
 
     /// Whether a turn, a commit or a job runs.

@@ -87,7 +87,7 @@ mod writes;
 
 pub(crate) use call_tracker::SlowCalls;
 pub use context::OwnerContext;
-pub use drain::RunningJob;
+pub use drain::{NextOwner, RunningJob};
 pub use handed_turns::HandedTurns;
 pub use partition_owner::PartitionOwner;
 pub use reminder_shares::ReminderShares;

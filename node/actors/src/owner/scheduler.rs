@@ -33,7 +33,7 @@ use super::context::OwnerContext;
 use super::gates::ActivationGates;
 use super::handed_turns::HandedRequest;
 use super::host_client::{CloseOutcome, HostClient};
-use super::table::{HandoverPhase, OwnerTable};
+use super::table::{HandoverPhase, OwnerTable, TurnGrant};
 use crate::cancel_set::CancelSet;
 use crate::host::OngoingTurns;
 use crate::protocol::ActorTurn;
@@ -98,7 +98,7 @@ impl TurnScheduler {
     /// Asks the mailbox for the turn, and waits until it begins.
     pub(super) async fn admitted(
         self: &Arc<Self>,
-        turn: &ActorTurn,
+        turn: &Arc<ActorTurn>,
         config: ActorTypeConfig,
     ) -> Result<(CallId, TurnStart), Error> {
         let (admission, call, granted) = self.table.lock().admit(turn, config, self.max_turns);
@@ -132,15 +132,20 @@ impl TurnScheduler {
     }
 
     /// Asks for another turn for the same call, under a new activation and ahead of all waiting calls.
-    pub(super) async fn reopen(self: &Arc<Self>, call: CallId, mut started: StartedTurn) -> Result<TurnStart, Error> {
+    pub(super) async fn reopen(
+        self: &Arc<Self>,
+        turn: &Arc<ActorTurn>,
+        call: CallId,
+        mut started: StartedTurn,
+    ) -> Result<TurnStart, Error> {
         let Some(before) = started.turn.take() else { return Err(Error::NotServing(self.partition)) };
-        let (grant, granted) = oneshot::channel();
+        let (sender, granted) = oneshot::channel();
         let (admission, effects) = {
             let mut table = self.table.lock();
             table.handed.remove(&before);
             let (admission, effects) = table.mailboxes.reopen(clock::monotonic(), before);
             if matches!(admission, TurnAdmission::Queued { .. }) {
-                table.grants.insert(call, grant);
+                table.grants.insert(call, TurnGrant { turn: turn.clone(), sender });
             }
             (admission, effects)
         };
@@ -177,6 +182,23 @@ impl TurnScheduler {
         self.carry_out(effects);
     }
 
+    /// Starts the held calls that `selects` accepts, in their order, if their actors are free.
+    pub(super) fn begin_selected(self: &Arc<Self>, selects: impl Fn(CallId, &ActorTurn) -> bool) {
+        let now = clock::monotonic();
+        let mut table = self.table.lock();
+        let OwnerTable { grants, mailboxes, .. } = &mut *table;
+
+        let mut selected: Vec<_> = grants.iter().filter(|(call, grant)| selects(**call, &grant.turn)).collect();
+        selected.sort_by_key(|(call, _)| call.0);
+        let effects: Vec<_> = selected
+            .into_iter()
+            .flat_map(|(call, grant)| mailboxes.start_waiting(now, &grant.turn.actor, *call))
+            .collect();
+        drop(table);
+
+        self.carry_out(effects);
+    }
+
     /// Carries out the effects that the mailboxes returned. The caller must not hold the table's lock.
     pub(super) fn carry_out(self: &Arc<Self>, effects: impl IntoIterator<Item = MailboxEffect>) {
         for effect in effects {
@@ -193,7 +215,7 @@ impl TurnScheduler {
     fn grant(self: &Arc<Self>, call: CallId, start: TurnStart) {
         let turn = start.turn;
         let grant = self.table.lock().grants.remove(&call);
-        let taken = grant.is_some_and(|grant| grant.send(start).is_ok());
+        let taken = grant.is_some_and(|grant| grant.sender.send(start).is_ok());
         if !taken {
             self.finish(turn, TurnEnd::NotDispatched);
         }

@@ -9,7 +9,7 @@ use callboard_raft::{OwnerLease, PartitionReplica};
 use callboard_types::{ActorKey, Epoch, PartitionId};
 
 use super::context::OwnerContext;
-use super::drain::OwnerDrain;
+use super::drain::{NextOwner, OwnerDrain};
 use super::handover::EpochHandover;
 use super::host_moves::HostMoves;
 use super::inherited::InheritedTurns;
@@ -150,11 +150,11 @@ impl OwnerState {
         self.drain.stop_firing();
     }
 
-    /// Waits for a moment in which none of these partitions has a running turn or job. From that moment on, none
+    /// Waits for a moment in which none of these partitions has a running turn. From that moment on, none
     /// begins. Returns false if there is no such moment until `by`.
-    pub async fn at_rest(partitions: &[Arc<Self>], by: Instant) -> bool {
+    pub async fn at_rest(partitions: &[Arc<Self>], next_owner: NextOwner, by: Instant) -> bool {
         let drains: Vec<_> = partitions.iter().map(|state| &*state.drain).collect();
-        OwnerDrain::at_rest(&drains, by).await
+        OwnerDrain::at_rest(&drains, next_owner, by).await
     }
 
     /// Ends the epoch, and wakes every task that waits for one of its turns or writes.

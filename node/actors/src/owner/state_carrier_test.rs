@@ -43,7 +43,7 @@ fn call(id: &str) -> ActorTurn {
 }
 
 async fn begin(stage: &Stage, turn: &ActorTurn, config: ActorTypeConfig) -> TurnStart {
-    answered(stage.owner.scheduler.admitted(turn, config)).await.expect("a turn").1
+    answered(stage.owner.scheduler.admitted(&std::sync::Arc::new(turn.clone()), config)).await.expect("a turn").1
 }
 
 fn carrier(stage: &Stage) -> StateCarrier {

@@ -5,6 +5,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::fmt::Debug;
+use std::sync::Arc;
 
 use callboard_base::clock;
 use callboard_engine::Instant;
@@ -28,7 +29,7 @@ pub(super) struct OwnerTable {
     pub mailboxes: Mailboxes,
     /// Tells each waiting call that its turn begins. The senders are dropped at the end of the epoch, which wakes the
     /// calls.
-    pub grants: HashMap<CallId, oneshot::Sender<TurnStart>>,
+    pub grants: HashMap<CallId, TurnGrant>,
     pub due: DueTable,
     last_call: u64,
     pub next_wakes: MaintenanceWakes,
@@ -51,6 +52,12 @@ pub(super) struct OwnerTable {
     pub unrenewed: HashSet<ActorKey>,
     /// After a hand-over: the entries that were dispatched under this epoch, and that the next owner ends.
     pub handed: HashMap<TurnId, HandedRequest>,
+}
+
+/// A call that waits for its turn.
+pub(super) struct TurnGrant {
+    pub turn: Arc<ActorTurn>,
+    pub sender: oneshot::Sender<TurnStart>,
 }
 
 /// How far the hand-over of an epoch has come.
@@ -110,7 +117,7 @@ impl OwnerTable {
     /// If `turns` turns are running, only calls from inside a turn are admitted: running turns may need them to end.
     pub fn admit(
         &mut self,
-        turn: &ActorTurn,
+        turn: &Arc<ActorTurn>,
         config: ActorTypeConfig,
         turns: usize,
     ) -> (TurnAdmission, CallId, Option<oneshot::Receiver<TurnStart>>) {
@@ -122,8 +129,8 @@ impl OwnerTable {
         let request = TurnRequest { actor: &turn.actor, call, kind: turn.kind, chain: turn.chain.as_ref(), config };
         let admission = self.mailboxes.admit(clock::monotonic(), request, fresh_chain);
         let granted = matches!(admission, TurnAdmission::Queued { .. }).then(|| {
-            let (grant, granted) = oneshot::channel();
-            self.grants.insert(call, grant);
+            let (sender, granted) = oneshot::channel();
+            self.grants.insert(call, TurnGrant { turn: turn.clone(), sender });
             granted
         });
         (admission, call, granted)

@@ -160,7 +160,7 @@ impl TurnRunner {
     /// answer, so that the caller's next call does not find the actor busy.
     async fn run_turn(
         &self,
-        turn: &ActorTurn,
+        turn: &Arc<ActorTurn>,
         record: &TurnRecord,
         call: CallId,
         mut start: TurnStart,
@@ -213,7 +213,7 @@ impl TurnRunner {
                 Box::pin(gated.abandon()).await;
             }
             record.restarts();
-            start = self.scheduler.reopen(call, started).await?;
+            start = self.scheduler.reopen(turn, call, started).await?;
         }
     }
 
@@ -447,7 +447,7 @@ impl TurnRunner {
         let (reply, answer) = oneshot::channel();
         let scheduler = self.scheduler.clone();
         let writes = self.writes.clone();
-        let actor = turn.actor;
+        let actor = actor.clone();
         self.tasks.spawn(TaskKind::Work, "exclusive", async move {
             let started = scheduler.started(start.turn);
             let tracked = scheduler.calls.track(&actor, TurnKind::Exclusive, None, clock::both());
@@ -466,9 +466,9 @@ impl TurnRunner {
 }
 
 /// A turn that sends nothing to the app.
-fn turn_without_call(kind: RequestKind, actor: &ActorKey, deadline: Instant) -> ActorTurn {
+fn turn_without_call(kind: RequestKind, actor: &ActorKey, deadline: Instant) -> Arc<ActorTurn> {
     let call = AppCall { uri: Uri::default(), headers: HeaderMap::new(), body: Bytes::new() };
-    ActorTurn::of(kind, actor.clone(), call, deadline)
+    Arc::new(ActorTurn::of(kind, actor.clone(), call, deadline))
 }
 
 /// Exists while a caller waits. After the caller has left, the body still counts as held memory until the turn ends.

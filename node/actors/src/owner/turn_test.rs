@@ -205,7 +205,11 @@ async fn a_node_without_a_successor_waits_for_a_long_turn_and_other_calls_begin_
     let mut long = stage.call("felix");
     let running = stage.asked_by(&mut long).await;
     let partitions = [stage.owner.clone()];
-    let mut drained = Box::pin(OwnerState::at_rest(&partitions, clock::monotonic().saturating_add(TIMEOUT)));
+    let mut drained = Box::pin(OwnerState::at_rest(
+        &partitions,
+        super::NextOwner::StartsAtOnce,
+        clock::monotonic().saturating_add(TIMEOUT),
+    ));
     assert!(futures_util::poll!(&mut drained).is_pending(), "a turn runs");
     let mut other = stage.call("tom");
     stage.not_asked_by(&mut other).await;

@@ -8,6 +8,8 @@ use callboard_app::call::AppCall;
 use callboard_base::clock;
 use callboard_base::held::HeldMemory;
 use callboard_engine::Instant;
+use callboard_engine::actor::deadlock::TurnMark;
+use callboard_engine::actor::final_drain::{NeededCalls, PendingCall};
 use callboard_engine::actor::mailbox::{ReentrancyId, RequestKind};
 use callboard_http::trace_context::SpanContext;
 use callboard_machine::partition::ActorOp;
@@ -18,6 +20,8 @@ use callboard_types::{ActorKey, NodeId, ShardKey};
 pub(crate) const TURN_WAIT: Duration = Duration::from_secs(55);
 /// No call waits for longer, whatever its caller allows.
 pub(crate) const LONGEST_WAIT: Duration = Duration::from_secs(5 * 60);
+/// How many bytes of a method are reported.
+const METHOD_BYTES: usize = 200;
 
 /// A request for a turn: of a call, a timer, a reminder or an exclusive write.
 #[derive(Clone)]
@@ -88,6 +92,23 @@ impl ActorTurn {
         self.event.is_some() || self.key.is_some()
     }
 
+    /// The last part of `/actors/{type}/{id}/method/{method}`, shortened for reports. Empty for an exclusive write.
+    pub(crate) fn method(&self) -> &str {
+        let method = self.call.uri.path().splitn(6, '/').nth(5).unwrap_or_default();
+        &method[..method.floor_char_boundary(METHOD_BYTES)]
+    }
+
+    /// Whether a node that stops still serves this request. No turn waits for a reminder or a timer.
+    pub(crate) fn is_among(&self, needed: &NeededCalls) -> bool {
+        let call = PendingCall {
+            actor_type: &self.actor.actor_type,
+            method: self.method(),
+            cause: self.cause.map(turn_mark),
+            chain: self.chain.as_ref().map(ReentrancyId::as_str),
+        };
+        !matches!(self.kind, RequestKind::Reminder | RequestKind::Timer) && needed.contains(call)
+    }
+
     /// The same request for another turn. Its wait for the turn begins now.
     #[must_use]
     pub fn again(&self) -> Self {
@@ -100,6 +121,11 @@ impl fmt::Debug for ActorTurn {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ActorTurn").field("actor", &self.actor).field("kind", &self.kind).finish_non_exhaustive()
     }
+}
+
+/// The part of a span that names a turn.
+pub(crate) fn turn_mark(span: SpanContext) -> TurnMark {
+    TurnMark { trace: span.trace, mark: span.mark() }
 }
 
 /// When a call that arrives now stops waiting for its turn.

@@ -32,7 +32,7 @@ use http::Response;
 use serde::{Deserialize, Serialize};
 
 pub use self::actor_turn::{ActorTurn, EventMark, TickRef};
-pub(crate) use self::actor_turn::{LONGEST_WAIT, TURN_WAIT};
+pub(crate) use self::actor_turn::{LONGEST_WAIT, TURN_WAIT, turn_mark};
 
 /// A request to the owner of an actor.
 #[derive(Debug, Clone)]

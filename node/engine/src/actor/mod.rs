@@ -12,6 +12,7 @@ pub mod deadlock;
 pub mod drain;
 mod drift;
 pub mod fence;
+pub mod final_drain;
 pub mod handlers;
 mod idle;
 pub mod mailbox;

@@ -14,7 +14,7 @@ use callboard_types::{Activation, ActorKey, NodeId};
 
 use super::slot::{MailboxSlot, SupersededTurn};
 use super::{
-    DeactivationTurn, EpochPhase, MailboxCounts, MailboxEffect, MailboxEffects, MailboxTypeConfig, Mailboxes,
+    CallId, DeactivationTurn, EpochPhase, MailboxCounts, MailboxEffect, MailboxEffects, MailboxTypeConfig, Mailboxes,
     QueuePlace, ReentrancyId, RunningEntry, TurnRefusal, WaitingCall,
 };
 use crate::Instant;
@@ -253,6 +253,21 @@ impl Mailboxes {
         } else {
             DrainProgress::Running { turns: self.counts.running, writes: self.counts.unresolved }
         }
+    }
+
+    /// Starts one waiting call of a quiesced table, ahead of the calls that stay held back.
+    ///
+    /// Does nothing while the actor is busy, or if the call does not wait.
+    pub fn start_waiting(&mut self, now: Instant, actor: &ActorKey, call: CallId) -> MailboxEffects {
+        let mut effects = MailboxEffects::new();
+        if matches!(self.phase, EpochPhase::Quiesced { .. })
+            && let Some(slot) = self.slots.find(actor).filter(|slot| self.slots[*slot].is_open())
+            && let Some(place) = self.slots[slot].work.allocated().and_then(|work| work.queue.take_place_of(call))
+        {
+            self.phase = EpochPhase::Quiesced { reported: false };
+            self.start_place(now, slot, place, &mut effects);
+        }
+        effects
     }
 
     /// Turns start again, beginning with the calls that waited.

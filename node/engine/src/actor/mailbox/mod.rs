@@ -424,12 +424,7 @@ impl Mailboxes {
         if self.phase == EpochPhase::Open
             && let Some(place) = state.work.allocated().and_then(|work| work.queue.pop_front())
         {
-            self.counts.waiting -= place.members.len();
-            self.begin(now, slot, place.kind, place.chain);
-            for member in place.members {
-                let start = self.enter(now, slot, Some(member.call));
-                effects.push(MailboxEffect::Start { call: member.call, start });
-            }
+            self.start_place(now, slot, place, effects);
         } else if state.life.is_some() {
             if state.is_at_rest() {
                 state.work = SlotWorkBox::default();
@@ -437,6 +432,16 @@ impl Mailboxes {
             self.idle.rest(slot, state.idle_deadline());
         } else if state.work.queue.is_empty() {
             self.slots.remove(slot);
+        }
+    }
+
+    /// The calls of a place that has left the queue get their turn.
+    fn start_place(&mut self, now: Instant, slot: usize, place: QueuePlace, effects: &mut MailboxEffects) {
+        self.counts.waiting -= place.members.len();
+        self.begin(now, slot, place.kind, place.chain);
+        for member in place.members {
+            let start = self.enter(now, slot, Some(member.call));
+            effects.push(MailboxEffect::Start { call: member.call, start });
         }
     }
 

@@ -97,6 +97,14 @@ impl CallQueue {
         Some(place)
     }
 
+    /// Removes the place that has this call; the others keep their order.
+    pub(super) fn take_place_of(&mut self, call: CallId) -> Option<QueuePlace> {
+        let at = self.places.iter().position(|place| place.members.iter().any(|member| member.call == call))?;
+        let place = self.places.remove(at)?;
+        self.waiting -= place.members.len();
+        Some(place)
+    }
+
     /// Removes one call; the others keep their order. False: it does not wait here.
     pub(super) fn remove(&mut self, call: CallId) -> bool {
         let found = self.places.iter().enumerate().find_map(|(at, place)| {

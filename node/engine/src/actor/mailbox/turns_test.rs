@@ -768,3 +768,22 @@ fn only_activations_at_rest_can_be_moved_at_once_and_the_table_is_searched_part_
     let (number, start) = one_start(table.finish(T, moved.turn, TurnEnd::Done));
     assert_eq!((number, start.opens, start.host), (20, true, None));
 }
+
+#[test]
+fn a_quiesced_table_starts_a_chosen_call_ahead_of_the_others_but_never_beside_a_turn() {
+    let mut table = table();
+    let felix = cat("felix");
+    let first = started(call(&mut table, &felix, 1));
+    table.quiesce();
+    queued(call(&mut table, &felix, 2));
+    queued(call(&mut table, &felix, 3));
+    assert!(table.start_waiting(T, &felix, CallId(3)).is_empty());
+
+    table.finish(T, first.turn, TurnEnd::Done);
+    let effects = table.start_waiting(T, &felix, CallId(3));
+    let [MailboxEffect::Start { call: CallId(3), start }] = effects.as_slice() else { panic!("{effects:?}") };
+
+    let effects = table.finish(T, start.turn, TurnEnd::Done);
+    assert!(matches!(effects.as_slice(), [MailboxEffect::Drained]), "{effects:?}");
+    assert_eq!(table.counts().waiting, 1);
+}
