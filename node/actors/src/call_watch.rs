@@ -4,6 +4,7 @@
 //! a turn. All nodes choose the same victim of a cycle, and only the owner of the victim logs the cycle and fails the
 //! call. The rules are pure code in `node/engine/src/actor/deadlock.rs`.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use callboard_types::{NodeId, PartitionId};
 use crate::live_calls::CallSurvey;
 use crate::owner::SlowCalls;
 use crate::partition_owners::PartitionOwners;
+use crate::protocol::TURN_WAIT;
 
 /// The longest and the shortest pause between two looks.
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
@@ -43,6 +45,7 @@ impl DeadlockWatch {
     pub async fn run(self) {
         loop {
             let look = async {
+                self.list_stuck_turns();
                 let (cycle_in, slow_in) = (self.break_cycles().await, self.log_slow_calls());
                 // A call that begins now must be seen before its time is up.
                 let limits = [self.limits.slow_call, self.limits.deadlock].into_iter().filter(|time| !time.is_zero());
@@ -55,6 +58,21 @@ impl DeadlockWatch {
                 () = look => {}
             }
         }
+    }
+
+    /// Lists the types with a turn that has run for longer than a call waits.
+    fn list_stuck_turns(&self) {
+        let owned = self.owners.serving();
+        let turns = owned.iter().flat_map(|state| state.scheduler.calls.stuck_turns(TURN_WAIT));
+        let by_type: BTreeMap<_, _> =
+            turns.map(|turn| (format!("{}/{}", turn.namespace, turn.actor_type), turn)).collect();
+
+        let problems = by_type.into_iter().map(|(subject, turn)| {
+            let what = format!("the turn {turn} has run for more than {TURN_WAIT:?}, so calls of its actor time out");
+            let advice = "`callboard calls` shows such turns and their apps. If a handler hangs, restart its app";
+            Problem::new(ProblemKind::TurnStuck, what, advice).about(subject)
+        });
+        self.tasks.problems().set(ProblemKind::TurnStuck, problems);
     }
 
     /// Returns when the next call becomes slow.

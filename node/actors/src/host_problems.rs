@@ -1,4 +1,4 @@
-//! The problems of this node's app as a host: quarantined actors, and types that do not commit as the user expects.
+//! Problems with hosts: quarantined actors, types that do not commit as the user expects, and types without a host.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,8 +9,11 @@ use callboard_base::tasks::Tasks;
 use callboard_engine::actor::handlers::ActorDigest;
 use callboard_engine::human;
 use callboard_types::ActorKey;
+use parking_lot::Mutex;
 
 use crate::owner::host_catalog::HostCatalog;
+use crate::partition_owners::PartitionOwners;
+use crate::unhosted::{UnhostedTypes, WaitingWork};
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
@@ -21,6 +24,8 @@ pub(crate) struct HostProblems {
     pub namespace: Arc<str>,
     /// The types in `--commit-at-turn-end`.
     pub committing: Vec<String>,
+    pub owners: PartitionOwners,
+    pub unhosted: Arc<Mutex<UnhostedTypes>>,
     pub tasks: Tasks,
 }
 
@@ -32,11 +37,16 @@ impl HostProblems {
         loop {
             let quarantine = self.quarantine();
             let commit_modes = self.commit_modes();
-            let lines: Vec<_> = quarantine.iter().chain(&commit_modes).map(ToString::to_string).collect();
+            let unhosted = self.unhosted_types();
+
+            let lines: Vec<_> =
+                quarantine.iter().chain(&commit_modes).chain(&unhosted).map(ToString::to_string).collect();
             for line in lines.iter().filter(|line| !logged.contains(*line)) {
                 tracing::warn!("{line}");
             }
             logged = lines;
+
+            problems.set(ProblemKind::NoHost, unhosted);
             problems.set(ProblemKind::ActorsQuarantined, quarantine);
             problems.set(ProblemKind::CommitModesDiffer, commit_modes);
             tokio::select! {
@@ -46,6 +56,15 @@ impl HostProblems {
                 () = clock::next_beat(CHECK_EVERY) => {}
             }
         }
+    }
+
+    fn unhosted_types(&self) -> Vec<Problem> {
+        let now = clock::monotonic();
+        let mut unhosted = self.unhosted.lock();
+        for actor_type in self.owners.serving().iter().flat_map(|state| state.parked_types()) {
+            unhosted.report(now, actor_type, WaitingWork::Reminders);
+        }
+        unhosted.problems(now, |namespace, actor_type| self.catalog.hosts_type(namespace, actor_type))
     }
 
     fn quarantine(&self) -> Option<Problem> {

@@ -85,6 +85,7 @@ mod stop_flags;
 pub mod store_handover;
 mod timers;
 mod type_registrar;
+mod unhosted;
 
 pub use actor_gossip::ActorGossip;
 pub use app_writes::WriteSource;

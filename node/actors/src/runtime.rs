@@ -28,6 +28,7 @@ use callboard_raft::{ActorRow, DueCursor, Groups, StateRow};
 use callboard_telemetry::metrics::Metrics;
 use callboard_types::{ActorKey, HashRange, NodeId, Timestamp};
 use http::Response;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::app_watcher::AppWatcher;
@@ -57,6 +58,7 @@ use crate::router::ActorRouter;
 use crate::stop_flags::StopFlags;
 use crate::timers::TimerRunner;
 use crate::type_registrar::TypeRegistrar;
+use crate::unhosted::{UnhostedTypes, WaitingWork};
 
 /// Handle of the actor runtime; clones share it.
 #[derive(Clone)]
@@ -65,6 +67,7 @@ pub struct Actors {
 }
 
 struct ActorsInner {
+    unhosted: Arc<Mutex<UnhostedTypes>>,
     router: Arc<ActorRouter>,
     host: ActorHost,
     writes: AppWrites,
@@ -128,7 +131,10 @@ impl Actors {
         let timers =
             TimerRunner { node, router: router.clone(), host: host.clone(), stop: stop.clone(), tasks: tasks.clone() };
         tasks.spawn(TaskKind::Service, "timers", Arc::new(timers).run());
+        let unhosted = Arc::<Mutex<UnhostedTypes>>::default();
         let problems = HostProblems {
+            owners: router.owners.clone(),
+            unhosted: unhosted.clone(),
             catalog: router.catalog.clone(),
             namespace: router.namespace.clone(),
             committing: config.commit_at_turn_end.clone(),
@@ -138,7 +144,7 @@ impl Actors {
 
         let writes = AppWrites::new(router.clone(), host.clone(), stop, tasks);
         let (gatherer, prover) = (RowGatherer { router: router.clone() }, OwnershipProver { router: router.clone() });
-        let inner = ActorsInner { router, host, writes, gatherer, prover, hosts, services, missed_firings };
+        let inner = ActorsInner { router, host, writes, gatherer, prover, hosts, services, missed_firings, unhosted };
         Self { inner: Arc::new(inner) }
     }
 
@@ -178,6 +184,12 @@ impl Actors {
         ActorDrain { owners, owner_cache, host: &self.inner.host, stop, questions, node: *node, partition_count }
             .run(grace, turns_by)
             .await
+    }
+
+    /// Reports that an event waits because no app hosts the type of its actor. If that lasts, it becomes a listed problem.
+    pub fn report_unhosted_event(&self, actor: &ActorKey) {
+        let actor_type = (actor.namespace.clone(), actor.actor_type.clone());
+        self.inner.unhosted.lock().report(clock::monotonic(), actor_type, WaitingWork::Events);
     }
 
     /// The key of an actor in this node's namespace.

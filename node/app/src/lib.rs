@@ -23,6 +23,7 @@ mod grants;
 pub mod known_routes;
 mod limits;
 pub mod metrics;
+mod outage;
 pub mod path;
 mod shares;
 mod view;

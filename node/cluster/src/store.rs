@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anyhow::Context;
+use callboard_base::problems::{Problem, ProblemKind};
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_base::{clock, descriptors};
 use callboard_config::{Config, NodeRole};
@@ -21,6 +22,8 @@ use crate::disk::STORE;
 use crate::owners::LocalOwners;
 use crate::transport::GroupTransport;
 
+/// An empty file in the store: the last start was refused because the log had lost its end.
+const LOST_END: &str = "LOST_END";
 /// Memory of the store of a gateway, which keeps only copies of small rows.
 const GATEWAY_MEMORY: u64 = 8 << 20;
 /// Other stores take up to this part of the memory, and no less than the smallest size.
@@ -104,6 +107,7 @@ pub async fn open_store(
     let path = dir.join(STORE);
     let unusable = || format!("the store in {} cannot be opened", dir.display());
     private_dir::create(&path).with_context(unusable)?;
+    let is_loss_accepted = path.join(LOST_END).exists() && !path.join(callboard_storage::MARK_FILE).exists();
     let open = || {
         let (path, options) = (path.clone(), options.clone());
         tokio::task::spawn_blocking(move || callboard_storage::open(&path, &options))
@@ -135,14 +139,26 @@ pub async fn open_store(
         }
     }
     let groups = groups.map_err(|error| with_way_out(error, dir)).with_context(unusable)?;
+
+    if is_loss_accepted || groups.truncated_logs() > 0 {
+        let what = "the log had lost its end, and the node has started without it: acknowledged writes may be lost";
+        let advice = "check the latest data of your apps, or restore a backup. See `callboard help data`";
+        tasks.problems().record(Problem::new(ProblemKind::WritesLost, what, advice).about("start"), 1);
+    }
+    // The file is absent after all but a refused start.
+    let _ = std::fs::remove_file(path.join(LOST_END));
     Ok(OpenedStore { groups, owners, node, pauses_compactions, state })
 }
 
-/// Adds what an operator can do about a log that has lost its end.
+/// Adds what an operator can do about a log that has lost its end, and notes the loss for the next start.
 fn with_way_out(error: StartError, dir: &Path) -> anyhow::Error {
     if !matches!(error, StartError::LostEnd { .. }) {
         return error.into();
     }
+    if let Err(error) = std::fs::write(dir.join(STORE).join(LOST_END), "") {
+        tracing::warn!(%error, "the next start cannot list the lost writes as a problem");
+    }
+
     let marks = dir.join(STORE).join(callboard_storage::MARK_FILE);
     anyhow::Error::new(error)
         .context(format!("acknowledged writes are lost (to start without them, remove the file {})", marks.display()))

@@ -417,6 +417,11 @@ impl Groups {
         *self.inner.kept_stores.lock() = folders;
     }
 
+    /// How many groups have started here without the end of their only log. They may lack acknowledged writes.
+    pub fn truncated_logs(&self) -> usize {
+        self.inner.stores.log.db.truncated_groups()
+    }
+
     /// Whether this node has replicas, and knows of damage in its data.
     pub fn is_damaged(&self) -> bool {
         let replicas = self.inner.replicas.borrow();

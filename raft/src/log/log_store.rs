@@ -172,6 +172,11 @@ impl LogStore {
         self.shared.db.marked(self.group).mark.has_dropped_entries
     }
 
+    /// Notes that the group continues without the end of this log, which no other voter has.
+    pub fn note_truncated(&self) {
+        self.shared.db.note_truncated(self.group);
+    }
+
     /// Writes into the mark that a leader lacks committed entries of this log, and waits for the disk.
     pub async fn mark_dropped(&self) -> Result<(), Error> {
         if self.is_marked_dropped() {

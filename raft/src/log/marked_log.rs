@@ -28,6 +28,8 @@ pub struct MarkedLog {
     committed: Mutex<BTreeMap<GroupId, LogId>>,
     /// Groups whose leaders lack committed entries. The next commit writes that into the marks, and syncs them.
     dropped: Mutex<BTreeSet<GroupId>>,
+    /// Groups that have started without the end of their only log.
+    truncated: Mutex<BTreeSet<GroupId>>,
 }
 
 impl MarkedLog {
@@ -52,7 +54,8 @@ impl MarkedLog {
             log.commit(&votes)?;
         }
         let (committed, dropped) = (Mutex::default(), Mutex::default());
-        let marked = Self { log, marks, groups: Mutex::new(groups.clone()), committed, dropped };
+        let marked =
+            Self { log, marks, groups: Mutex::new(groups.clone()), committed, dropped, truncated: Mutex::default() };
         let left = stored.keys().filter(|group| !held.contains(*group));
         marked.lower(left.map(|group| (*group, LogMark::default())).collect())?;
         marked.write(groups.iter().map(|(group, found)| (*group, found.mark)))?;
@@ -72,6 +75,16 @@ impl MarkedLog {
     /// Notes that the leader of `group` lacks committed entries of this log. Writes nothing.
     pub fn note_dropped(&self, group: GroupId) {
         self.dropped.lock().insert(group);
+    }
+
+    /// Notes that `group` continues without the end of its log, which no other voter has. Writes nothing.
+    pub fn note_truncated(&self, group: GroupId) {
+        self.truncated.lock().insert(group);
+    }
+
+    /// How many groups [`Self::note_truncated`] was called for.
+    pub fn truncated_groups(&self) -> usize {
+        self.truncated.lock().len()
     }
 
     /// Makes the marks durable. Blocks.

@@ -32,6 +32,7 @@ pub async fn make_only_voter(
     let mut log = LogStore::open(shared.clone(), state)?;
     if let Some(lost) = log.lost_end() {
         tracing::warn!(%group, had = lost.index, "the log has lost its end: the group continues without those entries");
+        log.note_truncated();
     }
     let stored = log.get_log_state().await.map_err(|error| failed(error.to_string()))?.last_log_id;
     if stored < applied

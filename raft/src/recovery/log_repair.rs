@@ -25,8 +25,12 @@ pub async fn repair(log: &LogStore, state: &GroupState) -> Result<(), StartError
     let failed = |error: std::io::Error| StartError::Raft { group, why: error.to_string() };
     let mut log = log.clone();
     let last = log.get_log_state().await.map_err(failed)?.last_log_id;
+    let is_only_voter = applied.membership.membership().voter_ids().eq([state.replica]);
+
     // The state of a split's child is of term 0, and its log begins after it.
-    if last < applied.last.filter(|applied| term_of(applied) > 0) {
+    let is_behind_state = last < applied.last.filter(|applied| term_of(applied) > 0);
+    if is_behind_state && is_only_voter {
+        log.note_truncated();
         tracing::warn!(
             %group,
             log = shown(last),
@@ -34,14 +38,16 @@ pub async fn repair(log: &LogStore, state: &GroupState) -> Result<(), StartError
             "a log has lost its end, because the disk did not keep what was written to it. The group continues from its \
              stored state; acknowledged writes that are not in that state are lost"
         );
+    } else if is_behind_state {
+        tracing::warn!(%group, "a log ends before its stored state. The replica gets later entries from its leader");
     }
+
     let term = last.max(applied.last).as_ref().map_or(0, term_of);
     let voted = log.read_vote().await.map_err(failed)?.map_or(0, |vote| vote.leader_id.term);
     if voted >= term {
         return Ok(());
     }
-    let voters: Vec<u64> = applied.membership.membership().voter_ids().collect();
-    if voters != [state.replica] {
+    if !is_only_voter {
         return Err(StartError::Quarantined(forgot(group, voted, term)));
     }
     log.save_vote(&Vote::new(term, state.replica)).await.map_err(failed)

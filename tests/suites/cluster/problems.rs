@@ -1,11 +1,14 @@
 //! Every node shows the same list of problems: in the cluster API, in `callboard status` and in the metrics.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
+use callboard_tests::app::App;
 use callboard_tests::cluster::Cluster;
-use callboard_tests::node::Node;
+use callboard_tests::events::subscribed;
+use callboard_tests::node::{Node, Setup};
 use callboard_tests::ports;
-use callboard_tests::wait::{TIMEOUT, eventually};
+use callboard_tests::wait::{Gate, TIMEOUT, eventually};
 use serde_json::{Value, json};
 
 use crate::CAT;
@@ -73,4 +76,91 @@ async fn all_nodes_show_one_list_and_tell_the_nodes_of_one_app_apart() {
 async fn a_log_that_is_not_synced_is_a_problem() {
     let cluster = Cluster::each_as(&[(&["--unsafe-no-sync"], json!({ "entities": [CAT] }))]).await;
     listed(cluster.node(0), "unsafe-setting").await;
+}
+
+/// Waits until the status has exactly these problems, each as its kind and its subject.
+async fn until_problems_are(node: &Node, expected: &[[&str; 2]]) {
+    eventually(3 * TIMEOUT, &format!("the problems are {expected:?}"), async || {
+        let status = status(node).await;
+        let problems = status["problems"].as_array()?.iter().map(|one| json!([one["kind"], one["subject"]]));
+        (problems.collect::<Value>() == json!(expected)).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_frozen_app_is_listed_until_it_responds_to_any_request() {
+    let app = App::hosting(&[CAT]).await;
+    let node = Setup::default().app(&app).ready().await;
+    let server = Arc::new(Gate::closed());
+    let handler = Arc::new(Gate::closed());
+    app.hold_at("/healthz", &server);
+    app.hold_at("/actors/", &handler);
+
+    let call = tokio::spawn(node.post(&format!("/v1.0/actors/{CAT}/felix/method/nap")).within(6 * TIMEOUT).send());
+    until_problems_are(&node, &[["app-down", ""]]).await;
+
+    // A handler that only takes long is no problem.
+    server.open();
+    until_problems_are(&node, &[]).await;
+    handler.open();
+    call.await.expect("sent").expect(200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sidecar_that_starts_before_its_app_and_ends_after_it_is_no_problem() {
+    let mut app = App::hosting(&[CAT]).await;
+    app.die().await;
+    let mut node = Setup::default().app(&app).start().await;
+    node.wait_log("waiting for the application", TIMEOUT).await;
+    until_problems_are(&node, &[]).await;
+
+    app.start_again().await;
+    node.wait_ready().await;
+    app.die().await;
+    node.wait_log("the app's port is closed", TIMEOUT).await;
+    assert_eq!(node.listed_problem("app-down").await, None);
+
+    // But the sidecar stays.
+    until_problems_are(&node, &[["app-down", ""]]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reminders_and_events_without_a_host_are_listed_until_they_are_deleted_or_delivered() {
+    let app = App::hosting(&[CAT, "dog"]).await;
+    let to_dogs = json!({"actorType": "dog", "actorMethod": "eat", "actorId": "event.data.dog"});
+    let mut node = subscribed(Setup::new("zoo").app(&app), "meals", to_dogs).ready().await;
+    node.remind(CAT, "felix", "feed", json!({"period": "1s"})).await;
+
+    app.set_config(json!({"entities": ["bird"]}));
+    node.kill();
+    node.restart_ready().await;
+    node.post("/v1.0/publish/pubsub/meals").json(&json!({"dog": "rex"})).send().await.expect(204);
+    let events = ["no-host", "default/dog/events"];
+    until_problems_are(&node, &[["no-host", &format!("default/{CAT}/reminders")], events]).await;
+
+    node.delete(&format!("/cluster/v1/reminders?type={CAT}&id=felix&name=feed")).send().await.expect(200);
+    until_problems_are(&node, &[events]).await;
+
+    app.set_config(json!({"entities": ["dog"]}));
+    app.wait_for(1, "/actors/dog/rex/method/eat", TIMEOUT).await;
+    until_problems_are(&node, &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn events_for_the_actors_of_an_app_that_has_stopped_are_listed() {
+    let to_cats = json!({"actorType": CAT, "actorMethod": "eat", "actorId": "event.data.cat"});
+    let prepare = move |at, setup: Setup| match at {
+        0 => setup,
+        _ => subscribed(setup.arg("--role=gateway"), "meals", to_cats.clone()),
+    };
+    let mut cluster = Cluster::prepared(&[json!({}), json!({"entities": [CAT]})], [127, 0, 0, 1].into(), prepare).await;
+    let publish = |node: &Node| node.post("/v1.0/publish/pubsub/meals").json(&json!({"cat": "felix"})).send();
+    publish(cluster.node(0)).await.expect(204);
+    cluster.app(1).wait_answered(1, &format!("/actors/{CAT}/felix/method/eat"), TIMEOUT).await;
+
+    cluster.node(1).terminate();
+    cluster.node_mut(1).wait_end(TIMEOUT).await;
+    publish(cluster.node(0)).await.expect(204);
+    until_problems_are(cluster.node(0), &[["group-absent", "default/pubsub/meals/app-1"]]).await;
 }

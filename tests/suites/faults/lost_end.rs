@@ -111,5 +111,6 @@ async fn a_single_node_whose_log_has_lost_its_end_refuses_to_start_and_names_the
     fs::remove_file(marks).expect("remove the marks");
     node.restart().await;
     assert_eq!((count_saved(&node, &kept).await, count_saved(&node, &lost).await), (5, 0));
+    assert!(node.listed_problem("writes-lost").await.is_some());
     report("the log of a single node loses its end", "once", "it does not start, and names the way out");
 }

@@ -308,6 +308,7 @@ async fn a_node_whose_log_was_never_synced_comes_back_with_its_state() {
         shim.begin(&node.data());
         node.restart_ready().await;
         node.wait_log("a log has lost its end", TIMEOUT).await;
+        assert!(node.listed_problem("writes-lost").await.is_some());
         node.call(KIND, "anybody", "anything").await.expect(200);
     }
 }

@@ -3,7 +3,7 @@
 //! The tracker decides nothing about turns. It can do one thing to a call: end its first wait for a turn. Such a call
 //! has not reached an app, and leaves the mailbox like one whose caller has left.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,6 +54,8 @@ struct CallRecord {
     since: Instant,
     /// Whether the log says that this stage is slow.
     is_logged: bool,
+    /// Whether a call was seen waiting behind this turn. That call may have failed since.
+    has_blocked_call: bool,
     /// What the log says of the cycle that this call has closed.
     cycle: Option<String>,
 }
@@ -136,6 +138,28 @@ impl CallTracker {
         let (before, table) = (clock::monotonic().saturating_sub(age), self.table.lock());
         let mut old = table.by_key.values().filter(|record| record.since <= before && record.waits() == Some(false));
         old.any(|turn| table.of_actor(&turn.actor).any(|(_, call)| call.since <= before && call.waits() == Some(true)))
+    }
+
+    /// The turns that have run for `age`, and have kept a call waiting or have lost their caller.
+    ///
+    /// Call it regularly: it notices only calls that wait at such a moment.
+    pub fn stuck_turns(&self, age: Duration) -> Vec<LiveCall> {
+        let began_by = clock::monotonic().saturating_sub(age);
+        let mut table = self.table.lock();
+        let waiting = table.by_key.iter().filter(|(_, record)| record.waits() == Some(true));
+        let awaited: BTreeSet<_> = waiting.map(|(_, record)| record.actor.clone()).collect();
+
+        let mut stuck = Vec::new();
+        for (key, record) in table.by_key.iter_mut().filter(|(_, record)| record.waits() == Some(false)) {
+            record.has_blocked_call |= awaited.contains(&record.actor);
+            if record.since <= began_by {
+                let turn = self.describe(key.1, record);
+                if record.has_blocked_call || turn.is_abandoned {
+                    stuck.push(turn);
+                }
+            }
+        }
+        stuck
     }
 
     /// For each call, whether it waits, and since when it does so or runs.
@@ -295,6 +319,7 @@ impl CallRecord {
             stage: CallStage::Passing,
             since: arrived.0,
             is_logged: false,
+            has_blocked_call: false,
             cycle: None,
         }
     }

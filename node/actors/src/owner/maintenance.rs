@@ -110,7 +110,9 @@ impl OwnerMaintenance {
     /// Fires reminders that waited for a host, if an app hosts their type now.
     fn release_parked(&self) {
         let hosts = &self.catalog;
-        self.scheduler.table().due.unpark(|namespace, name| hosts.hosts_type(namespace, name));
+        let mut table = self.scheduler.table();
+        table.parked.retain(|(namespace, name), _| !hosts.hosts_type(namespace, name));
+        table.due.unpark(|namespace, name| hosts.hosts_type(namespace, name));
     }
 
     fn inspect_table(&self) -> MaintenancePass {
@@ -173,6 +175,7 @@ impl OwnerMaintenance {
             match effect {
                 PartitionEffect::ReminderSet { actor, name, reminder } => {
                     let id = ReminderId { actor: actor.clone(), name: name.as_str().into() };
+                    table.recheck_parked(&id);
                     let key = DueKey { due: reminder.due, id };
                     table.due.put(DueEntry {
                         key,
@@ -184,9 +187,9 @@ impl OwnerMaintenance {
                     }
                 }
                 PartitionEffect::ReminderGone { actor, name, reminder_version } => {
-                    table
-                        .due
-                        .remove(&ReminderId { actor: actor.clone(), name: name.as_str().into() }, *reminder_version);
+                    let id = ReminderId { actor: actor.clone(), name: name.as_str().into() };
+                    table.recheck_parked(&id);
+                    table.due.remove(&id, *reminder_version);
                 }
                 PartitionEffect::ClockLowered { by_micros } => {
                     tracing::error!(

@@ -348,7 +348,7 @@ impl ReminderRunner {
     }
 
     fn park(&self, firing: &ReminderFiring) {
-        let parked = self.scheduler.table().due.park(firing);
+        let parked = self.scheduler.table().park(firing);
         if parked {
             self.scheduler.maintenance_wake.notify_one();
         } else {

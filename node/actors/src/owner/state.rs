@@ -24,6 +24,7 @@ use super::table::OwnerTable;
 use super::turn::TurnRunner;
 use super::turn_commits::TurnCommits;
 use super::writes::OwnerWrites;
+use crate::protocol::handover::TypeKey;
 
 /// The state of one epoch. It is never used again after the epoch: a node that leads again claims the next one.
 pub struct OwnerState {
@@ -120,6 +121,11 @@ impl OwnerState {
     /// Whether this node may act as the owner at this moment.
     pub(crate) fn holds_lease(&self) -> bool {
         self.lease.check().is_ok()
+    }
+
+    /// The types that have a due reminder or job in the partition, and no host.
+    pub(crate) fn parked_types(&self) -> Vec<TypeKey> {
+        self.scheduler.table().parked.keys().cloned().collect()
     }
 
     /// How many actors of the partition are active.

@@ -3,7 +3,7 @@
 //! It is one value behind one lock, because decisions span its parts: a hand-over takes the running turns at a moment
 //! without a commit, and a job begins only while the mailboxes are open.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt::Debug;
 use std::sync::Arc;
 
@@ -15,13 +15,13 @@ use callboard_engine::actor::mailbox::{
     self, CallId, EpochToken, MailboxLimits, MailboxTypeConfig as MailboxConfig, Mailboxes, ReentrancyId,
     TurnAdmission, TurnId, TurnRefusal, TurnRequest, TurnStart,
 };
-use callboard_engine::reminder::due::{self, DueTable};
+use callboard_engine::reminder::due::{self, DueTable, ReminderFiring, ReminderId};
 use callboard_types::{ActorKey, Epoch, NodeId, PartitionId, Timestamp};
 use tokio::sync::oneshot;
 
 use super::context::OwnerContext;
 use super::handed_turns::HandedRequest;
-use crate::protocol::handover::TurnOrigin;
+use crate::protocol::handover::{TurnOrigin, TypeKey};
 use crate::protocol::{ActorTurn, HostLeaseEnd};
 
 /// The table of one epoch. [`TurnScheduler`](super::scheduler::TurnScheduler) has its lock.
@@ -31,6 +31,8 @@ pub(super) struct OwnerTable {
     /// calls.
     pub grants: HashMap<CallId, TurnGrant>,
     pub due: DueTable,
+    /// One due reminder of each type of an app that `due` has parked. It proves that the type still has work.
+    pub parked: BTreeMap<TypeKey, ReminderId>,
     last_call: u64,
     pub next_wakes: MaintenanceWakes,
     /// When each host's lease expires, and what hosts with an expired lease may still have.
@@ -91,6 +93,7 @@ impl OwnerTable {
             mailboxes: Mailboxes::new(base, limits),
             grants: HashMap::new(),
             due: DueTable::new(due::DueLimits::default()),
+            parked: BTreeMap::new(),
             last_call: 0,
             next_wakes: MaintenanceWakes { idle: Instant(0), due: Timestamp::MIN },
             host_leases,
@@ -103,6 +106,33 @@ impl OwnerTable {
             inherited: HashMap::new(),
             unrenewed: HashSet::new(),
             handed: HashMap::new(),
+        }
+    }
+
+    /// Parks the type of a firing that has no host. Returns false as [`DueTable::park`] does, and if the reminder has changed.
+    pub fn park(&mut self, firing: &ReminderFiring) -> bool {
+        let actor = &firing.id.actor;
+        if actor.is_of_service() {
+            return self.due.park(firing);
+        }
+
+        let is_parked = self.due.is_current(firing) && self.due.park(firing);
+        if is_parked {
+            self.parked.insert((actor.namespace.clone(), actor.actor_type.clone()), firing.id.clone());
+        }
+        is_parked
+    }
+
+    /// A reminder was replaced or deleted. If it was the proof for a parked type, the due table looks for another one.
+    pub fn recheck_parked(&mut self, changed: &ReminderId) {
+        if self.parked.is_empty() {
+            return;
+        }
+
+        let key = (changed.actor.namespace.clone(), changed.actor.actor_type.clone());
+        if self.parked.get(&key) == Some(changed) {
+            self.parked.remove(&key);
+            self.due.refire(|namespace, actor_type| (namespace, actor_type) == (&*key.0, &*key.1));
         }
     }
 

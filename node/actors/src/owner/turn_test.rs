@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_app::Error as AppError;
@@ -363,5 +364,25 @@ async fn only_a_call_that_waits_fails_as_the_victim_of_a_cycle_and_the_app_never
     stage.asked_by(&mut next).await.answer();
     answered(next).await.expect("the next call has its turn");
     assert!(tracker.ages().is_empty(), "calls that have ended are forgotten");
+    stage.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_long_turn_is_stuck_from_the_first_call_that_it_blocks_until_its_end() {
+    let mut stage = Stage::open().await;
+    let calls = stage.owner.scheduler.calls.clone();
+    let mut long = stage.call("felix");
+    let running = stage.asked_by(&mut long).await;
+    assert_eq!(calls.stuck_turns(Duration::ZERO), []);
+
+    let mut blocked = stage.call("felix");
+    stage.not_asked_by(&mut blocked).await;
+    assert_eq!(calls.stuck_turns(TIMEOUT), []);
+    drop(blocked);
+    assert_eq!(calls.stuck_turns(Duration::ZERO).len(), 1);
+
+    running.answer();
+    answered(long).await.expect("an answer");
+    assert_eq!(calls.stuck_turns(Duration::ZERO), []);
     stage.end().await;
 }

@@ -6,6 +6,7 @@ mod counted;
 pub mod events;
 mod grpc;
 pub mod jobs;
+mod liveness;
 mod supervise;
 pub mod topics;
 mod transport;
@@ -110,6 +111,8 @@ pub(crate) struct AppChannelInner {
     broken_at: watch::Sender<Option<tokio::time::Instant>>,
     /// When an actor was last called whose type no app hosts, in microseconds of the monotonic clock.
     missed_type: AtomicU64,
+    /// When the first request after the app's last response was sent, in the same unit. [`Instant::MAX`]: none was.
+    silent_since: AtomicU64,
     /// `--commit-at-turn-end`, if it names a type.
     commit_at_turn_end: OnceLock<Vec<String>>,
     grants: Mutex<TypeGrants>,
@@ -160,6 +163,7 @@ impl AppChannel {
             noticed: Notify::new(),
             broken_at: watch::Sender::new(None),
             missed_type: AtomicU64::new(0),
+            silent_since: AtomicU64::new(Instant::MAX.0),
             commit_at_turn_end: OnceLock::new(),
             grants: Mutex::default(),
             ticks: OnceLock::new(),
@@ -525,7 +529,8 @@ impl AppChannelInner {
         gate: WriteGate<'a>,
     ) -> impl Future<Output = Result<Response<AppAnswer>, Error>> {
         self.address_to_app(request.headers_mut());
-        transport.send(request, gate).map_err(|error| self.failed(error))
+        self.note_request();
+        transport.send(request, gate).inspect_ok(|_response| self.note_response()).map_err(|error| self.failed(error))
     }
 
     /// Opens a websocket of the app. It has a connection of its own, and counts as a call only until it is open.
@@ -557,6 +562,8 @@ impl AppChannelInner {
                 Error::NotSent(DialError::Refused(address).to_string())
             }
             SendError::Dial(error @ (DialError::Timeout(_) | DialError::Io(..) | DialError::Tls(_))) => {
+                // The accept queue of a frozen app fills up.
+                self.note_request();
                 Error::NotSent(error.to_string())
             }
             SendError::NotSent(text) | SendError::Busy(text) => Error::NotSent(text),

@@ -21,7 +21,7 @@ use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use http::{Method, Request, StatusCode};
 
 use super::transport::AppTransport;
-use super::{AppChannelInner, grpc};
+use super::{AppChannelInner, grpc, liveness};
 use crate::Error;
 use crate::app_state::{AppEvent, ObservationPlan, ObservationStep};
 
@@ -59,7 +59,7 @@ pub(super) async fn run(inner: Arc<AppChannelInner>, tasks: Tasks, plan: Observa
         inner: &inner,
         problems: tasks.problems(),
         transport,
-        probes,
+        probes: &probes,
         reads_config,
         refusals,
         probed: never,
@@ -71,6 +71,7 @@ pub(super) async fn run(inner: Arc<AppChannelInner>, tasks: Tasks, plan: Observa
         biased;
         () = tasks.stopping() => {}
         () = supervisor.follow() => {}
+        () = liveness::list_problems(&inner, &probes) => {}
     }
 }
 
@@ -80,7 +81,7 @@ struct AppSupervisor<'a> {
     transport: &'a AppTransport,
     /// Only for health probes. Slow calls may use up the connections of `transport`: a probe would then wait for them,
     /// and a busy app would count as unhealthy.
-    probes: AppTransport,
+    probes: &'a AppTransport,
     reads_config: bool,
     /// How many times in a row the port has not accepted a connection.
     refusals: u32,
@@ -173,7 +174,7 @@ impl AppSupervisor<'_> {
 
     /// Asks the app for its health. `status` is set to that of an answer over HTTP.
     async fn is_healthy(&self, path: &str, status: &mut StatusCode) -> Result<bool, Error> {
-        match &self.probes {
+        match self.probes {
             AppTransport::Http1(_) | AppTransport::Http2(_) => {
                 let mut request = request(Method::GET, path);
                 self.inner.address_to_app(request.headers_mut());
@@ -188,7 +189,7 @@ impl AppSupervisor<'_> {
                 *status = answer.status();
                 Ok(status.is_success())
             }
-            AppTransport::Grpc(_) => grpc::is_healthy(self.inner, &self.probes).await,
+            AppTransport::Grpc(_) => grpc::is_healthy(self.inner, self.probes).await,
         }
     }
 
@@ -324,7 +325,7 @@ impl AppSupervisor<'_> {
     }
 }
 
-fn request(method: Method, path: &str) -> Request<Body> {
+pub(super) fn request(method: Method, path: &str) -> Request<Body> {
     let mut request = Request::new(Body::empty());
     *request.method_mut() = method;
     match path.parse() {

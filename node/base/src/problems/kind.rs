@@ -34,7 +34,7 @@ kinds! {
     NoMajority = "no-majority", critical: true;
     /// A partition has no owner.
     NoOwner = "no-owner", critical: true;
-    /// A node lacks acknowledged writes, or is the only one that still has some.
+    /// A node lacks acknowledged writes, has started without some, or is the only one that still has some.
     WritesLost = "writes-lost", critical: true;
     /// A node has found damage in its data.
     DamagedCopy = "damaged-copy", critical: true;
@@ -58,6 +58,10 @@ kinds! {
     NodeSilent = "node-silent", critical: false;
     /// An app does not answer its node.
     AppDown = "app-down", critical: false;
+    /// Reminders, jobs or events are due, and no app can take them.
+    NoHost = "no-host", critical: false;
+    /// A turn has run for so long that calls of its actor fail.
+    TurnStuck = "turn-stuck", critical: false;
     /// A group has its majority, but no leader has reported.
     NoLeader = "no-leader", critical: false;
     /// The cluster has several storage nodes, but fewer than three copies.

@@ -266,13 +266,26 @@ impl ClusterSurvey {
 
     fn state_of(&self, node: NodeId, record: &NodeRecord, running: &BTreeSet<NodeId>) -> NodeState {
         let is_up = node == self.me || running.contains(&node);
-        let leaves =
-            || self.view.node(node).is_some_and(|report: &Arc<NodeReport>| report.presence == NodePresence::Leaving);
         match is_up {
             false => NodeState::Down,
-            true if record.leaving || leaves() => NodeState::Leaving,
+            true if record.leaving || self.is_stopping(node) => NodeState::Leaving,
             true => NodeState::Up,
         }
+    }
+
+    fn is_stopping(&self, node: NodeId) -> bool {
+        self.view.node(node).is_some_and(|report: &Arc<NodeReport>| report.presence == NodePresence::Leaving)
+    }
+
+    /// Whether the node was drained, and no group needs it any more. It may then be switched off.
+    pub(super) fn is_drained(&self, node: NodeId) -> bool {
+        self.state.nodes.get(&node).is_some_and(|record| record.leaving)
+            && self.state.placement_rows().all(|(_, row)| row.possible_replica_on(node).is_none())
+    }
+
+    /// Whether it is no problem that the node does not respond, although gossip still lists it.
+    pub(super) fn may_be_absent(&self, node: NodeId) -> bool {
+        self.is_stopping(node) || self.is_drained(node) || !self.state.nodes.contains_key(&node)
     }
 
     /// Every partition, by number.

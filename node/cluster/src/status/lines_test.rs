@@ -699,3 +699,26 @@ fn the_page_explains_every_kind_of_problem() {
         assert!(row.is_some_and(|row| row.contains(kind.severity())), "{kind:?}");
     }
 }
+
+#[test]
+fn a_drained_node_may_be_switched_off_but_not_one_that_still_has_a_replica() {
+    let leaving = |node| (NodeId(node), NodeRecord { leaving: true, ..record(node) });
+    let mut survey = three();
+    change(&mut survey, |state| state.nodes.extend([leaving(4)]));
+    assert_eq!(texts(&survey), Vec::<String>::new());
+
+    change(&mut survey, |state| state.nodes.extend([leaving(3)]));
+    assert!(texts(&down(survey, &[3])).iter().any(|text| text.contains("node n3 is down")));
+}
+
+#[test]
+fn a_node_that_stops_in_order_need_not_report() {
+    for (presence, problems) in [(NodePresence::Up, 1), (NodePresence::Leaving, 0)] {
+        let mut survey = three();
+        let gateway = NodeRecord { role: StoredRole::Gateway, ..record(4) };
+        change(&mut survey, |state| state.nodes.extend([(NodeId(4), gateway)]));
+        survey.view = Arc::new(ClusterView::new(2, 1, survey.view.nodes().cloned().chain([heard(4, presence)])));
+        survey.silent.insert(NodeId(4));
+        assert_eq!(texts(&survey).len(), problems, "{presence:?}");
+    }
+}

@@ -20,7 +20,8 @@ use crate::shared_folder::SHARED_STORE;
 /// The most problems of one kind that are named. A wrong firewall rule may affect each pair of nodes.
 const MAX_OF_KIND: usize = 20;
 /// For these kinds it does not matter which nodes report them. Each subject is listed once.
-const OF_WHOLE_CLUSTER: [ProblemKind; 9] = [
+const OF_WHOLE_CLUSTER: [ProblemKind; 10] = [
+    ProblemKind::NoHost,
     ProblemKind::SplitStalled,
     ProblemKind::RestoreUnfinished,
     ProblemKind::BackupFailing,
@@ -191,17 +192,13 @@ impl ProblemSearch<'_> {
     fn nodes(&mut self) {
         let survey = self.survey;
         for line in survey.nodes() {
-            if line.state == NodeState::Down {
+            if line.state == NodeState::Down && !survey.is_drained(line.node) {
                 let name = survey.name(line.node);
                 let advice = format!("start it again; if it is gone for good, run `callboard remove {}`", line.node);
                 self.at(line.node, Problem::new(ProblemKind::NodeDown, format!("node {name} is down"), advice));
-            } else if let Some(app) = line.app.filter(|app| !app.healthy) {
-                let what = format!("app {} does not answer its node {}", app.id, survey.name(line.node));
-                let advice = "start the app, and check that it listens on the port of --app-port";
-                self.at(line.node, Problem::new(ProblemKind::AppDown, what, advice));
             }
         }
-        for node in &survey.silent {
+        for node in survey.silent.iter().filter(|node| !survey.may_be_absent(**node)) {
             let what = format!("node {} is up, but has not sent its report", survey.name(*node));
             self.at(*node, Problem::new(ProblemKind::NodeSilent, what, "check its load, its network and its log"));
         }
@@ -279,7 +276,11 @@ impl ProblemSearch<'_> {
         let survey = self.survey;
         for (node, report) in &survey.reports {
             let name = || survey.name(*node);
-            for (other, route) in report.routes.iter().filter(|(other, _)| health.running.contains(*other)) {
+            for (other, route) in report
+                .routes
+                .iter()
+                .filter(|(other, _)| health.running.contains(*other) && !survey.may_be_absent(**other))
+            {
                 let meanwhile = match route {
                     LinkRoute::Direct => continue,
                     LinkRoute::CallBack => "uses the connections of the other direction".to_owned(),

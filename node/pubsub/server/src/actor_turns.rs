@@ -59,7 +59,11 @@ pub async fn deliver(
     turn.answer_within = timeout;
     let turn = Arc::new(turn);
     // Boxed, because the compiler cannot handle a future that is nested so deeply.
-    outcome(Box::pin(actors.router().turn(&turn)).await, turn.event.is_some())
+    let response = Box::pin(actors.router().turn(&turn)).await;
+    if let Err(Error::NoHost(actor, _)) = &response {
+        actors.report_unhosted_event(actor);
+    }
+    outcome(response, turn.event.is_some())
 }
 
 /// The turn that has published the event does not wait for this call, so the call must not have the mark of its trace.

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use callboard_actors::{Actors, Error};
-use callboard_admin::topics::TopicLine;
 use callboard_base::clock;
 use callboard_base::tasks::Tasks;
 use callboard_machine::partition::ActorOp;
@@ -16,6 +15,7 @@ use tokio::sync::watch;
 
 use super::batcher::PublishBatcher;
 use super::delivery::DeliveryLinks;
+use super::figures::ShardFigures;
 use super::outliers::SubscriberOutliers;
 
 /// What has happened in the shards of this node since it has started.
@@ -43,7 +43,7 @@ pub(super) struct BrokerContext {
     pub seeks: watch::Sender<()>,
     pub counts: Mutex<BrokerCounts>,
     /// Of each shard that has a task. The task of an earlier epoch may end after that of the next one has begun.
-    pub figures: Mutex<BTreeMap<(ShardKey, Epoch), TopicLine>>,
+    pub figures: Mutex<BTreeMap<(ShardKey, Epoch), ShardFigures>>,
 }
 
 impl BrokerContext {

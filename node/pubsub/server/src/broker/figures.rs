@@ -12,6 +12,23 @@ use callboard_types::{ShardKey, Timestamp, TopicKey};
 
 /// A group without a subscriber is a problem when an event has waited this long.
 const ABSENT_AFTER_SECS: i64 = 3_600;
+/// The limit for a group that calls actors. Other consumers may run only now and then, but actors are always expected.
+const ACTORS_ABSENT_AFTER_SECS: i64 = 15;
+
+/// What the owner of a shard last read of it.
+#[derive(Clone)]
+pub(super) struct ShardFigures {
+    pub line: TopicLine,
+    /// The groups whose subscriptions call actors.
+    actor_groups: Vec<String>,
+}
+
+impl ShardFigures {
+    pub fn new(line: TopicLine, progress: &ShardProgress) -> Self {
+        let bound = progress.groups.iter().filter(|(_, group)| group.history.actors.is_some());
+        Self { line, actor_groups: bound.map(|(name, _)| name.clone()).collect() }
+    }
+}
 
 /// A topic without events or groups.
 pub(super) fn topic_line(topic: &TopicKey) -> TopicLine {
@@ -74,21 +91,27 @@ pub(super) fn bounded(lines: Vec<TopicLine>, directory: &SubscriberDirectory, li
 }
 
 /// The groups that will lose events unless they come back.
-pub(super) fn absent_groups(list: &TopicList, now: Timestamp) -> Vec<Problem> {
-    let long_ago = rfc3339(Timestamp::from_secs(now.as_secs() - ABSENT_AFTER_SECS));
-    let is_absent = |group: &&ConsumerGroupLine| {
-        group.subscribers == 0 && group.oldest_at.as_ref().is_some_and(|oldest| *oldest <= long_ago)
-    };
-    let mut problems = Vec::new();
-    for TopicLine { namespace, pubsub, topic, groups, .. } in &list.topics {
-        for ConsumerGroupLine { group, .. } in groups.iter().filter(is_absent) {
+pub(super) fn absent_groups(shards: &[ShardFigures], directory: &SubscriberDirectory, now: Timestamp) -> Vec<Problem> {
+    let mut problems = BTreeMap::new();
+    for ShardFigures { line, actor_groups } in shards {
+        let TopicLine { namespace, pubsub, topic, groups, .. } = line;
+        for ConsumerGroupLine { group, oldest_at, .. } in groups {
+            let limit = if actor_groups.contains(group) { ACTORS_ABSENT_AFTER_SECS } else { ABSENT_AFTER_SECS };
+            if oldest_at.as_ref().is_none_or(|oldest| *oldest > rfc3339(Timestamp::from_secs(now.as_secs() - limit))) {
+                continue;
+            }
+            let running = directory.groups_of(&TopicKey::new(&**namespace, &**pubsub, &**topic));
+            if running.get(group).is_some_and(|offers| !offers.is_empty()) {
+                continue;
+            }
+
             let what = format!("events of the topic {topic} wait for the group {group}, which has no subscriber");
             let advice = "start its app, or run `callboard topics remove-group`; after seven days it loses its events";
             let subject = format!("{namespace}/{pubsub}/{topic}/{group}");
-            problems.push(Problem::new(ProblemKind::GroupAbsent, what, advice).about(subject));
+            problems.insert(subject.clone(), Problem::new(ProblemKind::GroupAbsent, what, advice).about(subject));
         }
     }
-    problems
+    problems.into_values().collect()
 }
 
 fn sum_of(topic: &TopicKey, lines: Vec<TopicLine>, directory: &SubscriberDirectory) -> TopicLine {

@@ -276,16 +276,16 @@ impl Broker {
     /// The figures of the shards that this node owns, about a second old. A shard that has been empty for a minute is
     /// left out. After 500 topics, the others of a component count as its topic `_`.
     pub fn owned_topics(&self) -> TopicList {
-        let lines: Vec<_> = self.0.figures.lock().values().cloned().collect();
+        let lines: Vec<_> = self.0.figures.lock().values().map(|shard| shard.line.clone()).collect();
         let directory = self.0.directory.borrow().clone();
         figures::bounded(lines, &directory, NAMED_TOPICS)
     }
 
-    /// The groups without a subscriber whose events have waited for an hour in the shards that this node owns.
+    /// The groups without a subscriber whose events have waited for long in the shards that this node owns.
     pub fn absent_groups(&self) -> Vec<Problem> {
-        let lines: Vec<_> = self.0.figures.lock().values().cloned().collect();
+        let shards: Vec<_> = self.0.figures.lock().values().cloned().collect();
         let directory = self.0.directory.borrow().clone();
-        figures::absent_groups(&figures::summed(lines, &directory), clock::wall())
+        figures::absent_groups(&shards, &directory, clock::wall())
     }
 
     /// What has happened in the shards of this node.

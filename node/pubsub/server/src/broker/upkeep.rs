@@ -62,7 +62,10 @@ impl ShardUpkeep {
             Ok((expired_before(reader, &shard, progress.head)?, line, progress))
         });
         let (expired_before, line, progress) = read.await?;
-        log.context.figures.lock().insert((log.shard.clone(), log.epoch.epoch()), line);
+        log.context
+            .figures
+            .lock()
+            .insert((log.shard.clone(), log.epoch.epoch()), figures::ShardFigures::new(line, &progress));
         if !self.opened.iter().all(|group| progress.groups.contains_key(group)) {
             return Ok(UpkeepEnd::CursorGone);
         }

@@ -1,0 +1,91 @@
+//! Lists an app that is away or frozen among the problems of the node. This changes no route.
+//!
+//! The kernel accepts connections for a frozen process, so an open port proves nothing. If the app has responded to no
+//! request for a while, the node sends a probe. An app whose handlers only take long responds to that, with any status.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use callboard_base::clock;
+use callboard_base::problems::{Problem, ProblemKind};
+use callboard_engine::Instant;
+use callboard_http::client::http1::{OPEN, SendError};
+use http::Method;
+
+use super::supervise::{WATCH_EVERY, request};
+use super::transport::AppTransport;
+use super::{AppChannelInner, grpc};
+use crate::outage::AppOutage;
+
+/// The app gets a probe when requests have had no response for this long.
+const PROBE_AFTER: Duration = Duration::from_secs(4);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Dapr's default for health checks, which the SDKs serve for actors.
+const PROBE_PATH: &str = "/healthz";
+
+/// Keeps [`ProblemKind::AppDown`] current until it is dropped. `probes` must not share its connections with calls.
+pub(super) async fn list_problems(inner: &AppChannelInner, probes: &AppTransport) {
+    let app_id = inner.own_id.to_str().unwrap_or_default();
+    let mut views = inner.view.subscribe();
+    let mut outage = AppOutage::new(clock::monotonic());
+
+    loop {
+        let view = views.borrow_and_update().clone();
+        let mut problem = outage.observe(clock::monotonic(), &view, app_id);
+        if !view.port_open {
+            inner.note_response();
+        }
+        // Health checks find a frozen app by the user's own limits.
+        if inner.health.is_none() && is_frozen(inner, probes).await {
+            let what = format!("app {app_id} has its port open, but responds to no request");
+            let advice = "restart the app. With --enable-app-health-check, other instances take its calls meanwhile";
+            problem = Some(Problem::new(ProblemKind::AppDown, what, advice));
+        }
+
+        let is_draining = inner.draining.load(Ordering::Acquire);
+        inner.tasks.problems().set(ProblemKind::AppDown, problem.filter(|_| !is_draining));
+        tokio::select! {
+            biased;
+            Ok(()) = views.changed() => {}
+            () = clock::next_beat(WATCH_EVERY) => {}
+        }
+    }
+}
+
+async fn is_frozen(inner: &AppChannelInner, probes: &AppTransport) -> bool {
+    if inner.silence() < PROBE_AFTER {
+        return false;
+    }
+    if tokio::time::timeout(PROBE_TIMEOUT, responds(inner, probes)).await == Ok(true) {
+        inner.note_response();
+    }
+    inner.silence() >= PROBE_AFTER + PROBE_TIMEOUT
+}
+
+async fn responds(inner: &AppChannelInner, probes: &AppTransport) -> bool {
+    if !inner.speaks_http() {
+        return grpc::is_healthy(inner, probes).await.is_ok();
+    }
+    let mut probe = request(Method::GET, PROBE_PATH);
+    inner.address_to_app(probe.headers_mut());
+    matches!(probes.send(probe, OPEN).await, Ok(_) | Err(SendError::Malformed(_)))
+}
+
+impl AppChannelInner {
+    /// Records that a request waits for the app.
+    pub(super) fn note_request(&self) {
+        if self.silent_since.load(Ordering::Relaxed) == Instant::MAX.0 {
+            self.silent_since.store(clock::monotonic().0, Ordering::Relaxed);
+        }
+    }
+
+    /// Records that the app has responded to any request.
+    pub(super) fn note_response(&self) {
+        self.silent_since.store(Instant::MAX.0, Ordering::Relaxed);
+    }
+
+    /// The time since the first request after the app's last response.
+    fn silence(&self) -> Duration {
+        clock::monotonic().saturating_since(Instant(self.silent_since.load(Ordering::Relaxed)))
+    }
+}
