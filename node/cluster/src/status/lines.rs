@@ -283,9 +283,9 @@ impl ClusterSurvey {
             && self.state.placement_rows().all(|(_, row)| row.possible_replica_on(node).is_none())
     }
 
-    /// Whether it is no problem that the node does not respond, although gossip still lists it.
+    /// Whether the node stops in order, or has left. Gossip may still list it, but it need not respond.
     pub(super) fn may_be_absent(&self, node: NodeId) -> bool {
-        self.is_stopping(node) || self.is_drained(node) || !self.state.nodes.contains_key(&node)
+        self.is_stopping(node) || !self.state.nodes.contains_key(&node)
     }
 
     /// Every partition, by number.

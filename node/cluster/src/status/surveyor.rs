@@ -92,11 +92,14 @@ impl ClusterSurveyor {
     }
 
     async fn steady_survey(&self, nodes: impl Fn(&MetaState) -> Vec<NodeId>) -> ClusterSurvey {
-        let until = clock::monotonic().saturating_add(LEADER_CHANGES_WITHIN);
+        let mut until = None;
         loop {
             let asked = nodes(&self.joined.meta.state());
             let survey = self.ask(asked, Groups::slowest_sync).await;
-            if clock::monotonic() >= until || !survey.health().is_changing() {
+
+            // Counted from the end of the first survey, which may have waited for a node that has just stopped.
+            let now = clock::monotonic();
+            if now >= *until.get_or_insert(now.saturating_add(LEADER_CHANGES_WITHIN)) || !is_changing(&survey) {
                 return survey;
             }
             tokio::time::sleep(ASK_AGAIN).await;
@@ -219,6 +222,12 @@ impl ClusterSurveyor {
         *self.recent.lock() = has_replicas.then(|| LastCheck { summary: survey.summary(), problems });
         warnings
     }
+}
+
+/// Whether the survey may have met a hand-over: a leader changes, or has not claimed its partition yet.
+fn is_changing(survey: &ClusterSurvey) -> bool {
+    let is_unclaimed = survey.partitions().iter().any(|line| line.leader.is_some() && line.owner.is_none());
+    is_unclaimed || survey.health().is_changing()
 }
 
 /// The problems of these kinds in one line. `None`: there are none.
