@@ -1,10 +1,11 @@
 //! The nginx configuration in front of the nodes: nginx checks it, and then runs with it in front of a node.
 
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::path::Path;
 use std::process::Command;
 
-use callboard_tests::app::App;
+use callboard_tests::app::{App, Reply};
 use callboard_tests::http::request;
 use callboard_tests::node::Setup;
 use callboard_tests::ports;
@@ -16,15 +17,15 @@ use super::{compose, output_of, said, text};
 /// This folder is not on the PATH of every user.
 const NGINX: &str = "/usr/sbin/nginx";
 
-/// The configuration for this machine: the first node has these `ports` in place of those of the flags, and no process
-/// listens at the addresses of the others.
-fn configuration(home: &Path, listen: u16, ports: [(&str, u16); 2]) -> String {
+/// The configuration for this machine: the nodes in `alive` have these `ports` in place of those of the flags, and no
+/// process listens at the addresses of the others.
+fn configuration(home: &Path, listen: u16, alive: Range<usize>, ports: [(&str, u16); 2]) -> String {
     let mut text = text("compose/nginx.conf");
     for (at, (name, (_, start))) in compose::nodes().iter().enumerate() {
         for (flag, port) in ports {
             let server = format!("server {name}:{} ", start.value(flag).expect("a port"));
             assert_eq!(text.matches(&server).count(), 1, "{name} is not behind nginx");
-            let port = if at == 0 { port } else { ports::free() };
+            let port = if alive.contains(&at) { port } else { ports::free() };
             text = text.replace(&server, &format!("server 127.0.0.1:{port} "));
         }
     }
@@ -55,7 +56,7 @@ async fn the_outside_gets_what_the_compose_file_publishes_and_nothing_else() {
     let node = flags.fold(Setup::new("theatre").app(&app).arg(routes), Setup::arg).ready().await;
     let listen = ports::free();
     let (file, broken) = (home.path().join("nginx.conf"), home.path().join("broken.conf"));
-    let text = configuration(home.path(), listen, own);
+    let text = configuration(home.path(), listen, 0..1, own);
     std::fs::write(&file, &text).expect("write the configuration");
     std::fs::write(&broken, text.replace("keepalive", "keepalife")).expect("write another");
     let Some(output) = output_of(nginx(home.path(), &file).arg("-t")) else { return };
@@ -74,11 +75,7 @@ async fn the_outside_gets_what_the_compose_file_publishes_and_nothing_else() {
         assert_eq!(post(door, &format!("/cats/tom-{n}/feed")).await, 200);
     }
     assert_eq!(post(door, "/theatre/healthz").await, 200);
-    eventually(TIMEOUT, "a PUT finds its way, once nginx knows who is not there", async || {
-        let put = request(door, "PUT", "/cats/tom/feed?much=yes").body("fish").send().await;
-        (put.status == 200).then_some(())
-    })
-    .await;
+    request(door, "PUT", "/cats/tom/feed?much=yes").body("fish").send().await.expect(200);
     let calls = app.calls_to("/actors/cat/tom/method/feed");
     assert_eq!((calls.len(), &*calls[0].body), (1, b"fish".as_slice()), "sent once, and whole");
     let api = node.http();
@@ -105,6 +102,42 @@ async fn the_outside_gets_what_the_compose_file_publishes_and_nothing_else() {
     }
     assert!(app.invocations().is_empty(), "{:?}", app.invocations());
     assert_eq!(node.get("/v1.0/healthz").send().await.status, 204);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nginx_tries_another_node_only_if_it_has_sent_nothing() {
+    // An app stands in for the nodes, because it can hang up after it has read a request.
+    let node = App::plain().await;
+    node.answers("/served", 200, "");
+    node.answers("/refused", 502, "");
+    node.on("/cut", |_| async { Reply::hang_up() });
+    let own = ["ingress-port", "dapr-public-port"].map(|flag| (flag, node.port()));
+
+    for method in ["GET", "PUT", "DELETE", "POST"] {
+        for (path, alive, status, deliveries) in [
+            ("/served", 2..3, 200, 1),
+            ("/served", 0..0, 502, 0),
+            ("/cut", 0..3, 502, 1),
+            ("/cut", 1..3, 502, 1),
+            ("/refused", 1..3, 502, 1),
+        ] {
+            // A fresh nginx begins with the first node, and does not know which ones are dead.
+            let home = tempfile::tempdir().expect("a directory");
+            let file = home.path().join("nginx.conf");
+            let door = SocketAddr::from(([127, 0, 0, 1], ports::free()));
+            std::fs::write(&file, configuration(home.path(), door.port(), alive, own)).expect("write it");
+            if output_of(nginx(home.path(), &file).arg("-v")).is_none() {
+                return;
+            }
+            let _nginx = Process::start(&mut nginx(home.path(), &file), &home.path().join("log"));
+            eventually(TIMEOUT, "nginx listens", async || tokio::net::TcpStream::connect(door).await.ok()).await;
+
+            node.forget_calls();
+            let response = request(door, method, path).body("fish").send().await;
+            assert_eq!((response.status, node.count_of(method, path)), (status, deliveries), "{method} {path}");
+            assert!(node.calls_to(path).iter().all(|call| call.text() == "fish"));
+        }
+    }
 }
 
 async fn post(to: SocketAddr, path: &str) -> u16 {
