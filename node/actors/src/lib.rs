@@ -81,6 +81,7 @@ pub mod peer_requests;
 pub mod protocol;
 mod router;
 mod runtime;
+mod shared_types;
 mod stop_flags;
 pub mod store_handover;
 mod timers;

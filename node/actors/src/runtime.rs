@@ -55,6 +55,7 @@ use crate::protocol::owner_error::Error as OwnerError;
 use crate::protocol::scan::{ActorFilter, PartitionScan, ReminderRow, RowList, ScanPosition};
 use crate::protocol::{ActorRequest, ImportedRows, LoadTerms, ServiceRequest, TURN_WAIT};
 use crate::router::ActorRouter;
+use crate::shared_types::SharedTypeWatcher;
 use crate::stop_flags::StopFlags;
 use crate::timers::TimerRunner;
 use crate::type_registrar::TypeRegistrar;
@@ -116,6 +117,16 @@ impl Actors {
         });
         let watcher = AppWatcher { node, host: host.clone(), owners: owners.clone(), tasks: tasks.clone() };
         tasks.spawn(TaskKind::Service, "app-watch", watcher.run());
+
+        let shared_types = SharedTypeWatcher {
+            namespace: config.namespace.clone(),
+            app_id: config.app_id.clone(),
+            catalog: router.catalog.clone(),
+            meta: meta.watch(),
+            tasks: tasks.clone(),
+        };
+        tasks.spawn(TaskKind::Service, "shared-types", shared_types.run());
+
         let registrar = TypeRegistrar {
             node,
             cluster,
