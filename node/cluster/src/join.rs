@@ -293,9 +293,11 @@ impl ClusterJoin<'_> {
 
     /// What the other nodes of this machine see of this one.
     pub fn entry(&self) -> LocalEntry {
+        let state = self.groups().meta().state();
         LocalEntry {
             peer: vec![self.record.address.clone()],
-            cluster: self.groups().meta().state().cluster,
+            cluster: state.cluster,
+            ephemeral: state.settings.as_ref().unwrap_or(&self.settings).ephemeral,
             token: self.local.keyring.token_file(),
             shares: match self.mode {
                 JoinMode::Own => data_dir::is_shared_store(&self.local.dir),

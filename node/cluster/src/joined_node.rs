@@ -14,7 +14,7 @@ use callboard_machine::meta::{MetaState, NodeRecord, StoredRole};
 use callboard_network::meta::MetaClient;
 use callboard_network::node_client::NodeClient;
 use callboard_network::peer::{NodeIdentity, PeerHandlers};
-use callboard_os::discovery::{LocalEntry, LocalNodes};
+use callboard_os::discovery::{LocalEntry, LocalNodes, PeerFilter};
 use callboard_raft::Groups;
 use callboard_types::{ClusterId, NodeId};
 
@@ -73,7 +73,8 @@ impl JoinedNode {
             true => None,
             false => Some(
                 LocalNodes::open(&local.config.cluster)
-                    .context("look for other nodes on this machine (--standalone: never)")?,
+                    .context("look for other nodes on this machine (--standalone: never)")?
+                    .with_filter(PeerFilter::before_join(&local.config)),
             ),
         };
         let address = AdvertisedAddress::of(&local.config, &local.listeners);
@@ -101,6 +102,10 @@ impl JoinedNode {
             local.keyring.keep_while(&local.peers, join.join_or_form()).await?;
         }
         let entry = join.entry();
+        let neighbours = neighbours.map(|neighbours| neighbours.with_filter(PeerFilter::for_member(&entry)));
+        if entry.ephemeral && local.config.data != DataDir::Ephemeral {
+            tracing::warn!("this cluster was made with --ephemeral: its data may be gone when one of its nodes ends");
+        }
         if let Some(secured) = local.peers.secured().filter(|_| local.store.groups.meta().state().keys.is_some()) {
             secured.end_permissive();
         }
@@ -212,7 +217,10 @@ fn role(config: &Config, state: &MetaState) -> anyhow::Result<Option<NodeRole>> 
         "--role storage: the cluster keeps its data on disk, and this node has none (--ephemeral); leave out one of the two"
     );
     if config.role.is_none() {
-        tracing::info!("the cluster keeps its data on disk, this node does not (--ephemeral): it is a gateway");
+        tracing::warn!(
+            "the cluster keeps its data on disk, this node does not (--ephemeral): it is a gateway, and its app reads \
+             and changes the data of that cluster"
+        );
     }
     Ok(Some(NodeRole::Gateway))
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use anyhow::Context;
 use callboard_base::clock;
 use callboard_base::tasks::{ShutdownSignal, Tasks};
-use callboard_config::{Config, PortPurpose};
+use callboard_config::{Config, DataDir, PortPurpose};
 use callboard_machine::meta::{OLDEST_PROTOCOL, OperatorSecret};
 use callboard_network::peer::{AddressDirectory, NodeIdentity, NodeLinks, PeerConfig};
 use callboard_os::app_dir::FolderAge;
@@ -111,6 +111,7 @@ impl LocalNode {
             cluster: None,
             token: None,
             shares: false,
+            ephemeral: config.data == DataDir::Ephemeral,
             data: dir.to_owned(),
             place: this_place(),
             running,
@@ -183,7 +184,8 @@ impl LocalNode {
             }
             // Commands find the storage nodes of a gateway by the cluster's id.
             Some(registration) => {
-                if let Err(error) = registration.update(&LocalEntry { cluster: entry.cluster, ..self.entry.clone() }) {
+                let shown = LocalEntry { cluster: entry.cluster, ephemeral: entry.ephemeral, ..self.entry.clone() };
+                if let Err(error) = registration.update(&shown) {
                     tracing::debug!(%error, "commands do not know the cluster of this node");
                 }
                 Ok(())

@@ -206,6 +206,7 @@ mod tests {
             cluster: None,
             token: None,
             shares: true,
+            ephemeral: false,
             data: PathBuf::new(),
             place: this_place(),
             running: None,

@@ -75,7 +75,7 @@ pub async fn run(context: ClientContext<'_>, args: BackupArgs, out: &mut impl Wr
 async fn clients(context: &ClientContext<'_>) -> anyhow::Result<Vec<OperatorClient>> {
     let first = context.client()?;
     let status = first.ask(GetStatus {}).await?;
-    let running = context.registry.running();
+    let running = context.running();
     let others = running.iter().filter(|node| status.name.as_ref() == Some(&node.cluster));
     let others =
         others.filter_map(|node| ApiEndpoint::parse(&node.http_address).ok()).filter(|other| *other != first.endpoint);

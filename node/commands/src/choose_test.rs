@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use callboard_types::ClusterId;
+
 use super::*;
 
 fn node(app_id: &str, name: &str, port: u16) -> RunningNode {
@@ -27,6 +29,8 @@ fn node(app_id: &str, name: &str, port: u16) -> RunningNode {
         template: None,
         max_body: 4,
         read_buffer: 4,
+        cluster_id: None,
+        realm: NodeRealm::default(),
     }
 }
 
@@ -98,4 +102,18 @@ fn a_command_about_the_cluster_can_use_any_of_its_nodes() {
     let standalone = RunningNode { standalone: true, ..node("cart", "cart", 3501) };
     assert!(of(&[running[0].clone(), standalone]).is_err());
     assert_eq!(found(&selector("app-id", "shop-2"), None, &running), ("127.0.0.1:3502".into(), None));
+}
+
+#[test]
+fn two_services_count_as_one_cluster_only_if_its_id_is_the_same() {
+    for (other_cluster, is_chosen) in [(Some(1), true), (Some(2), false), (None, false)] {
+        let running = [Some(1), other_cluster].map(|cluster| RunningNode {
+            cluster_id: cluster.map(ClusterId),
+            realm: NodeRealm { ephemeral: false, service_user: Some(100) },
+            ..node("shop", "shop", 3500)
+        });
+
+        let chosen = choose(&NodeSelector::default(), CommandScope::Cluster, None, &running);
+        assert_eq!(chosen.is_ok(), is_chosen, "{other_cluster:?}");
+    }
 }

@@ -7,13 +7,13 @@
 use std::io::Write;
 use std::sync::{Once, OnceLock};
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
 use callboard_admin::EncodedRequest;
 use callboard_admin::client::AdminClient;
 use callboard_cluster::operators::OperatorRole;
 use callboard_os::data_dir;
-use callboard_os::discovery::{NodeRegistry, RunningNode};
+use callboard_os::discovery::{NodeRealm, NodeRegistry, RunningNode};
 use callboard_os::env::ProcessEnv;
 use callboard_os::program_name::ProgramName;
 use clap::builder::{BoolValueParser, TypedValueParser};
@@ -76,24 +76,45 @@ pub struct ClientContext<'a> {
     /// The user has been told which node the command asks.
     pub told: Once,
     found_token: OnceLock<String>,
+    /// The realm of the node that was chosen first. The command stays in it, so that it does not go on with real data
+    /// when an ephemeral node ends, and sends the token of one user to no node of another.
+    realm: OnceLock<NodeRealm>,
 }
 
 impl<'a> ClientContext<'a> {
     pub fn new(env: &'a ProcessEnv, program: ProgramName) -> Self {
         Self {
             env,
-            registry: NodeRegistry::of_user(),
+            registry: NodeRegistry::of_user().with_services(),
             program,
             selector: NodeSelector::default(),
             about: CommandScope::Cluster,
             told: Once::new(),
             found_token: OnceLock::new(),
+            realm: OnceLock::new(),
         }
     }
 
     /// Sends the requests to the node that the user has named.
     pub fn at(self, selector: NodeSelector) -> Self {
         Self { selector, ..self }
+    }
+
+    /// Returns the nodes of this machine that the command may use, oldest first.
+    pub fn running(&self) -> Vec<RunningNode> {
+        let mut running = self.registry.running();
+        if let Some(realm) = self.realm.get().copied().or_else(|| self.ephemeral_realm(&running)) {
+            running.retain(|node| node.realm == realm);
+        }
+        running
+    }
+
+    /// Returns the realm of the ephemeral node whose app has started this command, as a test does. There, an app id
+    /// must not select the real app of that name.
+    fn ephemeral_realm(&self, running: &[RunningNode]) -> Option<NodeRealm> {
+        let port = self.env.get("DAPR_HTTP_PORT").filter(|_| self.selector.address.is_none())?;
+        let node = local_tokens::node_at(&ApiEndpoint::parse(port).ok()?, running)?;
+        node.realm.ephemeral.then_some(node.realm)
     }
 
     /// The token for the Dapr API.
@@ -104,8 +125,9 @@ impl<'a> ClientContext<'a> {
     /// The token for the cluster API: from the environment, or from a storage node of this machine.
     pub fn token(&self) -> Option<&str> {
         let of_node = || {
-            let running = self.registry.running();
-            let node = local_tokens::node_at(&self.endpoint().ok()?, &running)?;
+            let endpoint = self.endpoint().ok()?;
+            let running = self.running();
+            let node = local_tokens::node_at(&endpoint, &running)?;
             local_tokens::read(&self.registry, node, OperatorRole::Operator).ok()
         };
         // Only a token that was found is kept: a node that is starting has none yet.
@@ -120,9 +142,16 @@ impl<'a> ClientContext<'a> {
 
     /// A node that can reach `app_id`: the app's own node, or another.
     pub fn endpoint_of(&self, app_id: &str) -> anyhow::Result<ApiEndpoint> {
-        let running = self.registry.running();
-        match running.iter().find(|entry| entry.app_id == app_id) {
-            Some(entry) if self.selector.address.is_none() => ApiEndpoint::parse(&entry.http_address),
+        let running = self.running();
+        let of_app: Vec<_> = running.iter().filter(|entry| entry.app_id == app_id).cloned().collect();
+
+        match of_app.first() {
+            Some(first) if self.selector.address.is_none() => {
+                let is_clear =
+                    of_app.iter().all(|other| other.realm == first.realm || other.shares_cluster_with(first));
+                ensure!(is_clear, "--app-id {app_id}: {}", ask_which(&of_app));
+                ApiEndpoint::parse(&first.http_address)
+            }
             None if self.selector.address.is_none()
                 && running.len() > 1
                 && self.env.get("DAPR_HTTP_PORT").is_none() =>
@@ -142,8 +171,12 @@ impl<'a> ClientContext<'a> {
 
     /// The node for the command. Prints a message if the user did not name it.
     pub fn endpoint(&self) -> anyhow::Result<ApiEndpoint> {
-        let running = self.registry.running();
+        let running = self.running();
         let chosen = choose(&self.selector, self.about, self.env.get("DAPR_HTTP_PORT"), &running).map_err(|error| {
+            if running.is_empty() && self.registry.has_hidden_services() {
+                return anyhow!("{error}. Only root finds the nodes that systemd runs here: use sudo");
+            }
+
             let data = data_dir::with_data(&data_dir::of_user(self.env));
             if data.is_empty() || !running.is_empty() {
                 return error;
@@ -151,6 +184,14 @@ impl<'a> ClientContext<'a> {
             let data = data.iter().map(|path| path.display().to_string()).collect::<Vec<_>>().join(", ");
             anyhow!("{error}. The data of nodes that ran here is in {data}")
         })?;
+
+        if self.realm.get().is_none()
+            && !running.is_empty()
+            && let Some(node) = local_tokens::node_at(&chosen.endpoint, &running)
+        {
+            self.realm.get_or_init(|| node.realm);
+        }
+
         if let Some(because) = &chosen.because {
             self.told.call_once(|| {
                 // The message may be lost if stderr is closed.
@@ -221,9 +262,8 @@ fn choose(
 
 /// One of several nodes, if the command is about their common cluster.
 fn any_of(several: &[RunningNode], about: CommandScope) -> Option<anyhow::Result<ChosenNode>> {
-    let (first, others) = several.split_first().filter(|_| about == CommandScope::Cluster)?;
-    let is_same = |entry: &RunningNode| entry.cluster == first.cluster && !entry.standalone;
-    (is_same(first) && others.iter().all(is_same)).then(|| {
+    let first = several.first().filter(|_| about == CommandScope::Cluster)?;
+    several.iter().all(|other| other.shares_cluster_with(first)).then(|| {
         let because = format!("one of the {} nodes of cluster {} here", several.len(), first.cluster);
         Ok(ChosenNode { endpoint: ApiEndpoint::parse(&first.http_address)?, because: Some(because) })
     })
@@ -236,9 +276,10 @@ fn ask_which(several: &[RunningNode]) -> String {
         let id = &entry.app_id;
         let address = &entry.http_address;
         let node = &entry.node_name;
+        let kind = if entry.realm.ephemeral { "ephemeral node" } else { "node" };
         match is_only_one {
-            true => format!("\n  --app-id {id}  (node {node} at {address})"),
-            false => format!("\n  --address {address}  (node {node} of app id {id})"),
+            true => format!("\n  --app-id {id}  ({kind} {node} at {address})"),
+            false => format!("\n  --address {address}  ({kind} {node} of app id {id})"),
         }
     };
     format!("{} nodes run here; say which one is meant:{}", several.len(), several.iter().map(line).collect::<String>())

@@ -5,7 +5,7 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use callboard_os::discovery::RunningNode;
 use callboard_os::port_holder;
 use callboard_os::program_name::ProgramName;
@@ -83,6 +83,7 @@ const COLUMNS: &[(&str, &str)] = &[
     ("PID", "daprdPid"),
     ("NODE", "nodeName"),
     ("CLUSTER", "cluster"),
+    ("EPHEMERAL", "ephemeral"),
 ];
 /// The columns of `dapr list`, in Dapr's order. Scripts read them.
 const DAPR_COLUMNS: &[(&str, &str)] = &[
@@ -153,6 +154,7 @@ fn as_json(entry: &RunningNode) -> Value {
         "nodeName": entry.node_name,
         "namespace": entry.namespace,
         "cluster": entry.cluster,
+        "ephemeral": entry.realm.ephemeral,
         "dataDir": entry.data_dir,
     })
 }
@@ -176,11 +178,13 @@ fn age(created: u64) -> String {
 
 /// Prints the log file of a running app. If there is none, the error says where its output goes.
 pub fn logs(context: &ClientContext<'_>, app_id: &str, out: &mut impl Write) -> anyhow::Result<u8> {
-    let running = context.registry.running();
+    let running = context.running();
     let Some(entry) = running.iter().rev().find(|entry| entry.app_id == app_id) else {
         let known = known(&running);
         bail!("no node of app {app_id} runs here{known}; `run -f` keeps logs in .dapr/logs of each app's folder");
     };
+    ensure!(entry.realm.service_user.is_none(), "systemd runs this node: use `journalctl -u callboard@{app_id}`");
+
     let Some(path) = &entry.app_log else {
         let pid = entry.pid;
         let output = std::fs::read_link(format!("/proc/{pid}/fd/1"));
@@ -194,7 +198,7 @@ pub fn logs(context: &ClientContext<'_>, app_id: &str, out: &mut impl Write) -> 
 
 /// Stops the nodes and waits until they have ended. Returns 1 if one of them does not end, or none runs.
 pub async fn stop(context: &ClientContext<'_>, args: &StopArgs, out: &mut impl Write) -> anyhow::Result<u8> {
-    let running = context.registry.running();
+    let running = context.running();
     let (mut failed, mut found) = (0, 0);
     for app_id in &args.app_ids {
         let mut stopped = 0;
@@ -224,6 +228,13 @@ fn is_running(entry: &RunningNode) -> bool {
 }
 
 async fn stop_one(entry: &RunningNode) -> anyhow::Result<()> {
+    // A service may name any pid in its entry.
+    ensure!(
+        entry.realm.service_user.is_none(),
+        "systemd runs this node: use `systemctl stop callboard@{}`",
+        entry.app_id
+    );
+
     let pid = i32::try_from(entry.pid).ok().and_then(Pid::from_raw);
     let Some(pid) = pid.filter(|_| is_running(entry)) else { return Ok(()) };
     kill_process(pid, Signal::TERM)?;

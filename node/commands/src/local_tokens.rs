@@ -8,14 +8,14 @@ use callboard_os::data_dir;
 use callboard_os::discovery::{NodeRegistry, RunningNode};
 
 use crate::client::ApiEndpoint;
+use crate::table::printable;
 
-/// The token of a role in the cluster of `node`. For a gateway it comes from a storage node of this user on this machine.
+/// The token of a role in the cluster of `node`. For a gateway it comes from a storage node of its user on this machine.
 pub fn read(registry: &NodeRegistry, node: &RunningNode, role: OperatorRole) -> anyhow::Result<String> {
-    let others = registry.members_beside(&node.data_dir).into_iter().map(|entry| entry.data);
-    for dir in [node.data_dir.clone()].into_iter().chain(others) {
+    for dir in registry.member_dirs(node) {
         let file = role.file(&data_dir::shared_data_of(&dir).unwrap_or(dir));
-        match std::fs::read_to_string(&file) {
-            Ok(line) => return Ok(line.trim().to_owned()),
+        match node.read_file(&file) {
+            Ok(line) => return Ok(printable(line.trim())),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
             Err(error) => return Err(error).with_context(|| format!("read {}", file.display())),
         }

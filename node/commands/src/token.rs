@@ -3,7 +3,7 @@
 //! The node's API does not return tokens, because the API may be open to more people than the cluster. The command
 //! reads a token from the data directory of a node of this machine. So only users who may read that directory get it.
 
-use std::io::Write;
+use std::io::{ErrorKind, Write};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -50,7 +50,7 @@ pub async fn run(context: ClientContext<'_>, args: TokenArgs, out: &mut impl Wri
     }
     let context = context.at(args.node);
     let endpoint = context.endpoint()?;
-    let running = context.registry.running();
+    let running = context.running();
     let node = node_at(&endpoint, &running).with_context(|| {
         format!(
             "{}: no node of this user on this machine; the token is read from the node's data directory: ask where it runs",
@@ -69,12 +69,15 @@ pub async fn run(context: ClientContext<'_>, args: TokenArgs, out: &mut impl Wri
         context.ask(RotateKeys {}).await?;
     }
     let file: PathBuf = node.data_dir.join(keyring::TOKEN);
-    let Some(secret) = keyring::read_token(&file)? else {
-        bail!(
+    let text = match node.read_file(&file) {
+        Err(error) if error.kind() == ErrorKind::NotFound => bail!(
             "{}: no token there. The links of this cluster are open (not encrypted), or its nodes have certificates from files",
             node.data_dir.display()
-        )
+        ),
+        text => text.with_context(|| format!("read {}", file.display()))?,
     };
+
+    let secret = token::read(&text).with_context(|| format!("read {}", file.display()))?;
     writeln!(out, "{}", token::write(&secret))?;
     Ok(0)
 }

@@ -35,7 +35,7 @@ pub async fn run(context: ClientContext<'_>, command: WorkflowsCommand, out: &mu
         "--kubernetes: forward the HTTP port of a node with `kubectl port-forward`, and give --address"
     );
     // Any node reaches the instances of an app that does not run here.
-    let local_app = app_id.clone().filter(|app| context.registry.running().iter().any(|node| node.app_id == *app));
+    let local_app = app_id.clone().filter(|app| context.running().iter().any(|node| node.app_id == *app));
     let context = context.at(NodeSelector { app_id: local_app, address });
     let scope = WorkflowScope { context, namespace, app: app_id };
     match action.unwrap_or(WorkflowSubcommand::List(list)) {

@@ -109,6 +109,8 @@ pub struct Config {
     pub join: Vec<String>,
     /// `--standalone`: do not look for other nodes on this machine.
     pub standalone: bool,
+    /// `--ephemeral` without `--join` and `--cluster`: the node joins no cluster that keeps its data.
+    pub needs_ephemeral_cluster: bool,
     /// `--role`. `None`: the node decides, for example by whether its app hosts actors.
     pub role: Option<NodeRole>,
     /// `--advertise` or `DAPR_HOST_IP`: the address or name at which other nodes reach this one. `None`: the node
@@ -217,6 +219,7 @@ impl Config {
             api_tls: None,
             metrics: MetricsSpec::default(),
             join: Vec::new(),
+            needs_ephemeral_cluster: false,
             standalone: false,
             role: None,
             advertise: None,

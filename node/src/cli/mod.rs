@@ -52,7 +52,7 @@ mod wait;
 
 use app_process::AppOutput;
 use callboard_ingress_server::script_process;
-use callboard_os::discovery::{RunningNode, UNIX_SOCKET};
+use callboard_os::discovery::{NodeRealm, RunningNode, UNIX_SOCKET};
 use callboard_os::{app_dir, app_process, data_dir, env, listeners, port_holder, shell, signals, supervisor};
 use command::{CliAction, ParseStop};
 use data_dir::DataDirChoice;
@@ -441,6 +441,8 @@ fn entry(
         template: None,
         max_body: config.http.max_body,
         read_buffer: config.http.read_buffer,
+        cluster_id: None,
+        realm: NodeRealm::default(),
     }
 }
 

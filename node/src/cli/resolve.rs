@@ -117,6 +117,7 @@ fn launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppCommand>) -
         ProgramName::Callboard | ProgramName::Dapr => http.listen.clone(),
     });
     let data = data(reader, &cluster, &node_name, &join, advertise.as_deref());
+    let names_cluster = !join.is_empty() || reader.given.text("cluster").is_some();
     let base = Config::new(&app_id);
     let config = Config {
         namespace: reader.env.get("NAMESPACE").unwrap_or(callboard_config::DEFAULT_NAMESPACE).to_owned(),
@@ -159,6 +160,7 @@ fn launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppCommand>) -
         metrics: MetricsSpec::default(),
         join,
         standalone: reader.switch("standalone", false),
+        needs_ephemeral_cluster: data == data_dir::DataDirChoice::Ephemeral && !names_cluster,
         role,
         advertise,
         kubernetes_credentials: ["zone-of-kubernetes-node", "kubernetes-credentials"]

@@ -66,6 +66,8 @@ const FIELDS: &[(&str, &str)] = &[
 ];
 /// Under the name `dapr`, these ports are free ones if the file does not set them.
 const PORTS: &[&str] = &["dapr-http-port", "dapr-grpc-port", "dapr-internal-grpc-port", "metrics-port"];
+/// Flags beside `--run-file` that apply to all apps. They decide which data the apps change.
+const FORWARDED: [&str; 2] = ["cluster", "ephemeral"];
 /// The log folder of an app and its node, in the app's folder.
 const LOGS: &str = ".dapr/logs";
 /// Flags with paths: their fields, and the file in the app's folder that is used if there is no field.
@@ -87,6 +89,8 @@ pub struct RunFileArgs {
     file: PathBuf,
     /// `--check` with its value. Passed to each `run`.
     check: Option<String>,
+    /// The given flags of [`FORWARDED`] with their values. Passed to each `run`.
+    forwarded: Vec<String>,
     /// Other flags have no effect, since the file has the flags of each app. These protect nothing.
     ignored: Vec<String>,
     /// These may protect something, so they stop the start.
@@ -99,8 +103,7 @@ fn is_harmless(flag: &FlagSpec) -> bool {
         FlagGroup::Start | FlagGroup::Limits | FlagGroup::Logs | FlagGroup::Ignored => true,
         FlagGroup::App | FlagGroup::Hidden => !["app-protocol", "app-ssl"].contains(&flag.name),
         FlagGroup::Api => PORTS.contains(&flag.name) || flag.name == "enable-api-logging",
-        FlagGroup::Cluster | FlagGroup::Storage => ["cluster", "ephemeral"].contains(&flag.name),
-        FlagGroup::Registry | FlagGroup::Ingress => false,
+        FlagGroup::Cluster | FlagGroup::Storage | FlagGroup::Registry | FlagGroup::Ingress => false,
     }
 }
 
@@ -116,8 +119,17 @@ impl RunFileArgs {
         let file = PathBuf::from(matches.get_one::<String>("run-file")?);
         let given = flags::given(matches);
         let check = given.text("check").map(|value| format!("--check={value}"));
+
+        // Each node reports a blank value itself.
+        let forwarded = FORWARDED
+            .into_iter()
+            .filter(|flag| given.has(flag))
+            .map(|flag| format!("--{flag}={}", given.text(flag).unwrap_or_default()))
+            .collect();
+
         let (mut ignored, mut refused) = (Vec::new(), UsageErrors::default());
-        for flag in flags::FLAGS.iter().filter(|flag| flag.name != "check" && given.has(flag.name)) {
+        let others = flags::FLAGS.iter().filter(|flag| flag.name != "check" && !FORWARDED.contains(&flag.name));
+        for flag in others.filter(|flag| given.has(flag.name)) {
             let name = format!("--{}", flag.name);
             if is_harmless(flag) {
                 ignored.push(name);
@@ -126,7 +138,7 @@ impl RunFileArgs {
             let instead = flag.env.unwrap_or("a field of the file, or start each app with `run`");
             refused.add(name, format!("has no effect beside --run-file: use {instead}"));
         }
-        Some(Self { file, check, ignored, refused })
+        Some(Self { file, check, forwarded, ignored, refused })
     }
 }
 
@@ -165,10 +177,7 @@ pub async fn run(args: &RunFileArgs, program: ProgramName, shutdown: ShutdownSig
     let (registry, is_check) = (NodeRegistry::of_user(), args.check.is_some());
     if !args.ignored.is_empty() {
         let ignored = args.ignored.join(" ");
-        // Some have no field, such as `--cluster`.
-        print_line(&format!(
-            "⚠️  Ignored beside --run-file: {ignored}. Use fields of the file, or variables such as CALLBOARD_CLUSTER"
-        ));
+        print_line(&format!("⚠️  Ignored beside --run-file: {ignored}. Use fields of the file, or variables"));
     }
     let mut nodes = JoinSet::new();
     for mut member in read(&args.file)? {
@@ -237,7 +246,7 @@ impl RunFileApp {
         words.push(format!("--log-folder={}", self.logs().display()).into());
         let file = file_in(&args.file);
         words.push(format!("--run-template-path={}", file.canonicalize().unwrap_or(file).display()).into());
-        words.extend(self.flags.iter().chain(&args.check).map(OsString::from));
+        words.extend(self.flags.iter().chain(&args.forwarded).chain(&args.check).map(OsString::from));
         if !self.command.is_empty() {
             words.push("--".into());
             words.extend(self.command.iter().map(OsString::from));
@@ -505,11 +514,14 @@ apps:
     }
 
     #[test]
-    fn flags_that_have_no_effect_beside_a_run_file_are_known() {
+    fn flags_beside_a_run_file_are_forwarded_or_known_to_have_no_effect() {
         let grammar = augment(flags::augment(Command::new("run")));
-        let matches = grammar.try_get_matches_from(["run", "-f", ".", "--check", "--ephemeral", "--cluster=a"]);
-        let matches = matches.unwrap();
-        assert_eq!(RunFileArgs::of(&matches).unwrap().ignored, ["--cluster", "--ephemeral"]);
+        let matches =
+            grammar.try_get_matches_from(["run", "-f", ".", "--check", "--ephemeral", "--cluster=a", "--app-port=1"]);
+        let args = RunFileArgs::of(&matches.unwrap()).unwrap();
+
+        assert_eq!(args.forwarded, ["--cluster=a", "--ephemeral=true"]);
+        assert_eq!(args.ignored, ["--app-port"]);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 mod apart;
 mod counter;
 mod ends;
+mod local_work;
 mod million;
 mod registry;
 mod rot;

@@ -123,6 +123,7 @@ impl SharedStore {
             cluster: None,
             token: None,
             shares: true,
+            ephemeral: false,
             data: path.to_owned(),
             place: this_place(),
             running: None,

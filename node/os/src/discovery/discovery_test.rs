@@ -24,6 +24,7 @@ fn entry(node: u64) -> LocalEntry {
         cluster: None,
         token: None,
         shares: false,
+        ephemeral: false,
         data: PathBuf::new(),
         place: String::new(),
         running: None,

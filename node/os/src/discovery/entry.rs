@@ -27,6 +27,8 @@ pub struct LocalEntry {
     pub token: Option<PathBuf>,
     /// The data of its cluster is in the store that this user's nodes on this machine share.
     pub shares: bool,
+    /// Whether its cluster keeps no data. Before the node has a cluster: whether the node itself keeps none.
+    pub ephemeral: bool,
     /// Its data directory.
     pub data: PathBuf,
     /// The machine or container of the node. Its loopback addresses can only be reached from there.
@@ -56,6 +58,8 @@ struct EntryFile {
     #[serde(default)]
     shares: bool,
     #[serde(default)]
+    ephemeral: bool,
+    #[serde(default)]
     data: PathBuf,
     #[serde(default)]
     place: String,
@@ -75,6 +79,7 @@ impl LocalEntry {
             cluster: self.cluster.map(|id| id.to_string()),
             token: self.token.clone(),
             shares: self.shares,
+            ephemeral: self.ephemeral,
             data: self.data.clone(),
             place: self.place.clone(),
             running: self.running.clone(),
@@ -103,6 +108,7 @@ impl LocalEntry {
             cluster,
             token: file.token,
             shares: file.shares,
+            ephemeral: file.ephemeral,
             data: file.data,
             place: file.place,
             running: file.running,
@@ -163,6 +169,32 @@ pub struct RunningNode {
     /// `--read-buffer-size`, in bytes. 0 if the file does not have it.
     #[serde(default)]
     pub read_buffer: usize,
+    /// The id of its cluster, once it has one. The registry fills it in.
+    #[serde(skip)]
+    pub cluster_id: Option<ClusterId>,
+    /// What separates it from other nodes with the same cluster name. The registry fills it in.
+    #[serde(skip)]
+    pub realm: NodeRealm,
+}
+
+impl RunningNode {
+    /// Returns whether a command about the cluster may ask either of the two nodes.
+    pub fn shares_cluster_with(&self, other: &Self) -> bool {
+        // Services do not find each other by name, even if systemd gives them the same user.
+        if self.realm != other.realm || self.realm.service_user.is_some() {
+            return self.cluster_id.is_some() && self.cluster_id == other.cluster_id;
+        }
+        self.cluster == other.cluster && !self.standalone && !other.standalone
+    }
+}
+
+/// The nodes of one user on this machine whose clusters are all ephemeral, or all durable.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct NodeRealm {
+    /// Whether their cluster keeps no data.
+    pub ephemeral: bool,
+    /// The user id of their systemd service. `None` for the nodes of this process's user.
+    pub service_user: Option<u32>,
 }
 
 /// A multi-app run file.
@@ -188,6 +220,7 @@ mod tests {
             cluster: Some(ClusterId(u128::MAX)),
             token: Some("/data/join-token".into()),
             shares: true,
+            ephemeral: true,
             data: "/data".into(),
             place: this_place(),
             running: None,

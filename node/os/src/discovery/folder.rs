@@ -17,24 +17,26 @@ use rustix::fs::Access;
 
 use super::{Error, LocalEntry};
 
+/// The name of the user's folder in a runtime directory.
+pub(super) const IN_RUNTIME_DIR: &str = "callboard";
 /// The folder of nodes that are clusters of their own.
 const STANDALONE: &str = "@standalone";
-const COMPLETE: &str = "node";
+pub(super) const COMPLETE: &str = "node";
 const UNFINISHED: &str = "part";
 /// A temporary file that is older is from a process that has ended.
 const UNFINISHED_ENDS: Duration = Duration::from_secs(60);
 /// How many nodes of one cluster a node looks at on its machine.
 const MAX_NODES: usize = 256;
 /// How many files it reads for them: some are from nodes that have ended.
-const MAX_FILES: usize = 4 * MAX_NODES;
-const MAX_FILE: u64 = 16 << 10;
+pub(super) const MAX_FILES: usize = 4 * MAX_NODES;
+pub(super) const MAX_FILE: u64 = 16 << 10;
 const MAX_NAME: usize = 64;
 
 /// Where the folders of this user are: below the runtime directory that the environment names, or below the temporary folder.
 pub fn of_user() -> PathBuf {
     let runtime = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
     match runtime.filter(|folder| folder.is_absolute() && folder.is_dir()) {
-        Some(folder) => folder.join("callboard"),
+        Some(folder) => folder.join(IN_RUNTIME_DIR),
         None => temporary().join(format!("callboard-{}", own_user())),
     }
 }

@@ -10,14 +10,17 @@
 //! the cluster, and the others find it.
 //!
 //! The folder says what runs here at this moment. What belongs to the cluster is in data directories. Deliberately absent: other
-//! machines, and other users of this one; a folder that belongs to another user is refused.
+//! machines, and other users of this one; a folder that belongs to another user is refused. Only the commands of root
+//! also find the nodes that systemd runs (`services`).
 
 mod api_address;
 mod entry;
 mod error;
 mod folder;
 mod forming;
+mod peer_filter;
 mod running_nodes;
+mod services;
 
 use callboard_base::clock;
 use std::path::Path;
@@ -26,11 +29,12 @@ use std::time::Duration;
 
 pub use api_address::{UNIX_SOCKET, api_authority};
 use callboard_base::tasks::{TaskKind, Tasks};
-pub use entry::{LocalEntry, RunTemplate, RunningNode, this_place};
+pub use entry::{LocalEntry, NodeRealm, RunTemplate, RunningNode, this_place};
 pub use error::Error;
 use folder::UserFolder;
 pub use folder::{LocalRegistration, make_user_folder, of_user, temporary};
 pub use forming::FormingGuard;
+pub use peer_filter::PeerFilter;
 pub use running_nodes::NodeRegistry;
 use tokio::sync::watch;
 
@@ -41,6 +45,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone)]
 pub struct LocalNodes {
     folder: UserFolder,
+    filter: PeerFilter,
 }
 
 impl LocalNodes {
@@ -63,7 +68,7 @@ impl LocalNodes {
     }
 
     fn standalone_below(base: &Path) -> Result<Self, Error> {
-        Ok(Self { folder: UserFolder::of_standalone(base)? })
+        Ok(Self { folder: UserFolder::of_standalone(base)?, filter: PeerFilter::Durable })
     }
 
     /// The same below another folder than the user's.
@@ -72,7 +77,13 @@ impl LocalNodes {
     ///
     /// As for [`LocalNodes::open`].
     pub fn below(base: &Path, cluster: &str) -> Result<Self, Error> {
-        Ok(Self { folder: UserFolder::of_cluster(base, cluster)? })
+        Ok(Self { folder: UserFolder::of_cluster(base, cluster)?, filter: PeerFilter::Durable })
+    }
+
+    /// Sets which nodes [`Self::peers`] and [`Self::watch`] return. The default is [`PeerFilter::Durable`].
+    #[must_use]
+    pub fn with_filter(self, filter: PeerFilter) -> Self {
+        Self { filter, ..self }
     }
 
     /// Shows `entry` to the others until the registration is dropped or the process ends.
@@ -92,9 +103,9 @@ impl LocalNodes {
         self.folder.all_entries().into_iter().find(is_earlier)
     }
 
-    /// The running nodes, sorted by id. Includes this one after it has registered.
+    /// The running nodes that pass the filter, sorted by id. This one is not left out.
     pub fn peers(&self) -> Vec<LocalEntry> {
-        self.folder.entries()
+        self.filter.apply(self.folder.entries())
     }
 
     /// Waits at most `timeout` until no other process forms the cluster.
@@ -117,9 +128,9 @@ impl LocalNodes {
                     () = stop.stopping() => return,
                     () = clock::next_beat(POLL_INTERVAL) => {}
                 }
-                let folder = local.folder.clone();
+                let local = local.clone();
                 // After a panic the next look tries again.
-                let Ok(found) = tokio::task::spawn_blocking(move || folder.entries()).await else { continue };
+                let Ok(found) = tokio::task::spawn_blocking(move || local.peers()).await else { continue };
                 sender.send_if_modified(|known| {
                     let changed = **known != found;
                     if changed {

@@ -9,13 +9,16 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::LocalEntry;
-use super::entry::RunningNode;
+use super::entry::{NodeRealm, RunningNode};
 use super::folder::{self, UserFolder};
+use super::services::{self, SERVICES_DIR};
 
 /// Reads the files of all nodes of a user.
 #[derive(Debug, Clone)]
 pub struct NodeRegistry {
     base: PathBuf,
+    /// Where the services of systemd register, if they are looked for.
+    services: Option<PathBuf>,
 }
 
 impl NodeRegistry {
@@ -26,14 +29,45 @@ impl NodeRegistry {
 
     /// The registry below `base`, which has a folder for each cluster.
     pub fn at(base: impl Into<PathBuf>) -> Self {
-        Self { base: base.into() }
+        Self { base: base.into(), services: None }
+    }
+
+    /// Adds the nodes that systemd runs. Only root finds any.
+    #[must_use]
+    pub fn with_services(self) -> Self {
+        // A command within a service already has that service as its own registry.
+        let services = (!self.base.starts_with(SERVICES_DIR)).then(|| PathBuf::from(SERVICES_DIR));
+        Self { services, ..self }
+    }
+
+    /// Returns whether systemd runs nodes that this user cannot find, but root can.
+    pub fn has_hidden_services(&self) -> bool {
+        let services = self.services.as_ref().and_then(|parent| fs::read_dir(parent).ok());
+        !rustix::process::geteuid().is_root() && services.is_some_and(|mut services| services.next().is_some())
     }
 
     /// The nodes that run, oldest first.
     pub fn running(&self) -> Vec<RunningNode> {
-        let mut running: Vec<_> = self.entries().into_iter().filter_map(|entry| entry.running).collect();
+        let mut running = Vec::new();
+        for (service_user, entry) in self.all_entries() {
+            let realm = NodeRealm { ephemeral: entry.ephemeral, service_user };
+            running.extend(entry.running.map(|node| RunningNode { cluster_id: entry.cluster, realm, ..node }));
+        }
+
         running.sort_by_key(|node| (node.created, node.pid));
         running
+    }
+
+    /// Returns the data directory of `node`, and then those of the other nodes with its user and its cluster id.
+    pub fn member_dirs(&self, node: &RunningNode) -> Vec<PathBuf> {
+        let mut dirs = vec![node.data_dir.clone()];
+        for (service_user, entry) in self.all_entries() {
+            let is_member = entry.cluster.is_some() && entry.cluster == node.cluster_id;
+            if is_member && service_user == node.realm.service_user && entry.data != node.data_dir {
+                dirs.push(entry.data);
+            }
+        }
+        dirs
     }
 
     /// The other nodes in the cluster of the node with this data directory. The id decides, not the cluster's name.
@@ -41,6 +75,13 @@ impl NodeRegistry {
         let (own, others): (Vec<_>, Vec<_>) = self.entries().into_iter().partition(|entry| entry.data == data_dir);
         let Some(cluster) = own.iter().find_map(|entry| entry.cluster) else { return Vec::new() };
         others.into_iter().filter(|entry| entry.cluster == Some(cluster)).collect()
+    }
+
+    /// The entries of this user and of the services, each with the user id of its service.
+    fn all_entries(&self) -> impl Iterator<Item = (Option<u32>, LocalEntry)> {
+        let own = self.entries().into_iter().map(|entry| (None, entry));
+        let services = self.services.as_deref().map(services::entries).unwrap_or_default();
+        own.chain(services.into_iter().map(|(user, entry)| (Some(user), entry)))
     }
 
     fn entries(&self) -> Vec<LocalEntry> {
@@ -62,9 +103,25 @@ impl NodeRegistry {
     }
 }
 
+impl RunningNode {
+    /// Reads a small text file that this node, or another one of its user, has written.
+    ///
+    /// # Errors
+    ///
+    /// The file cannot be read. Or the node is a service, and this is not a regular file of the service's user.
+    pub fn read_file(&self, path: &Path) -> io::Result<String> {
+        match self.realm.service_user {
+            Some(user) => services::read_owned(path, user),
+            None => fs::read_to_string(path),
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use callboard_types::{NodeId, Timestamp};
+    use std::os::unix::fs::PermissionsExt;
+
+    use callboard_types::{ClusterId, NodeId, Timestamp};
 
     use super::super::LocalNodes;
     use super::*;
@@ -93,6 +150,8 @@ mod tests {
             template: None,
             max_body: 4,
             read_buffer: 4,
+            cluster_id: None,
+            realm: NodeRealm::default(),
         };
         LocalEntry {
             node: NodeId(node),
@@ -103,6 +162,7 @@ mod tests {
             cluster: None,
             token: None,
             shares: false,
+            ephemeral: false,
             data: PathBuf::new(),
             place: String::new(),
             running: Some(running),
@@ -128,6 +188,40 @@ mod tests {
         drop(registered);
         assert_eq!(listed(), ["shop", "cart"]);
         assert_eq!(two.peers().len(), 2, "nodes of a cluster do not see single nodes");
+    }
+
+    #[test]
+    fn a_service_is_listed_only_if_no_other_user_can_have_registered_it() {
+        let parent = tempfile::tempdir().unwrap();
+        let service = parent.path().join("shop");
+        let local = LocalNodes::below(&service.join("callboard"), "default").unwrap();
+        let _registered = [entry(1, "shop"), entry(2, "\u{1b}[2J")].map(|entry| local.register(&entry).unwrap());
+        let ended = service.join("callboard/default/3.node");
+        fs::write(&ended, entry(3, "ended").encode()).unwrap();
+        let registry = NodeRegistry { base: parent.path().join("none"), services: Some(parent.path().to_owned()) };
+
+        for directory in [parent.path(), &service] {
+            for (mode, listed) in [(0o1777, 0), (0o775, 0), (0o755, 1)] {
+                fs::set_permissions(directory, fs::Permissions::from_mode(mode)).unwrap();
+                assert_eq!(registry.running().len(), listed, "{} with mode {mode:o}", directory.display());
+            }
+        }
+        assert!(ended.exists(), "no file of a service is deleted");
+    }
+
+    #[test]
+    fn a_service_that_names_the_cluster_of_another_user_is_not_led_to_its_tokens() {
+        let [own, parent] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        fs::set_permissions(&parent, fs::Permissions::from_mode(0o755)).unwrap();
+        let bases = [(1, own.path().to_owned()), (2, parent.path().join("shop/callboard"))];
+        let _registered = bases.map(|(node, base)| {
+            let data = PathBuf::from(if node == 1 { "/secret" } else { "/data" });
+            let member = LocalEntry { cluster: Some(ClusterId(7)), data, ..entry(node, "shop") };
+            LocalNodes::below(&base, "default").unwrap().register(&member).unwrap()
+        });
+
+        let registry = NodeRegistry { base: own.path().to_owned(), services: Some(parent.path().to_owned()) };
+        assert_eq!(registry.member_dirs(&registry.running()[1]), [Path::new("/data")]);
     }
 
     #[test]

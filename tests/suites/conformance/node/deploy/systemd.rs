@@ -1,8 +1,13 @@
 //! The unit, and the sample of its environment.
 
+use std::fs::DirBuilder;
+use std::os::unix::fs::{DirBuilderExt, chown};
+use std::path::Path;
 use std::process::{Command, Output};
 
 use callboard_tests::binary::callboard;
+use callboard_tests::lan;
+use callboard_tests::node::{Setup, live_in};
 
 use super::{DATA, Start, output_of, said, text};
 
@@ -87,4 +92,46 @@ fn systemd_finds_nothing_wrong_with_the_unit() {
     let broken = "callboard@broken.service";
     std::fs::write(home.path().join(broken), unit.replace("Restart=", "Restrat=")).expect("write a unit");
     assert!(verify(broken).is_some_and(|output| about_ours(&output) > 0), "it finds nothing in a broken unit either");
+}
+
+/// Runs a command of root that sees the directory `run` as `/run`.
+fn run_as_root(run: &Path, args: &[&str]) -> Output {
+    let mut command = Command::new("unshare");
+    command.args(["--mount", "sh", "-c", r#"mount -n --bind "$0" /run && exec "$@""#]).arg(run).arg(callboard());
+    live_in(&mut command, &run.join("root"));
+    command.args(args).output().expect("run the command")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn root_finds_the_node_of_the_unit_and_reads_only_its_files() {
+    const USER: u32 = 65_534;
+    if let Some(why) = lan::without_root().or_else(|| lan::missing(&["setpriv", "unshare"])) {
+        return lan::skip(&why);
+    }
+
+    // The test does what systemd does for these settings.
+    assert_eq!(setting("Environment"), format!("XDG_RUNTIME_DIR=/run/{}", setting("RuntimeDirectory")));
+    let run = tempfile::tempdir().expect("a directory");
+    let run = run.path();
+    let runtime = run.join(setting("RuntimeDirectory"));
+    for directory in [&runtime, &run.join("root")] {
+        DirBuilder::new().recursive(true).mode(0o755).create(directory).expect("make the directory");
+    }
+    chown(&runtime, Some(USER), None).expect("give it to the service");
+    // With the capability, the user can open the binary and the files of the test.
+    let user = ["setpriv", &format!("--reuid={USER}"), "--inh-caps=+dac_override", "--ambient-caps=+dac_override"];
+    let setup = Setup::new(INSTANCE).through(&user).env("XDG_RUNTIME_DIR", runtime.display().to_string());
+    let mut node = setup.env("DAPR_API_TOKEN", "change-me").ready().await;
+
+    let status = said(&run_as_root(run, &["status"]));
+    assert!(status.contains("1 node runs"), "{status}");
+    let token = node.token("operator").expect("a token");
+    assert!(said(&run_as_root(run, &["token", "--operator"])).contains(&token));
+    assert!(said(&run_as_root(run, &["stop", INSTANCE])).contains("systemctl stop") && node.is_running());
+
+    chown(node.data().join("operator-token"), Some(0), None).expect("make it a file of root");
+    assert!(said(&run_as_root(run, &["token", "--operator"])).contains("not a regular file of the service's user"));
+
+    chown(run.join("callboard"), Some(USER), None).expect("give the parent to another user");
+    assert!(said(&run_as_root(run, &["status"])).contains("no node runs here"));
 }

@@ -1,0 +1,89 @@
+//! Test runs and second projects beside the apps of a user.
+
+use std::path::Path;
+use std::process::Command;
+
+use callboard_tests::binary::callboard;
+use callboard_tests::node::live_in;
+use callboard_tests::wait::TIMEOUT;
+
+use crate::service::{CAT, Service, reaches};
+
+/// Adds one to the counter of an actor, and returns the result.
+async fn count(service: &Service) -> u64 {
+    service.node.call(CAT, "tom", "add").await.expect(200).json().as_u64().expect("a number")
+}
+
+async fn start_ephemeral(home: &Path, name: &str, flags: &[&str]) -> Service {
+    Service::start_as(home, name, |setup| setup.arg("--ephemeral").args(flags)).await
+}
+
+/// Returns what a command prints. With `parent`, the app of that service runs it.
+fn run_command(home: &Path, parent: Option<&Service>, args: &[&str]) -> String {
+    let mut command = Command::new(callboard());
+    live_in(&mut command, home);
+    command.envs(parent.map(|service| ("DAPR_HTTP_PORT", service.node.http().port().to_string())));
+
+    let output = command.args(args).output().expect("run the command");
+    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_ephemeral_node_reaches_real_data_only_if_it_names_the_cluster() {
+    let home = tempfile::tempdir().expect("a directory");
+    let home = home.path();
+    let shop = Service::start(home, "shop").await;
+    assert_eq!([count(&shop).await, count(&shop).await], [1, 2]);
+
+    let test = start_ephemeral(home, "shop", &[]).await;
+    assert_eq!([count(&test).await, count(&shop).await], [1, 3]);
+
+    // A command does not guess which shop is meant, unless the test itself runs it.
+    for args in [&["status"][..], &["invoke", "--app-id=shop", "--method=hello"]] {
+        let output = run_command(home, None, args);
+        assert!(output.contains(&format!("--address {}  (ephemeral node", test.node.http())), "{output}");
+    }
+    let output = run_command(home, Some(&test), &["status", "--app-id=shop"]);
+    assert!(output.contains("Data: temporary"), "{output}");
+
+    let named = start_ephemeral(home, "tool", &["--cluster=default"]).await;
+    assert_eq!(count(&named).await, 4);
+
+    // The next one joins the test, although an ephemeral node of the real cluster runs, too.
+    let till = start_ephemeral(home, "till", &[]).await;
+    reaches(test.node.http(), "till").await;
+    assert_eq!(count(&till).await, 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_app_that_starts_during_an_ephemeral_run_keeps_its_data() {
+    for flags in [&[][..], &["--node-name=shop", "--cluster=default"]] {
+        let home = tempfile::tempdir().expect("a directory");
+        let test = start_ephemeral(home.path(), "shop", &[]).await;
+        assert_eq!(count(&test).await, 1);
+
+        let shop = Service::start_as(home.path(), "shop", |setup| setup.args(flags)).await;
+        assert_eq!(count(&shop).await, 1, "{flags:?}");
+
+        drop(test);
+        assert_eq!(count(&shop).await, 2, "{flags:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn projects_with_the_same_actor_type_get_a_warning() {
+    const WARNING: &str = "has the same actor types as this app";
+    let home = tempfile::tempdir().expect("a directory");
+    let shop = Service::start(home.path(), "shop").await;
+    let zoo = Service::start(home.path(), "zoo").await;
+
+    for (service, other) in [(&zoo, "shop"), (&shop, "zoo")] {
+        service.node.wait_log(&format!("the app {other} {WARNING}: {CAT}."), TIMEOUT).await;
+        assert_eq!(service.node.log().matches(WARNING).count(), 1);
+    }
+
+    // The state of a project that does not run is shared, too.
+    drop((shop, zoo));
+    let farm = Service::start(home.path(), "farm").await;
+    farm.node.wait_log(&format!("{WARNING}: {CAT}."), TIMEOUT).await;
+}
