@@ -325,7 +325,8 @@ impl PageProgress {
 #[derive(serde::Deserialize)]
 pub struct ListingTail {
     pub key: Option<String>,
-    store: Option<String>,
+    pub namespace: Option<String>,
+    pub store: Option<String>,
     #[serde(rename = "type")]
     actor_type: Option<String>,
     pub cursor: Option<String>,

@@ -207,6 +207,25 @@ async fn all_masters_of_a_redis_cluster_are_read() {
     assert_eq!(exported(&node).len(), 100);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs redis-server: make sdk-all"]
+async fn an_import_for_another_store_brings_back_no_actor_at_any_address_of_the_redis() {
+    let redis = RedisServer::start(&[]).await;
+    redis.save("shire||Hobbit||frodo||ring", "1");
+    let node = Setup::new(APP).ready().await;
+    redis.import(&node, PASSWORD, &[]).expect("an import");
+    node.delete("/cluster/v1/actor?type=Hobbit&id=frodo").send().await.expect_empty();
+
+    for (host, store) in [("127.0.0.1", "bags"), ("localhost", "boxes")] {
+        redis.save("shire||bag", store);
+        let url = format!("redis://:{PASSWORD}@{host}:{}", redis.port);
+        succeeds(&mut node.client_command(&["import", &url, "--store", store]), b"");
+    }
+
+    let stores: Vec<Value> = exported(&node).iter().map(|row| row["store"].clone()).collect();
+    assert_eq!(stores, ["bags", "boxes"]);
+}
+
 /// A program of Debian's PostgreSQL. It refuses to run as root.
 fn postgres(program: &str, folder: &Path) -> Command {
     let versions = fs::read_dir("/usr/lib/postgresql").expect("PostgreSQL is missing: `make sdk-all` installs it");

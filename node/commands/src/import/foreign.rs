@@ -6,14 +6,12 @@
 //!   dapr_keys    what a key of Dapr means: a value, reminders, or nothing to import
 //!   reminders    the formats in which Dapr stores reminders
 //!   workflows    which of Dapr's workflows have not ended
+//!   history      which rows an earlier import has covered
 //!   survey       counts the rows, and keeps the first mistakes
 //! ```
 //!
 //! The source is read once, into a temporary file of lines that has no name. That file is read twice: to check all
 //! rows, and then to give them to the loader. So a source that breaks off or has a mistake changes nothing.
-//!
-//! A finished import leaves a mark in the cluster. A second import of the same source would bring back deleted values
-//! and reminders that have fired, so it needs a flag.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, Write};
@@ -22,7 +20,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
 use callboard_admin::client::AdminClient;
-use callboard_admin::requests::{GetState, GetStatus};
+use callboard_admin::requests::GetStatus;
 use callboard_backup::BackupRecord;
 use callboard_base::clock;
 use callboard_cluster::import_mark;
@@ -30,13 +28,12 @@ use callboard_engine::placement::bucket::{BY_KEY_MARK, BY_KEY_VALUE, PartitionBy
 use callboard_machine::partition::StateValue;
 use callboard_types::Timestamp;
 use clap::Args;
-use dapr_keys::{DaprKeyOptions, DaprKeys};
+use dapr_keys::{DaprKeyOptions, DaprKeys, short};
 use line::ImportLine;
 use redis_scan::RedisSource;
 use ring::digest::{self, SHA256};
 use survey::ImportSurvey;
 
-use crate::cluster::{ListingTail, state_lines};
 use crate::context::ClientContext;
 use crate::loader::{LoadMode, LoadTotals, RowLoader};
 use crate::local_tokens;
@@ -44,6 +41,7 @@ use crate::progress_line::ProgressLine;
 use crate::store_layout::SourceLayout;
 
 mod dapr_keys;
+mod history;
 mod line;
 mod redis_scan;
 mod reminders;
@@ -106,13 +104,19 @@ pub async fn run(
     mode: LoadMode,
     out: &mut impl Write,
 ) -> anyhow::Result<u8> {
-    let (namespace, store) = (args.keys.namespace().to_owned(), args.keys.store().to_owned());
+    let scope = args.keys.scope();
+    let store = scope.store.as_str();
     if !args.dry_run {
         // Reading may take long, so a missing node or token is reported first.
         context.ask(GetStatus {}).await?;
     }
-    let (filters, is_by_key) = (args.keys.filters(), args.keys.partition_by_key);
+
+    let is_by_key = args.keys.partition_by_key;
     let mut input = ImportInput::read(&source, DaprKeys::new(args.keys)?)?;
+    if !args.dry_run && !args.again && mode == LoadMode::Keep {
+        input.keys.skip_imported(history::earlier_imports(&context.client()?, &input.names).await?);
+    }
+
     let mut survey = input.survey()?;
     if input.keys.may_collide() {
         survey = input.survey()?;
@@ -131,32 +135,44 @@ pub async fn run(
         writeln!(out, "This was a dry run: nothing is imported.")?;
         return Ok(0);
     }
-    ensure!(!survey.is_empty(), "the source has nothing to import");
-    // An import of a part does not stop an import of the rest.
-    let [whole, mark] = ["", &filters].map(|filters| import_mark::key(&store, &format!("{}{filters}", input.name)));
+
+    ensure!(!survey.is_empty() || survey.has_imported_rows(), "the source has nothing to import");
     for layout in input.keys.layouts() {
         check_layout(context, layout).await?;
     }
-    let is_done = is_marked(context, &namespace, &whole).await? || is_marked(context, &namespace, &mark).await?;
-    if is_done && !args.again && mode == LoadMode::Keep {
-        writeln!(out, "The cluster has imported this source already, so nothing is changed.")?;
-        writeln!(out, "--again adds what the cluster lacks. --overwrite also replaces what differs.")?;
-        return Ok(0);
+
+    let mut totals = None;
+    if !survey.is_empty() {
+        let loader = RowLoader::new(context.client()?, mode);
+        totals = Some(input.load(loader).await.context("the import has stopped; run the same command again")?);
     }
-    let loader = RowLoader::new(context.client()?, mode);
-    let totals = input.load(loader).await.context("the import has stopped; run the same command again")?;
-    set_mark(context, &namespace, mark).await.context("all rows are imported, but the mark of the import is not")?;
+
+    // The mark also ends the warning about `state.redis`, so a store without rows of its own gets one, too.
+    let recorded = history::record(context.client()?, &input.names, &scope).await;
+    recorded.context("all rows are imported, but the mark of the import is not")?;
     if matches!(source, ForeignSource::Redis(_)) {
-        note_in_local_nodes(context, &namespace, &store)?;
+        note_in_local_nodes(context, &scope.namespace, store)?;
     }
-    totals.print(out)?;
+
+    match totals {
+        Some(totals) => totals.print(out)?,
+        None => writeln!(out, "The cluster has imported this source already, so nothing is changed.")?,
+    }
+    if survey.has_imported_rows() {
+        writeln!(
+            out,
+            "--again adds all that the cluster lacks, also what apps have deleted since the earlier import."
+        )?;
+        writeln!(out, "--overwrite also replaces what differs.")?;
+    }
     Ok(0)
 }
 
 /// All lines of a source.
 struct ImportInput {
-    /// The address of a Redis, or the digest of a file. It has no secret.
-    name: String,
+    /// The names by which a later import recognizes the source: the address and the run id of a Redis or the digest
+    /// of a file, and a digest of the rows in any order. They have no secret.
+    names: Vec<String>,
     lines: File,
     count: u64,
     keys: DaprKeys,
@@ -167,15 +183,19 @@ impl ImportInput {
     fn read(source: &ForeignSource, mut keys: DaprKeys) -> anyhow::Result<Self> {
         let mut copy = BufWriter::new(tempfile::tempfile().context("make a temporary file")?);
         let (mut count, mut progress) = (0, ProgressLine::new());
+        let mut rows_digest = 0_u128;
         let mut add = |line: &[u8], total: u64| -> anyhow::Result<()> {
-            note(&mut keys, line)?;
+            rows_digest = rows_digest.wrapping_add(note(&mut keys, line)?);
             count += 1;
             show(&mut progress, "Reading", count, total);
             copy.write_all(line).context("write a temporary file; TMPDIR names its folder")
         };
+
+        let mut names = Vec::new();
         let name = match source {
             ForeignSource::Redis(redis) => {
                 redis.scan(&mut |line, total| add(&line.to_bytes(), total))?;
+                names.extend(redis.run_name());
                 redis.name()
             }
             ForeignSource::File(path) => {
@@ -184,8 +204,10 @@ impl ImportInput {
             }
             ForeignSource::StandardInput => read_lines(io::stdin().lock(), |line| add(line, 0))?,
         };
+        names.extend([name, format!("rows:{rows_digest:032x}")]);
+
         let lines = copy.into_inner().map_err(|error| anyhow!("write a temporary file: {error}"))?;
-        Ok(Self { name, lines, count, keys })
+        Ok(Self { names, lines, count, keys })
     }
 
     fn survey(&mut self) -> anyhow::Result<ImportSurvey> {
@@ -229,9 +251,18 @@ pub fn importable_rows(lines: &[&[u8]]) -> Vec<BackupRecord> {
     lines.iter().flat_map(|line| keys.rows_of(line, Timestamp::from_secs(1))).flatten().collect()
 }
 
-/// The survey reports a line that cannot be read.
-fn note(keys: &mut DaprKeys, line: &[u8]) -> anyhow::Result<()> {
-    if let Ok(Some(ImportLine::Dapr(row))) = ImportLine::parse(line) { keys.note(&row) } else { Ok(()) }
+/// Shows a line to `keys`, and returns the digest of its row, or 0 if it has none.
+fn note(keys: &mut DaprKeys, line: &[u8]) -> anyhow::Result<u128> {
+    match ImportLine::parse(line) {
+        Ok(Some(ImportLine::Dapr(row))) => {
+            keys.note(&row)?;
+            // The expiry is left out: before Redis 7 it differs from scan to scan.
+            Ok(short(&[row.key.as_bytes(), &short(&row.value).to_be_bytes()].concat()))
+        }
+        Ok(Some(ImportLine::Own(_))) => Ok(short(line.trim_ascii())),
+        // The survey reports a line that cannot be read.
+        Ok(Some(ImportLine::OtherKey | ImportLine::Hidden) | None) | Err(_) => Ok(0),
+    }
 }
 
 /// Gives each line to `add`, and returns the digest of all of them.
@@ -274,36 +305,14 @@ async fn check_layout(context: &ClientContext<'_>, layout: SourceLayout) -> anyh
     }
 }
 
-async fn is_marked(context: &ClientContext<'_>, namespace: &str, mark: &str) -> anyhow::Result<bool> {
-    let whole = import_mark::bucket(namespace).outside(mark);
-    let client = context.client()?;
-    let mut request = GetState { namespace: Some(namespace.to_owned()), prefix: Some(whole), ..Default::default() };
-    loop {
-        let page = state_lines(&client, request.clone()).await?;
-        // The key itself is the first of all keys that begin with it.
-        let Some(line) = page.lines().next() else { return Ok(false) };
-        let first: ListingTail = serde_json::from_slice(line).context("the node's answer cannot be read")?;
-        if !first.more || first.cursor.is_none() || first.cursor == request.after {
-            return Ok(first.key == request.prefix);
-        }
-        request.after = first.cursor;
-    }
-}
-
-async fn set_mark(context: &ClientContext<'_>, namespace: &str, key: String) -> anyhow::Result<()> {
-    let value = StateValue { value: Bytes::from_static(b"true"), expires_at: None, revision: 0 };
-    let mut loader = RowLoader::new(context.client()?, LoadMode::Keep);
-    loader.push(BackupRecord::State { actor: import_mark::bucket(namespace).place(), key, value }).await?;
-    loader.finish().await.map(drop)
-}
-
 /// Tells `run --check` about the import, in the cluster's nodes on this machine. Other nodes note it when they start.
 fn note_in_local_nodes(context: &ClientContext<'_>, namespace: &str, store: &str) -> anyhow::Result<()> {
     let running = context.registry.running();
     let Some(asked) = local_tokens::node_at(&context.endpoint()?, &running) else { return Ok(()) };
     for node in &running {
-        let is_of_cluster = node.pid == asked.pid || (node.cluster == asked.cluster && !node.standalone);
-        if is_of_cluster && node.namespace == namespace {
+        let is_of_cluster = node.pid == asked.pid || node.shares_cluster_with(asked);
+        // Root must not write to a path that a service has chosen.
+        if is_of_cluster && node.realm.service_user.is_none() && node.namespace == namespace {
             import_mark::note_redis(&node.data_dir, store, true);
         }
     }

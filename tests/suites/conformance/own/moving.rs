@@ -78,6 +78,45 @@ async fn an_export_brings_all_values_reminders_and_jobs_into_another_cluster_onc
     new.get("/v1.0/state/statestore/gone").send().await.expect(200);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_import_with_other_flags_brings_back_nothing_that_was_deleted() {
+    let node = Setup::new("shop").ready().await;
+    let reminder =
+        json!({"actorID": "tom", "actorType": "Cart", "name": "r", "registeredTime": "2099-01-01T00:00:00Z"});
+    let mut lines = [
+        json!({"key": "shop||Cart||tom||items", "value": 1}),
+        json!({"key": "shop||note", "value": 2}),
+        json!({"key": "till||Drawer||one||cash", "value": 3}),
+        json!({"namespace": "default", "type": "Cart", "id": "tom", "stateKey": "exported", "value": 4}),
+        json!({"key": "actors||Cart", "value": [reminder]}),
+    ]
+    .map(|line| line.to_string());
+
+    // Each import finds the cart and the note deleted. A reminder is listed as 0.
+    for (flags, expected) in [
+        (&["--skip-app=till", "--without-reminders"][..], &[1, 2, 4][..]),
+        (&["--skip-app=till"], &[0]),
+        (&[], &[3]),
+        (&["--store=orders"], &[2, 3]),
+        (&["--namespace=prod"], &[2, 3]),
+        (&["--again"], &[0, 1, 2, 2, 3, 4]),
+    ] {
+        let imported = import(&node, &lines.join("\n"), flags);
+        assert!(imported.status.success(), "{}", said(&imported));
+
+        let rows = content(&export(&node, &["--namespace=default"]));
+        let mut values: Vec<u64> = rows.iter().map(|row| row["value"].as_u64().unwrap_or(0)).collect();
+        values.sort_unstable();
+        assert_eq!(values, expected, "{flags:?}");
+
+        node.delete("/cluster/v1/actor?type=Cart&id=tom").send().await.expect_empty();
+        node.delete("/v1.0/state/statestore/note").send().await.expect_empty();
+        // A second dump of a database may have another order.
+        lines.rotate_left(1);
+    }
+    assert_eq!(export(&node, &["--namespace=prod"]).lines().count(), 4);
+}
+
 #[tokio::test]
 async fn a_store_for_redis_without_an_import_gets_a_warning() {
     let store = "kind: Component\nmetadata: {name: orders}\nspec: {type: state.redis, version: v1}\n";

@@ -31,6 +31,7 @@ use clap::{Args, ValueEnum};
 use ring::digest::{SHA256, digest};
 use serde_json::Value;
 
+use super::history::{ImportScope, RowPlacement};
 use super::line::{DaprRow, ImportLine};
 use super::reminders::{self, DaprProgress};
 use super::workflows::DaprWorkflowRow;
@@ -85,10 +86,14 @@ impl DaprKeyOptions {
         self.namespace.as_deref().unwrap_or("default")
     }
 
-    /// The flags that leave out a part of the source, each after a space.
-    pub fn filters(&self) -> String {
-        let apps = self.skip_app.iter().map(|app| format!(" --skip-app {app}"));
-        apps.chain(self.without_reminders.then(|| " --without-reminders".to_owned())).collect()
+    /// Returns the flags that the mark of an import records.
+    pub fn scope(&self) -> ImportScope {
+        ImportScope {
+            namespace: self.namespace().to_owned(),
+            store: self.store().to_owned(),
+            skipped_apps: self.skip_app.clone(),
+            without_reminders: self.without_reminders,
+        }
     }
 }
 
@@ -113,6 +118,7 @@ pub type ImportRow = Result<BackupRecord, SkippedRow>;
 const OTHER_KEYS: &str = "keys that are no state of Dapr";
 const HIDDEN: &str = "secrets that were exported without the operator's token";
 pub const WORKFLOWS: &str = "rows of workflows";
+pub const IMPORTED_BEFORE: &str = "rows that an earlier import of this source has covered";
 const FINISHED: &str = "reminders that will not fire again";
 
 /// What a row of Dapr is.
@@ -147,6 +153,8 @@ pub struct DaprKeys {
     self_placed: HashSet<u128>,
     /// The digests of the workflows that have ended.
     ended: HashSet<u128>,
+    /// The earlier imports whose rows are left out.
+    earlier: Vec<ImportScope>,
 }
 
 impl DaprKeys {
@@ -161,7 +169,13 @@ impl DaprKeys {
             layouts: BTreeMap::new(),
             self_placed: HashSet::new(),
             ended: HashSet::new(),
+            earlier: Vec::new(),
         })
+    }
+
+    /// Leaves out the rows that these imports of the same source have covered.
+    pub fn skip_imported(&mut self, earlier: Vec<ImportScope>) {
+        self.earlier = earlier;
     }
 
     /// Remembers what this row says about other rows.
@@ -190,15 +204,17 @@ impl DaprKeys {
 
     /// The rows of a line. The cluster accepts each record among them.
     pub fn rows_of(&mut self, line: &[u8], now: Timestamp) -> Vec<ImportRow> {
-        let (rows, key) = match ImportLine::parse(line) {
+        let (rows, dapr_row) = match ImportLine::parse(line) {
             Ok(None) => return Vec::new(),
             Ok(Some(ImportLine::OtherKey)) => return vec![Err(SkippedRow::Needless(OTHER_KEYS))],
             Ok(Some(ImportLine::Hidden)) => return vec![Err(SkippedRow::Needless(HIDDEN))],
             Ok(Some(ImportLine::Own(record))) => (vec![Ok(*record)], None),
-            Ok(Some(ImportLine::Dapr(row))) => (self.of_dapr(&row), Some(row.key)),
+            Ok(Some(ImportLine::Dapr(row))) => (self.of_dapr(&row), Some(row)),
             Err(error) => return vec![Err(error.into())],
         };
-        let with_key = |skipped: SkippedRow| match (skipped, &key) {
+        let placement = dapr_row.as_ref().map_or(RowPlacement::Fixed, placement);
+
+        let with_key = |skipped: SkippedRow| match (skipped, dapr_row.as_ref().map(|row| &row.key)) {
             (SkippedRow::Mistake(error), Some(key)) => SkippedRow::Mistake(error.context(format!("{key:.200}"))),
             (skipped, _) => skipped,
         };
@@ -206,7 +222,12 @@ impl DaprKeys {
             if self.options.without_reminders && matches!(record, BackupRecord::Reminder { .. }) {
                 return Err(SkippedRow::Needless("reminders and jobs"));
             }
-            checked(self.placed(record)?, now)
+
+            let record = checked(self.placed(record)?, now)?;
+            if self.earlier.iter().any(|import| import.covers(&record, placement)) {
+                return Err(SkippedRow::Needless(IMPORTED_BEFORE));
+            }
+            Ok(record)
         };
         rows.into_iter().map(|row| row.and_then(&mut wanted).map_err(with_key)).collect()
     }
@@ -348,6 +369,14 @@ impl DaprKeys {
     }
 }
 
+fn placement(row: &DaprRow) -> RowPlacement<'_> {
+    match kind_of(row) {
+        DaprKeyKind::State => RowPlacement::ByFlags { app: row.key.split_once(SEPARATOR).map(|(app, _)| app) },
+        DaprKeyKind::Reminders { .. } | DaprKeyKind::ListChoice { .. } => RowPlacement::ByFlags { app: None },
+        DaprKeyKind::Job(_) | DaprKeyKind::Progress(..) | DaprKeyKind::BrokenCounter => RowPlacement::Fixed,
+    }
+}
+
 fn kind_of(row: &DaprRow) -> DaprKeyKind<'_> {
     let of_scheduler = |folder: &str| {
         row.key.strip_prefix(folder).filter(|name| name.starts_with("actorreminder||") || name.starts_with("app||"))
@@ -386,8 +415,9 @@ fn unless_finished(reminder: anyhow::Result<Option<BackupRecord>>) -> ImportRow 
     reminder?.ok_or(SkippedRow::Needless(FINISHED))
 }
 
-fn short(name: &str) -> u128 {
-    digest(&SHA256, name.as_bytes()).as_ref().first_chunk().map_or(0, |beginning| u128::from_be_bytes(*beginning))
+/// Returns the first 128 bits of the SHA-256 of these bytes.
+pub fn short(bytes: &(impl AsRef<[u8]> + ?Sized)) -> u128 {
+    digest(&SHA256, bytes.as_ref()).as_ref().first_chunk().map_or(0, |beginning| u128::from_be_bytes(*beginning))
 }
 
 /// Refuses here what the cluster would refuse in the middle of the import, and what no app could ever read.

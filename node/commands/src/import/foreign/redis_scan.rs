@@ -67,6 +67,19 @@ impl RedisSource {
         format!("{}{}/{}", import_mark::REDIS, self.0.addr(), self.0.redis_settings().db())
     }
 
+    /// Returns a name that is the same at each address of this Redis, until it restarts.
+    ///
+    /// Returns `None` if a server does not tell its `run_id`, as some proxies do not.
+    pub fn run_name(&self) -> Option<String> {
+        let mut run_ids = Vec::new();
+        for server in self.servers().ok()? {
+            let info: String = cmd("INFO").arg("server").query(&mut connect(&server).ok()?).ok()?;
+            run_ids.push(info.lines().find_map(|line| line.strip_prefix("run_id:"))?.to_owned());
+        }
+
+        Some(format!("redis-run:{:.64}/{}", run_ids.iter().min()?, self.0.redis_settings().db()))
+    }
+
     pub fn scan(&self, add: &mut RedisKeySink<'_>) -> anyhow::Result<()> {
         self.scan_servers(add).with_context(|| format!("read {}", self.name()))
     }

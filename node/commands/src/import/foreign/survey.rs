@@ -7,7 +7,7 @@ use callboard_backup::BackupRecord;
 use callboard_engine::placement::bucket::StateBucket;
 use callboard_engine::reminder::job;
 
-use super::dapr_keys::{ImportRow, SkippedRow, WORKFLOWS};
+use super::dapr_keys::{IMPORTED_BEFORE, ImportRow, SkippedRow, WORKFLOWS};
 use crate::table;
 
 /// The most places that have a line of their own.
@@ -57,6 +57,11 @@ impl ImportSurvey {
 
     pub fn is_empty(&self) -> bool {
         self.places.is_empty()
+    }
+
+    /// Returns whether rows are left out because an earlier import has covered them.
+    pub fn has_imported_rows(&self) -> bool {
+        self.needless.contains_key(IMPORTED_BEFORE)
     }
 
     pub fn has_mistakes(&self) -> bool {
