@@ -162,6 +162,7 @@ impl MemberFollower {
         while !self.has_left() {
             if self.said.role == ViewRole::Storage {
                 left.disarm();
+                self.channels.needs_seeds.send_replace(true);
                 return Some((self.config, self.channels));
             }
             tokio::select! {
@@ -252,6 +253,8 @@ impl MemberFollower {
             self.members.lose_storage_nodes(now);
             self.cursor = None;
         }
+        let is_needed = self.home.is_none();
+        self.channels.needs_seeds.send_if_modified(|known| std::mem::replace(known, is_needed) != is_needed);
         if self.home.is_none() {
             let seeds = self.channels.seeds.borrow().clone();
             let others: Vec<_> = seeds.iter().copied().filter(|seed| *seed != self.config.advertise).collect();

@@ -22,6 +22,8 @@ struct Cluster {
     answering: Arc<Mutex<BTreeMap<NodeId, GossipHandle>>>,
     /// Of all calls and answers.
     bytes: Arc<AtomicUsize>,
+    /// Whether each gateway keeps resolving its seeds.
+    needs_seeds: Arc<Mutex<Vec<watch::Receiver<bool>>>>,
 }
 
 struct GatewayCalls(Cluster, NodeId);
@@ -61,6 +63,7 @@ impl Cluster {
         let (membership, channels) =
             GossipHandle::connect(&config, Arc::default(), me, vec![address(1).to_string()], &tasks);
         membership.set_storage_nodes((1..=storage_nodes).map(NodeId).collect());
+        self.needs_seeds.lock().push(channels.needs_seeds.subscribe());
         let follower = MemberFollower::new(config, channels, Box::new(GatewayCalls(self.clone(), NodeId(node))));
         let transport = Arc::new(self.gossip.clone());
         tasks.spawn(TaskKind::Service, "gossip", async move {
@@ -184,4 +187,16 @@ async fn a_gateway_that_becomes_a_storage_node_gossips_and_loses_nobody() {
     nodes[3].membership.publish(|me| me.zone = "new".into());
     until_all(&nodes, |members| members.live().count() == 4 && members.live().any(|one| *one.said.zone == *"new"))
         .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_gateway_resolves_its_seeds_only_while_it_has_no_home_node() {
+    let (cluster, mut nodes) = Cluster::of(1, 1).await;
+    let mut needed = cluster.needs_seeds.lock().remove(0);
+    let limit = Duration::from_secs(30);
+    tokio::time::timeout(limit, needed.wait_for(|is_needed| !is_needed)).await.unwrap().unwrap();
+    assert!(tokio::time::timeout(limit, needed.changed()).await.is_err());
+
+    cluster.kill(nodes.remove(0)).await;
+    tokio::time::timeout(limit, needed.wait_for(|is_needed| *is_needed)).await.unwrap().unwrap();
 }

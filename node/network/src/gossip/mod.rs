@@ -184,11 +184,13 @@ impl GossipHandle {
         let (announced, seeds, storage_nodes) =
             (watch::Sender::new(me), watch::Sender::new(seeds), watch::Sender::default());
         let (found, addresses) = watch::channel(Arc::default());
-        let resolving = seeds::follow(seeds.subscribe(), found, config.tuning.resolve_every, tasks.clone());
+        let (needs_seeds, needed) = watch::channel(true);
+        let resolving = seeds::follow(seeds.subscribe(), found, needed, config.tuning.resolve_every, tasks.clone());
         tasks.spawn(TaskKind::Service, "seeds", resolving);
         let channels = GossipChannels {
             announced: announced.subscribe(),
             seeds: addresses,
+            needs_seeds,
             storage_nodes: storage_nodes.subscribe(),
             gateways: watch::Sender::default(),
             counters: counters.clone(),

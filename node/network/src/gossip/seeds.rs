@@ -3,6 +3,9 @@
 //! A host name may stand for several nodes, and its addresses may change. If resolving fails, the last answer stays in
 //! use. Only a few names are resolved at a time, and none is resolved again before its answer has come, because each
 //! look-up occupies a thread until the system's resolver gives up.
+//!
+//! A gateway uses its seeds only while it has no home node. At other times it resolves them only when they change,
+//! because a cluster may have thousands of gateways, and in Kubernetes each look-up is about ten DNS queries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -22,10 +25,11 @@ const MAX_ADDRESSES: usize = 32;
 /// Most look-ups at a time.
 const MAX_LOOKUPS: usize = 4;
 
-/// Keeps `addresses` equal to the addresses of `seeds` until `tasks` stop.
+/// Keeps `addresses` equal to the addresses of `seeds` until `tasks` stop. It repeats look-ups only while `needed`.
 pub async fn follow(
     mut seeds: watch::Receiver<Vec<String>>,
     addresses: watch::Sender<Arc<BTreeSet<SocketAddr>>>,
+    mut needed: watch::Receiver<bool>,
     every: Duration,
     tasks: Tasks,
 ) {
@@ -58,9 +62,15 @@ pub async fn follow(
             biased;
             () = tasks.stopping() => return,
             changed = seeds.changed(), if !no_publisher => no_publisher = changed.is_err(),
-            () = tokio::time::sleep(every) => {}
+            () = next_refresh(every, &mut needed) => {}
         }
     }
+}
+
+async fn next_refresh(every: Duration, needed: &mut watch::Receiver<bool>) {
+    tokio::time::sleep(every).await;
+    // The sender is dropped only when the node stops.
+    let _ = needed.wait_for(|is_needed| *is_needed).await;
 }
 
 type SeedLookup = Result<Vec<SocketAddr>, String>;
@@ -189,12 +199,22 @@ mod tests {
         assert_eq!(book.addresses().len(), MAX_SEEDS);
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn names_are_resolved_again_only_when_they_are_needed() {
+        let (sender, mut needed) = watch::channel(false);
+        let mut refresh = std::pin::pin!(next_refresh(Duration::from_secs(3), &mut needed));
+        assert!(tokio::time::timeout(Duration::from_secs(3_600), &mut refresh).await.is_err());
+
+        sender.send_replace(true);
+        assert!(tokio::time::timeout(Duration::ZERO, refresh).await.is_ok());
+    }
+
     #[tokio::test]
     async fn the_addresses_follow_changes_of_the_seeds() {
         let (sender, seeds) = watch::channel(vec!["localhost:7".to_owned()]);
         let (found, mut addresses) = watch::channel(Arc::default());
         let tasks = Tasks::new();
-        let following = follow(seeds, found, Duration::from_millis(5), tasks.clone());
+        let following = follow(seeds, found, watch::channel(true).1, Duration::from_millis(5), tasks.clone());
         let checks = async {
             addresses.wait_for(|all| all.contains(&at("127.0.0.1:7"))).await.unwrap();
             sender.send_replace(vec!["10.0.0.1:8".to_owned()]);

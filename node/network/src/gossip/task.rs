@@ -65,6 +65,8 @@ const TOMBSTONES: Duration = Duration::from_secs(15 * 60);
 pub(super) struct GossipChannels {
     pub announced: watch::Receiver<NodeAnnouncement>,
     pub seeds: watch::Receiver<Arc<BTreeSet<SocketAddr>>>,
+    /// Whether `seeds` must be kept current. False only while a gateway has a home node.
+    pub needs_seeds: watch::Sender<bool>,
     /// The storage nodes that the cluster's log names.
     pub storage_nodes: watch::Receiver<BTreeSet<NodeId>>,
     /// The gateways whose home node this is.
