@@ -1,9 +1,11 @@
 //! Metrics of actors: forwarded requests, refusals of mailboxes, and callbacks in the app.
 
+use std::time::Duration;
+
 use callboard_engine::actor::mailbox::TurnRefusal;
-use callboard_telemetry::metrics::Metrics;
+use callboard_telemetry::metrics::{Metrics, seconds};
 use http::Response;
-use prometheus::{IntCounter, IntCounterVec, Opts};
+use prometheus::{HistogramVec, IntCounter, IntCounterVec, Opts};
 
 use crate::protocol::owner_error::Error as OwnerError;
 
@@ -73,6 +75,7 @@ impl ActorCounters {
 /// Counts what happens to the actors in this node's app, by type.
 #[derive(Clone)]
 pub struct HostCounters {
+    turns: HistogramVec,
     deactivated: IntCounterVec,
     not_deactivated: IntCounterVec,
     moved: IntCounterVec,
@@ -106,7 +109,9 @@ impl Default for HostCounters {
             IntCounterVec::new(opts, labels).expect("the names are valid")
         };
         let fired = ["actor_type", "success"];
+        let turns = seconds("callboard_hosted_turn_seconds", "Time that turns took in this node's app.");
         Self {
+            turns: HistogramVec::new(turns, &fired[..1]).expect("the names are valid"),
             deactivated: counter("deactivated", "Actors that the app has removed.", &fired[..1]),
             not_deactivated: counter(
                 "deactivated_failed",
@@ -135,8 +140,13 @@ impl HostCounters {
         for counter in [&self.deactivated, &self.not_deactivated, &self.moved].into_iter().chain(fired) {
             metrics.register(Ok(counter.clone()));
         }
+        metrics.register(Ok(self.turns.clone()));
         metrics.register(Ok(self.carried_reads.clone()));
         metrics.register(Ok(self.pings.clone()));
+    }
+
+    pub(super) fn turn_ended(&self, actor_type: &str, took: Duration) {
+        self.turns.with_label_values(&[actor_type]).observe(took.as_secs_f64());
     }
 
     pub(super) fn pinged(&self) {

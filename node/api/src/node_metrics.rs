@@ -98,7 +98,9 @@ fn store_and_actors(node: &NodeContext) -> Vec<MetricFamily> {
             counts.into_iter().map(|(actor_type, count)| ([("actor_type", actor_type.to_string())], count as f64));
         computed_by(GAUGE, name, help, counts)
     };
+    let hosted = node.actors.active_counts().into_iter().map(|(actor_type, count)| (actor_type.into(), count));
     let by_type = [
+        by_type("callboard_hosted_actors", "Active actors in this node's app.", hosted.collect()),
         by_type("dapr_runtime_actor_pending_actor_calls", "Calls that wait for a turn at this node.", waiting),
         by_type("dapr_runtime_actor_timers", "Timers of the actors in this node's app.", node.actors.timers()),
     ];

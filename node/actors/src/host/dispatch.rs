@@ -126,7 +126,9 @@ impl ActorHost {
             Some(_) => Some(Callback::Timer),
             None => turn.call.headers.has_rare(&OCCURRENCE).then_some(Callback::Reminder),
         };
+        let began = clock::monotonic();
         let answer = self.inner.tasks.carry("turn-in-app", in_flight.run(turn.call, permitted)).until_stop().await;
+        self.inner.counters.turn_ended(&actor.actor_type, clock::monotonic().saturating_since(began));
         if let Some(callback) = callback {
             self.inner.counters.fired(callback, &actor.actor_type, &answer);
             report_failure(callback.name(), actor, &answer);

@@ -185,6 +185,10 @@ async fn all_metrics_of_the_dashboard_and_those_of_dapr_exist() {
     let dashboard = std::fs::read(root().join("deploy/grafana/callboard.json")).expect("read the dashboard");
     let dashboard: Value = serde_json::from_slice(&dashboard).expect("JSON");
     let panels = dashboard["panels"].as_array().expect("panels").iter();
+    // `deploy::dashboard` evaluates the queries about topics and workflows.
+    let panels = panels.filter(|panel| {
+        !["dapr_component_pubsub_", "dapr_runtime_workflow_"].iter().any(|prefix| panel.to_string().contains(prefix))
+    });
     let targets = panels.flat_map(|panel| panel["targets"].as_array().cloned().unwrap_or_default());
     let mut shown: Vec<_> = targets.map(|target| target["expr"].as_str().expect("an expression").to_owned()).collect();
     assert!(shown.len() > 20);

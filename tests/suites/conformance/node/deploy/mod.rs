@@ -5,6 +5,7 @@
 //! could show, they compare between the files: names, ports, times.
 
 mod compose;
+mod dashboard;
 mod image;
 mod ingress;
 mod systemd;
