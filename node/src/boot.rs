@@ -8,6 +8,7 @@ mod app_port;
 mod engine_ports;
 pub mod exposure;
 mod ingress;
+mod readiness;
 mod ready;
 pub mod redis_warning;
 mod registered;
@@ -115,6 +116,7 @@ pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u
     let app = child.map(|command| SupervisedApp::start(&command, &node, announce.clone())).transpose()?;
     node.tasks().spawn(TaskKind::Work, "ready", announce_when_ready(node.clone(), announce.clone(), began));
     redis_warning::start(&node, data.path());
+    readiness::start(&node);
 
     let code = wait_for_end(&node).await;
 

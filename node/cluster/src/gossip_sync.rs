@@ -204,7 +204,11 @@ pub fn seeds(state: &MetaState, me: NodeId, left_out: impl Fn(NodeId) -> bool) -
 
 /// The first announcement of a node.
 pub fn announcement(config: &Config, cluster: ClusterId, role: ViewRole, peer: &str) -> gossip::NodeAnnouncement {
-    let app = config.app.as_ref().map(|_| gossip::ViewApp { id: config.app_id.as_str().into(), healthy: false });
+    let app = config.app.as_ref().map(|app| gossip::ViewApp {
+        id: config.app_id.as_str().into(),
+        healthy: false,
+        ready: app.readiness.is_none(),
+    });
     gossip::NodeAnnouncement {
         name: config.node_name.as_str().into(),
         zone: config.zone.as_str().into(),

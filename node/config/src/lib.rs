@@ -8,6 +8,7 @@
 //! Source: flags that Dapr also has follow its page "Dapr arguments and annotations for daprd, CLI, and Kubernetes".
 
 pub mod metrics;
+pub mod readiness;
 pub mod secrets;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -376,6 +377,8 @@ pub struct AppConfig {
     pub max_concurrency: Option<usize>,
     /// `--enable-app-health-check`.
     pub health: Option<HealthCheck>,
+    /// `--app-readiness-probes` or `--app-readiness-of-pod`. `None`: the app is always ready.
+    pub readiness: Option<readiness::AppReadiness>,
     /// `--disable-init-endpoints config`.
     pub read_config: bool,
     /// `--disable-init-endpoints subscribe`.
@@ -397,6 +400,7 @@ impl AppConfig {
             protocol: AppProtocol::Http,
             max_concurrency: None,
             health: None,
+            readiness: None,
             read_config: true,
             read_subscriptions: true,
         }

@@ -7,6 +7,8 @@
 //! The header `callboard-hash-key` selects the instance by consistent hashing, so that calls with the same key go to
 //! the same instance. Without it, this node's own app is preferred, then the less loaded of two instances chosen at
 //! random (Michael Mitzenmacher, "The Power of Two Choices in Randomized Load Balancing", 2001).
+//!
+//! Instances that are not ready take part only while no ready one serves.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -126,11 +128,14 @@ impl RemoteApps {
     ) -> Option<InstanceLocation> {
         let view = self.view.borrow().clone();
         let instances = view.instances(namespace, app_id)?;
+        let serves = |instance: &AppInstance| instance.healthy && (own_serves || instance.node != self.node);
+        let has_ready = instances.nodes().iter().any(|instance| serves(instance) && instance.ready);
+
         let choose = |takes_ejected: bool| {
             let candidate = |instance: &AppInstance| {
                 let (load, is_ejected) = self.load(instance.node);
                 let local = instance.node == self.node;
-                let healthy = instance.healthy && (own_serves || !local) && (takes_ejected || !is_ejected);
+                let healthy = serves(instance) && (instance.ready || !has_ready) && (takes_ejected || !is_ejected);
                 InvokeCandidate { id: instance.node.into(), local, healthy, load }
             };
             let known: Vec<_> = instances.nodes().iter().map(candidate).collect();

@@ -119,8 +119,8 @@ impl AppResolver {
         found
     }
 
-    /// Prefers this node's own app, unless a hash key selects another instance, or only other instances are healthy, or
-    /// this node is stopping.
+    /// Prefers this node's own app, unless a hash key selects another instance, or only other instances are healthy or
+    /// ready, or this node is stopping.
     fn instance(
         &self,
         name: AppName<'_>,

@@ -1,4 +1,4 @@
-//! Reads objects from the API server of Kubernetes, with the rights of the pod's service account.
+//! Reads and writes objects at the API server of Kubernetes, with the rights of the pod's service account.
 //!
 //! Each request reads the token and the certificate authority again, because the kubelet rotates them. It also has a
 //! connection of its own, so any runtime can send it.
@@ -14,13 +14,17 @@ use callboard_http::body::Body;
 use callboard_http::client::http1::{Http1Pool, OPEN, PoolLimits};
 use callboard_http::client::net::{ServerAddress, TlsTarget};
 use callboard_http::client::tls::{self, ClientTls};
-use http::header::{AUTHORIZATION, HOST};
+use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
+use http::request::Builder;
 use http::{Request, StatusCode};
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde_json::Value;
 use tokio::sync::Semaphore;
 
 /// The largest answer in bytes.
 const MAX_ANSWER: u64 = 8 << 20;
+/// The longest name of an object.
+const MAX_NAME: usize = 253;
 const CONNECTION: PoolLimits = PoolLimits { connections: 1, idle: 0, idle_for: Duration::ZERO, head: 16 << 10 };
 
 /// Limits the connections of this process to the API server, and the memory for their answers.
@@ -36,8 +40,14 @@ pub enum KubernetesError {
     #[error("the API server of Kubernetes answers 403 Forbidden: the pod's service account needs a role for this")]
     Forbidden,
     /// There is no usable answer, for this reason. A later request may get one.
-    #[error("cannot read from the API server of Kubernetes: {0}")]
+    #[error("cannot use the API server of Kubernetes: {0}")]
     Unavailable(String),
+}
+
+/// Whether an object can have this name. Such a name is one segment of a path, and needs no escaping.
+pub fn is_name(name: &str) -> bool {
+    let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+    name.len() <= MAX_NAME && name.starts_with(is_plain) && name.chars().all(|c| is_plain(c) || c == '-' || c == '.')
 }
 
 /// The object at `path`, which must be escaped. `timeout` includes the wait for other requests.
@@ -50,12 +60,36 @@ pub async fn get<T: DeserializeOwned>(
     path: &str,
     timeout: Duration,
 ) -> Result<T, KubernetesError> {
-    let (status, body) = tokio::time::timeout(timeout, exchange(access, path, timeout))
+    send(access, Request::get(path), Body::empty(), timeout).await
+}
+
+/// Creates or changes an object by server-side apply. The query of `path` must name a `fieldManager`.
+///
+/// # Errors
+///
+/// As [`get`]. A conflict with another writer is [`KubernetesError::Unavailable`].
+pub async fn apply(
+    access: &KubernetesAccess,
+    path: &str,
+    object: &Value,
+    timeout: Duration,
+) -> Result<(), KubernetesError> {
+    let request = Request::patch(path).header(CONTENT_TYPE, "application/apply-patch+yaml");
+    send::<IgnoredAny>(access, request, Body::full(object.to_string()), timeout).await.map(drop)
+}
+
+async fn send<T: DeserializeOwned>(
+    access: &KubernetesAccess,
+    request: Builder,
+    body: Body,
+    timeout: Duration,
+) -> Result<T, KubernetesError> {
+    let (status, body) = tokio::time::timeout(timeout, exchange(access, request, body, timeout))
         .await
         .map_err(|_| KubernetesError::Unavailable(format!("no answer within {timeout:?}")))?
         .map_err(|why| KubernetesError::Unavailable(format!("{why:#}")))?;
     match status {
-        StatusCode::OK => serde_json::from_slice(&body)
+        StatusCode::OK | StatusCode::CREATED => serde_json::from_slice(&body)
             .map_err(|_| KubernetesError::Unavailable("its answer is malformed".to_owned())),
         StatusCode::NOT_FOUND => Err(KubernetesError::NotFound),
         StatusCode::FORBIDDEN => Err(KubernetesError::Forbidden),
@@ -63,17 +97,22 @@ pub async fn get<T: DeserializeOwned>(
     }
 }
 
-async fn exchange(access: &KubernetesAccess, path: &str, timeout: Duration) -> anyhow::Result<(StatusCode, Bytes)> {
+async fn exchange(
+    access: &KubernetesAccess,
+    request: Builder,
+    body: Body,
+    timeout: Duration,
+) -> anyhow::Result<(StatusCode, Bytes)> {
     let _permit = REQUESTS.acquire().await?;
     let token = credential(access, "token").await?;
     let root_ca = Some(credential(access, "ca.crt").await?);
     let config = tls::endpoint(&ClientTls { root_ca, ..ClientTls::default() })?;
     let tls = Some(TlsTarget { config, name: access.host.clone().try_into()? });
     let address = ServerAddress { host: access.host.clone(), port: access.port, tls, timeout, is_external: false };
-    let request = Request::get(path)
+    let request = request
         .header(HOST, address.authority())
         .header(AUTHORIZATION, format!("Bearer {}", token.trim()))
-        .body(Body::empty())?;
+        .body(body)?;
     let pool = Http1Pool::new(address, CONNECTION);
     let (head, body) = pool.send(request, OPEN).await?.into_parts();
     let body = body.collect(MAX_ANSWER).await?;

@@ -102,6 +102,7 @@ fn start_parts(
     let answers = actors.answer_live_calls(answers);
     let answers = telemetry.answer(workers.answer_questions(answers));
     let answers = access::answer(answers, config.clone(), resources.clone());
+    let answers = super::readiness::pod_status::answer(answers, config.secrets.kubernetes.clone(), tasks);
 
     // 3. The node accepts links, and gossips. From here on, other nodes rely on it.
     let member = starting.serve(handlers, answers)?;

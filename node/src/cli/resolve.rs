@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use callboard_base::held;
 use callboard_config::metrics::MetricsSpec;
+use callboard_config::readiness::{AppReadiness, ReadinessProbe};
 use callboard_config::{
     AppConfig, AppProtocol, BootstrapConfig, Config, HealthCheck, HttpConfig, NodeRole, ReadMode, ServerCertificate,
     ShutdownConfig,
@@ -262,10 +263,36 @@ fn app(reader: &mut FlagReader<'_>) -> Option<AppConfig> {
     };
     let protocol = app_protocol(reader);
     let health = health(reader);
+    let readiness = readiness(reader);
     let (read_config, read_subscriptions) = init_endpoints(reader);
     let max_concurrency = usize::try_from(reader.number::<i64>("app-max-concurrency", -1)).ok().filter(|max| *max > 0);
     let address = reader.given.text("app-channel-address").unwrap_or("127.0.0.1").to_owned();
-    port.map(|port| AppConfig { port, address, protocol, max_concurrency, health, read_config, read_subscriptions })
+    port.map(|port| AppConfig {
+        port,
+        address,
+        protocol,
+        max_concurrency,
+        health,
+        readiness,
+        read_config,
+        read_subscriptions,
+    })
+}
+
+/// The status of a pod includes all its probes, so it takes precedence.
+fn readiness(reader: &mut FlagReader<'_>) -> Option<AppReadiness> {
+    if let Some(pod) = reader.given.text("app-readiness-of-pod") {
+        return Some(AppReadiness::OfPod(pod.to_owned()));
+    }
+
+    match serde_json::from_str::<Vec<ReadinessProbe>>(reader.given.text("app-readiness-probes")?) {
+        Ok(probes) => (!probes.is_empty()).then_some(AppReadiness::Probes(probes)),
+        Err(error) => {
+            let problem = format!("write a JSON list of probes with httpGet, tcpSocket or grpc ({error})");
+            reader.mistakes.add("--app-readiness-probes", problem);
+            None
+        }
+    }
 }
 
 fn app_protocol(reader: &mut FlagReader<'_>) -> AppProtocol {

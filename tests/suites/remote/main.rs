@@ -9,6 +9,7 @@ mod drain;
 mod invoke;
 mod jobs;
 mod policies;
+mod readiness;
 mod reminders;
 mod shutdown;
 mod stage;

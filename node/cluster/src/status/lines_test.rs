@@ -42,7 +42,7 @@ fn heard(node: u64, presence: NodePresence) -> Arc<NodeReport> {
         role: SeenRole::Storage,
         peer: format!("10.0.0.{node}:50002").into(),
         namespace: "default".into(),
-        app: Some(ViewApp { id: "shop".into(), healthy: true }),
+        app: Some(ViewApp { id: "shop".into(), healthy: true, ready: true }),
         types: BTreeMap::from([("Cat".into(), 7)]),
         recovery: 0,
         owns: BTreeMap::new(),

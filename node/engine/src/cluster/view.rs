@@ -110,6 +110,8 @@ pub struct ViewApp {
     pub id: Arc<str>,
     /// An app that is not healthy gets no calls.
     pub healthy: bool,
+    /// An app that is not ready gets invocations only while no healthy instance is ready.
+    pub ready: bool,
 }
 
 /// Where a partition's owner probably is.
@@ -154,6 +156,8 @@ pub struct AppInstance {
     pub node: NodeId,
     /// As the node reports it. An instance that is not healthy gets no calls.
     pub healthy: bool,
+    /// See [`ViewApp::ready`].
+    pub ready: bool,
 }
 
 impl AppInstances {
@@ -230,7 +234,11 @@ impl ClusterView {
         }
         if let Some(app) = &report.app {
             let apps = self.apps.entry(report.namespace.clone()).or_default();
-            apps.entry(app.id.clone()).or_default().nodes.push(AppInstance { node, healthy: app.healthy });
+            apps.entry(app.id.clone()).or_default().nodes.push(AppInstance {
+                node,
+                healthy: app.healthy,
+                ready: app.ready,
+            });
         }
     }
 
@@ -366,7 +374,7 @@ mod tests {
     }
 
     fn serving(report: NodeReport, id: &str, healthy: bool) -> NodeReport {
-        NodeReport { app: Some(ViewApp { id: id.into(), healthy }), ..report }
+        NodeReport { app: Some(ViewApp { id: id.into(), healthy, ready: true }), ..report }
     }
 
     fn view(reports: impl IntoIterator<Item = NodeReport>) -> ClusterView {
@@ -486,7 +494,7 @@ mod tests {
         assert_eq!((hosts("default", "Cat"), hosts("prod", "Cat"), hosts("prod", "Dog")), (vec![1], vec![2], vec![]));
         assert_eq!(view.types("default").map(|name| &**name).collect::<Vec<_>>(), ["Cat", "Dog"]);
         let instances = view.instances("prod", "shop").expect("known");
-        assert_eq!(instances.nodes(), [AppInstance { node: NodeId(2), healthy: false }]);
+        assert_eq!(instances.nodes(), [AppInstance { node: NodeId(2), healthy: false, ready: true }]);
         assert!(view.instances("test", "shop").is_none() && view.instances("prod", "cart").is_none());
     }
 

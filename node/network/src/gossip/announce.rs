@@ -199,6 +199,8 @@ enum RoleText {
 struct AppText {
     id: String,
     healthy: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    unready: bool,
 }
 
 impl NodeAnnouncement {
@@ -216,7 +218,7 @@ impl NodeAnnouncement {
             cluster: self.cluster.map(|id| id.to_string()),
             recovery: self.recovery,
             peer: self.peer.iter().take(MAX_ADDRESSES).map(|address| short(address)).collect(),
-            app: self.app.as_ref().map(|app| AppText { id: short(&app.id), healthy: app.healthy }),
+            app: self.app.as_ref().map(|app| AppText { id: short(&app.id), healthy: app.healthy, unready: !app.ready }),
             topics_over_budget: self.topics_over_budget,
             topics_at_limit: self.topics_at_limit,
             evicts_events: self.evicts_events,
@@ -288,7 +290,7 @@ impl NodeAnnouncement {
             cluster,
             recovery: me.recovery,
             peer: me.peer.into_iter().take(MAX_ADDRESSES).map(Arc::from).collect(),
-            app: me.app.map(|app| ViewApp { id: app.id.into(), healthy: app.healthy }),
+            app: me.app.map(|app| ViewApp { id: app.id.into(), healthy: app.healthy, ready: !app.unready }),
             types,
             owned,
             topics_over_budget: me.topics_over_budget,

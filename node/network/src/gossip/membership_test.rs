@@ -209,7 +209,7 @@ async fn nodes_of_another_cluster_name_or_id_are_kept_out() {
 #[tokio::test]
 async fn published_changes_and_removals_reach_all_nodes() {
     let nodes = cluster(3, &Kind::default()).await;
-    let healthy = |healthy| Some(ViewApp { id: "shop".into(), healthy });
+    let healthy = |healthy| Some(ViewApp { id: "shop".into(), healthy, ready: true });
     nodes[2].membership.publish(|me| {
         me.app = healthy(true);
         me.types = (0..200).map(|n| (format!("Type{n}").into(), n)).collect();

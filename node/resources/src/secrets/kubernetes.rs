@@ -22,8 +22,6 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const REFRESH: Duration = Duration::from_secs(60);
 /// The same if one of them could not be read.
 const RETRY: Duration = Duration::from_secs(5);
-/// The longest name of a Secret.
-const MAX_NAME: usize = 253;
 /// The type of Helm's records. They are large, and have a copy of each Secret of their chart.
 const HELM_RELEASE: &str = "helm.sh/release.v1";
 
@@ -115,9 +113,7 @@ impl KubernetesSecrets {
 
 /// Accepts a name only if it is one segment of a path. Any other could reach another object, or evade a scope.
 fn segment(name: &str) -> Result<&str, SecretLookupError> {
-    let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
-    let is_name = name.starts_with(is_plain) && name.chars().all(|c| is_plain(c) || c == '-' || c == '.');
-    if is_name && name.len() <= MAX_NAME { Ok(name) } else { Err(SecretLookupError::InvalidName) }
+    if kubernetes_api::is_name(name) { Ok(name) } else { Err(SecretLookupError::InvalidName) }
 }
 
 #[derive(Deserialize)]

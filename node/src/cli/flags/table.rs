@@ -45,6 +45,14 @@ pub static FLAGS: &[FlagSpec] = &[
         "Failed probes in a row that count as unhealthy [default: 3]",
     ),
     FlagSpec::new(
+        "app-readiness-probes",
+        Value,
+        App,
+        "JSON",
+        "Probes as in Kubernetes; invocations prefer instances that pass them",
+    ),
+    FlagSpec::new("app-readiness-of-pod", Value, App, "NAME", "Take the readiness from the status of this pod instead"),
+    FlagSpec::new(
         "missed-firings",
         Values,
         App,

@@ -14,6 +14,7 @@
 
 use std::collections::BTreeMap;
 
+use callboard_config::readiness::ReadinessProbe;
 use callboard_os::env::ProcessEnv;
 use callboard_os::program_name::ProgramName;
 use serde::{Deserialize, Serialize};
@@ -130,6 +131,9 @@ pub fn inject(mut pod: AdmittedPod, settings: &SidecarSettings, nonce: &str) -> 
         return Ok(PodChange { patch: Vec::new(), warnings: vec![warning] });
     }
     let mut flags = flags(&mut asked, &pod.metadata.name);
+    if flags.contains_key("app-port") {
+        flags.extend(readiness_flag(&pod.spec));
+    }
     let (launch, mistakes) = resolve::attempt(given(&flags), &ProcessEnv::default(), ProgramName::Callboard, None);
     asked.mistakes.extend(mistakes);
     let mounts = add_volumes(&mut pod.spec, &mut asked, &mut flags);
@@ -201,6 +205,36 @@ fn flags(asked: &mut PodAnnotations, pod_name: &str) -> BTreeMap<&'static str, S
         asked.mistakes.add("dapr.io/app-id", "missing, and the pod has no name that could stand for it");
     }
     flags
+}
+
+/// The flag by which the node follows the readiness probes of all containers. `None` if there are none.
+fn readiness_flag(pod: &PodParts) -> Option<(&'static str, String)> {
+    let apps = pod.containers.iter().map(|app| &app.other);
+    let containers = apps.chain(pod.init_containers.iter().filter_map(Value::as_object));
+    let probes: Vec<Value> = containers.filter_map(readiness_probe).collect();
+    if probes.is_empty() {
+        return None;
+    }
+
+    if probes.iter().any(|probe| ReadinessProbe::deserialize(probe).is_err()) {
+        // Only the kubelet can run this probe, as with `exec`.
+        return Some(("app-readiness-of-pod", "$(POD_NAME)".to_owned()));
+    }
+    // The kubelet expands `$(NAME)` in arguments, but not in probes.
+    Some(("app-readiness-probes", Value::Array(probes).to_string().replace('$', r"\u0024")))
+}
+
+/// The `readinessProbe` of a container, with a number in place of a named port.
+fn readiness_probe(container: &Map<String, Value>) -> Option<Value> {
+    let mut probe = container.get("readinessProbe")?.clone();
+    let declared = container.get("ports").and_then(Value::as_array);
+
+    for port in probe.as_object_mut()?.values_mut().filter_map(|action| action.get_mut("port")) {
+        if let Some(named) = declared.into_iter().flatten().find(|one| one["name"] == *port) {
+            *port = named["containerPort"].clone();
+        }
+    }
+    Some(probe)
 }
 
 fn given(flags: &BTreeMap<&'static str, String>) -> GivenFlags {

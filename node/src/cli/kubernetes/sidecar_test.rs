@@ -233,3 +233,28 @@ fn prometheus_finds_the_metrics_unless_they_are_off_or_the_pod_names_its_own() {
         assert_eq!(pod["metadata"]["annotations"]["prometheus.io/port"], scraped);
     }
 }
+
+#[test]
+fn the_sidecar_repeats_network_probes_and_follows_the_pod_for_others() {
+    let flag = |pod: &Value| {
+        let (pod, _) = admit(pod.clone()).unwrap();
+        let mut words = node(&pod)["args"].as_array().unwrap().iter();
+        words.find_map(|word| word.as_str()?.strip_prefix("--app-readiness-").map(str::to_owned))
+    };
+    let mut pod = pod(&[("dapr.io/app-port", "8080")]);
+    assert_eq!(flag(&pod), None);
+
+    let grpc = json!({ "grpc": { "port": 9000, "service": null }, "periodSeconds": 2 });
+    pod["spec"]["initContainers"] = json!([{ "name": "proxy", "restartPolicy": "Always", "readinessProbe": grpc }]);
+    pod["spec"]["containers"][0]["ports"] = json!([{ "containerPort": 1 }, { "name": "admin", "containerPort": 81 }]);
+    pod["spec"]["containers"][0]["readinessProbe"] = json!({ "httpGet": { "port": "admin", "path": "/$(POD_IP)" } });
+    let text = flag(&pod).unwrap();
+    let probes: Value = serde_json::from_str(text.strip_prefix("probes=").unwrap()).unwrap();
+    assert_eq!(probes, json!([{ "httpGet": { "port": 81, "path": "/$(POD_IP)" } }, grpc]));
+    assert!(!text.contains('$'), "{text}");
+
+    for probe in [json!({ "exec": { "command": ["true"] } }), json!({ "tcpSocket": { "port": "unknown" } })] {
+        pod["spec"]["containers"][0]["readinessProbe"] = probe;
+        assert_eq!(flag(&pod).unwrap(), "of-pod=$(POD_NAME)");
+    }
+}

@@ -19,7 +19,7 @@ fn sample() -> NodeAnnouncement {
         cluster: Some(ClusterId(0xC1)),
         recovery: 2,
         peer: vec!["10.0.0.1:50002".into(), "[fd00::1]:50002".into()],
-        app: Some(ViewApp { id: "shop".into(), healthy: true }),
+        app: Some(ViewApp { id: "shop".into(), healthy: true, ready: true }),
         types: BTreeMap::from([("Cat".into(), 0x1F), ("Dog/Σ".into(), u64::MAX)]),
         owned: BTreeMap::from([(PartitionId(0), Epoch(7)), (PartitionId(12), Epoch(1))]),
         topics_over_budget: false,
@@ -131,7 +131,7 @@ fn every_value_fits_into_a_datagram() {
         name: worst.as_str().into(),
         zone: worst.as_str().into(),
         peer: vec![worst.as_str().into(); 20],
-        app: Some(ViewApp { id: worst.as_str().into(), healthy: true }),
+        app: Some(ViewApp { id: worst.as_str().into(), healthy: true, ready: false }),
         namespace: worst.as_str().into(),
         owned: (0..1_000).map(|n| (PartitionId(u32::MAX - n), Epoch(u64::MAX))).collect(),
         types: (0..40).map(|n| (format!("{n}{}", "x".repeat(MAX_TYPE - 2)).into(), u64::MAX)).collect(),
@@ -158,7 +158,7 @@ fn text() -> impl Strategy<Value = Arc<str>> {
 }
 
 fn announcement() -> impl Strategy<Value = NodeAnnouncement> {
-    let app = (text(), any::<bool>()).prop_map(|(id, healthy)| ViewApp { id, healthy });
+    let app = (text(), any::<[bool; 2]>()).prop_map(|(id, [healthy, ready])| ViewApp { id, healthy, ready });
     let who = (text(), text(), text(), prop_oneof![Just(ViewRole::Storage), Just(ViewRole::Gateway)]);
     let phase = prop_oneof![
         Just(AnnouncedPhase::Starting),

@@ -154,7 +154,7 @@ fn the_view_contains_what_each_member_offers() {
         saying(seen, |said| {
             said.namespace = "default".into();
             said.peer = vec!["10.0.0.1:50002".into(), "10.0.0.2:50002".into()];
-            said.app = Some(ViewApp { id: "shop".into(), healthy: true });
+            said.app = Some(ViewApp { id: "shop".into(), healthy: true, ready: true });
             said.types = BTreeMap::from([("Cat".into(), 7)]);
             said.owned = BTreeMap::from([(PartitionId(127), Epoch(3))]);
         })
@@ -173,8 +173,9 @@ fn the_view_contains_what_each_member_offers() {
     assert_eq!(phase(AnnouncedPhase::Draining), (true, false, true));
     assert_eq!(phase(AnnouncedPhase::Leaving), (false, false, false));
     assert_eq!(offers(offering(seen(1, 1, false))), (false, false, false));
-    let unwell =
-        saying(offering(seen(1, 1, true)), |said| said.app = Some(ViewApp { id: "shop".into(), healthy: false }));
+    let unwell = saying(offering(seen(1, 1, true)), |said| {
+        said.app = Some(ViewApp { id: "shop".into(), healthy: false, ready: true })
+    });
     assert_eq!(offers(unwell), (true, false, true));
 
     let members = MemberObserver::default()

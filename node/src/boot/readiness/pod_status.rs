@@ -1,0 +1,162 @@
+//! The condition `Ready` of a pod. A sidecar asks a storage node for it, which reads it from the API server.
+//!
+//! A sidecar has the service account of its app, which must not read pods: each has a part of its `APP_API_TOKEN`.
+//! While the condition cannot be read, the last known one stays.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use callboard_api::NodeContext;
+use callboard_base::clock;
+use callboard_base::tasks::{TaskKind, Tasks};
+use callboard_config::secrets::KubernetesAccess;
+use callboard_engine::Instant;
+use callboard_engine::cluster::view::ViewRole;
+use callboard_network::questions::{NodeQuestion, QuestionHandlers};
+use callboard_resources::kubernetes_api;
+use callboard_types::NodeId;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// The interval of a sidecar's questions.
+const ASK_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause after a storage node has read all pods. It reads one at a time, which limits the load on the API server.
+const READ_INTERVAL: Duration = Duration::from_secs(2);
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// A pod is forgotten if its sidecar has not asked for this long.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The most pods that one storage node follows.
+const MAX_PODS: usize = 4_096;
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+struct PodQuestion {
+    namespace: String,
+    name: String,
+}
+
+impl NodeQuestion for PodQuestion {
+    const NAME: &'static str = "pod-readiness";
+    type Answer = PodReadiness;
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+enum PodReadiness {
+    /// The storage node has not read the pod yet.
+    Pending,
+    Known {
+        is_ready: bool,
+    },
+    Unreadable {
+        reason: String,
+    },
+}
+
+/// Announces the readiness of the node's own pod. It never returns.
+pub(super) async fn follow(node: &NodeContext, name: &str) {
+    let question = PodQuestion { namespace: node.config.namespace.clone(), name: name.to_owned() };
+    // Node ids are random, so the sidecars spread over the storage nodes.
+    let mut choice = node.cluster.joined.node().0 as usize;
+    let mut has_warned = false;
+
+    loop {
+        tokio::time::sleep(ASK_INTERVAL).await;
+        let Some(source) = storage_node(node, choice) else { continue };
+
+        match node.cluster.questions.ask(source, &question).await {
+            Some(PodReadiness::Pending) => {}
+            Some(PodReadiness::Known { is_ready }) => {
+                has_warned = false;
+                super::announce(node, is_ready);
+            }
+            Some(PodReadiness::Unreadable { reason }) => {
+                if !has_warned {
+                    tracing::warn!(
+                        reason,
+                        "a storage node cannot read this pod: invocations do not follow its readiness"
+                    );
+                }
+                has_warned = true;
+                choice = choice.wrapping_add(1);
+            }
+            None => choice = choice.wrapping_add(1),
+        }
+    }
+}
+
+fn storage_node(node: &NodeContext, choice: usize) -> Option<NodeId> {
+    let members = node.cluster.gossip.members().borrow().clone();
+    let storage: Vec<_> = members.live().filter(|member| member.said.role == ViewRole::Storage).collect();
+    Some(storage[choice.checked_rem(storage.len())?].node)
+}
+
+/// Lets this node tell sidecars whether their pods are ready. `access` is `None` outside Kubernetes.
+pub fn answer(handlers: QuestionHandlers, access: Option<KubernetesAccess>, tasks: &Tasks) -> QuestionHandlers {
+    let Some(access) = access else {
+        return handlers.on(|_: PodQuestion| PodReadiness::Unreadable { reason: "it runs in no pod".to_owned() });
+    };
+
+    let cache = Arc::new(PodCache { access, pods: Mutex::default() });
+    let refreshing = tasks.stop_token().run_until_cancelled_owned(cache.clone().refresh());
+    tasks.spawn(TaskKind::Service, "pod-status", async move {
+        refreshing.await;
+    });
+    handlers.on(move |pod: PodQuestion| cache.get(pod))
+}
+
+/// The pods that sidecars have asked for lately.
+struct PodCache {
+    access: KubernetesAccess,
+    pods: Mutex<BTreeMap<PodQuestion, CachedPod>>,
+}
+
+struct CachedPod {
+    readiness: PodReadiness,
+    asked_at: Instant,
+}
+
+impl PodCache {
+    fn get(&self, pod: PodQuestion) -> PodReadiness {
+        if !kubernetes_api::is_name(&pod.namespace) || !kubernetes_api::is_name(&pod.name) {
+            return PodReadiness::Unreadable { reason: "no pod can have this name".to_owned() };
+        }
+
+        let mut pods = self.pods.lock();
+        if pods.len() >= MAX_PODS && !pods.contains_key(&pod) {
+            return PodReadiness::Unreadable { reason: format!("it follows {MAX_PODS} pods already") };
+        }
+
+        let asked_at = clock::monotonic();
+        let cached = pods.entry(pod).or_insert(CachedPod { readiness: PodReadiness::Pending, asked_at });
+        cached.asked_at = asked_at;
+        cached.readiness.clone()
+    }
+
+    async fn refresh(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(READ_INTERVAL).await;
+            let now = clock::monotonic();
+            self.pods.lock().retain(|_, cached| now.saturating_since(cached.asked_at) < IDLE_TIMEOUT);
+
+            let wanted: Vec<_> = self.pods.lock().keys().cloned().collect();
+            for pod in wanted {
+                let readiness = self.read(&pod).await;
+                self.pods.lock().entry(pod).and_modify(|cached| cached.readiness = readiness);
+            }
+        }
+    }
+
+    async fn read(&self, pod: &PodQuestion) -> PodReadiness {
+        // With this version, the API server responds from its cache.
+        let path = format!("/api/v1/namespaces/{}/pods/{}?resourceVersion=0", pod.namespace, pod.name);
+        match kubernetes_api::get::<Value>(&self.access, &path, READ_TIMEOUT).await {
+            Ok(object) => {
+                let mut conditions = object["status"]["conditions"].as_array().into_iter().flatten();
+                let is_ready = conditions.any(|one| one["type"] == "Ready" && one["status"] == "True");
+                PodReadiness::Known { is_ready }
+            }
+            Err(error) => PodReadiness::Unreadable { reason: error.to_string() },
+        }
+    }
+}

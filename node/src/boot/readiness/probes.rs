@@ -1,0 +1,197 @@
+//! Runs `httpGet`, `tcpSocket` and `grpc` probes as the kubelet does: each on a new connection, and without a token.
+//!
+//! Sources: "Configure Liveness, Readiness and Startup Probes" in the documentation of Kubernetes, and "GRPC Health
+//! Checking Protocol".
+
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use callboard_api::NodeContext;
+use callboard_base::tasks::Tasks;
+use callboard_config::readiness::{HttpGetAction, ProbeAction, ProbeScheme, ReadinessProbe};
+use callboard_http::body::Body;
+use callboard_http::client::http1::{Http1Pool, OPEN, PoolLimits};
+use callboard_http::client::http2::Http2Pool;
+use callboard_http::client::net::{ServerAddress, TlsTarget};
+use callboard_http::client::tls;
+use callboard_http::grpc::frame;
+use callboard_http::grpc::status::GRPC;
+use futures_util::future::join_all;
+use http::header::{ACCEPT, CONTENT_TYPE, HOST, LOCATION, TE, USER_AGENT};
+use http::{HeaderName, HeaderValue, Request};
+use parking_lot::Mutex;
+use tokio::time::MissedTickBehavior;
+use url::{Position, Url};
+
+/// The largest head of a response, and the largest gRPC response, in bytes.
+const MAX_RESPONSE: usize = 64 << 10;
+const CONNECTION: PoolLimits = PoolLimits { connections: 1, idle: 0, idle_for: Duration::ZERO, head: MAX_RESPONSE };
+const MAX_REDIRECTS: usize = 10;
+/// Apps recognize probes by this prefix, for example to keep them out of their logs.
+const AGENT: HeaderValue = HeaderValue::from_static("kube-probe/callboard");
+/// The value of `HealthCheckResponse.status` that passes.
+const SERVING: i32 = 1;
+
+/// Announces whether all probes pass. Each process of the app begins as not ready. `host`: the address of the pod.
+pub(super) async fn follow(node: &NodeContext, probes: &[ReadinessProbe], host: &str) {
+    let mut app = node.app().watch();
+    loop {
+        let process = app.borrow_and_update().app_process;
+        let states = Mutex::new(vec![ProbeState::default(); probes.len()]);
+        let running = probes.iter().enumerate().map(|(index, probe)| {
+            let states = &states;
+            repeat(node, probe, host, move |has_passed| {
+                let mut states = states.lock();
+                states[index].record(probe, has_passed);
+                super::announce(node, states.iter().all(|state| state.is_ready));
+            })
+        });
+
+        tokio::select! {
+            biased;
+            Ok(_) = app.wait_for(|view| view.app_process != process) => {}
+            _ = join_all(running) => return,
+        }
+        super::announce(node, false);
+    }
+}
+
+/// Runs one probe in each of its periods, and reports whether it has passed.
+async fn repeat(node: &NodeContext, probe: &ReadinessProbe, host: &str, report: impl Fn(bool)) {
+    tokio::time::sleep(Duration::from_secs(probe.initial_delay_seconds.into())).await;
+    // An earlier probe would fail, and keep the app waiting for a whole period.
+    if node.app().watch().wait_for(|view| view.port_open).await.is_err() {
+        return;
+    }
+
+    let mut periods = tokio::time::interval(Duration::from_secs(probe.period_seconds.get().into()));
+    periods.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut has_failed = false;
+    loop {
+        periods.tick().await;
+        let result = run(probe, host, node.tasks()).await;
+        if let Err(error) = &result
+            && !has_failed
+        {
+            tracing::info!(%error, "a readiness probe of the app has failed");
+        }
+
+        has_failed = result.is_err();
+        report(result.is_ok());
+    }
+}
+
+/// The result of a probe after its thresholds.
+#[derive(Debug, Clone, Default)]
+struct ProbeState {
+    is_ready: bool,
+    /// Results in a row that contradict `is_ready`.
+    streak: u32,
+}
+
+impl ProbeState {
+    fn record(&mut self, probe: &ReadinessProbe, has_passed: bool) {
+        self.streak = if has_passed == self.is_ready { 0 } else { self.streak + 1 };
+
+        let threshold = if has_passed { probe.success_threshold } else { probe.failure_threshold };
+        if self.streak >= threshold.get() {
+            *self = Self { is_ready: has_passed, streak: 0 };
+        }
+    }
+}
+
+async fn run(probe: &ReadinessProbe, pod_host: &str, tasks: &Tasks) -> anyhow::Result<()> {
+    let timeout = Duration::from_secs(probe.timeout_seconds.get().into());
+    let address = |host: Option<&str>, port: u16| {
+        let host = host.unwrap_or(pod_host).to_owned();
+        ServerAddress { host, port, tls: None, timeout, is_external: false }
+    };
+
+    let attempt = async {
+        match &probe.action {
+            ProbeAction::HttpGet(action) => http_get(address(action.host.as_deref(), action.port), action).await,
+            ProbeAction::TcpSocket { host, port } => Ok(address(host.as_deref(), *port).connect().await.map(drop)?),
+            ProbeAction::Grpc { port, service } => {
+                grpc_check(address(None, *port), service.clone().unwrap_or_default(), tasks).await
+            }
+        }
+    };
+    tokio::time::timeout(timeout, attempt).await?
+}
+
+/// Follows redirects on the same host. A redirect to another host passes.
+async fn http_get(mut address: ServerAddress, action: &HttpGetAction) -> anyhow::Result<()> {
+    let scheme = match action.scheme {
+        ProbeScheme::Http => "http",
+        ProbeScheme::Https => "https",
+    };
+    let path = action.path.strip_prefix('/').unwrap_or(&action.path);
+    let mut url = Url::parse(&format!("{scheme}://{}/{path}", address.authority()))?;
+
+    for _ in 0..MAX_REDIRECTS {
+        address.port = url.port_or_known_default().unwrap_or(address.port);
+        address.tls = None;
+        if url.scheme() == "https" {
+            address.tls = Some(TlsTarget { config: tls::unverified(), name: address.host.clone().try_into()? });
+        }
+
+        let pool = Http1Pool::new(address.clone(), CONNECTION);
+        let (head, body) = pool.send(http_request(&url, action)?, OPEN).await?.into_parts();
+        // A connection that closes with unread data is reset, and many servers log that. Only the status decides:
+        // some servers end a body by closing the connection without TLS's `close_notify`.
+        let _ = body.collect(MAX_RESPONSE as u64).await;
+        ensure!(head.status.is_success() || head.status.is_redirection(), "the status is {}", head.status);
+
+        let Some(location) = head.headers.get(LOCATION).filter(|_| head.status.is_redirection()) else { return Ok(()) };
+        let next = url.join(location.to_str()?)?;
+        if next.host() != url.host() {
+            return Ok(());
+        }
+        url = next;
+    }
+    bail!("stopped after {MAX_REDIRECTS} redirects")
+}
+
+fn http_request(url: &Url, action: &HttpGetAction) -> anyhow::Result<Request<Body>> {
+    let mut request = Request::get(&url[Position::BeforePath..Position::AfterQuery]).body(Body::empty())?;
+    let headers = request.headers_mut();
+    for header in &action.http_headers {
+        headers.append(header.name.parse::<HeaderName>()?, header.value.parse()?);
+    }
+
+    headers.entry(HOST).or_insert(url[Position::BeforeHost..Position::AfterPort].parse()?);
+    headers.entry(USER_AGENT).or_insert(AGENT);
+    headers.entry(ACCEPT).or_insert(HeaderValue::from_static("*/*"));
+    Ok(request)
+}
+
+/// Request and response have one field each, so they are encoded like protobuf's `StringValue` and `Int32Value`.
+async fn grpc_check(address: ServerAddress, service: String, tasks: &Tasks) -> anyhow::Result<()> {
+    let request = Request::post("/grpc.health.v1.Health/Check")
+        .header(CONTENT_TYPE, GRPC)
+        .header(TE, "trailers")
+        .header(USER_AGENT, AGENT)
+        .body(Body::full(frame::put(&service)))?;
+
+    let pool = Http2Pool::new(address, MAX_RESPONSE, Duration::MAX, tasks.clone())?;
+    let response = pool.send(request, OPEN).await?.into_body().collect(MAX_RESPONSE as u64).await?;
+    ensure!(response == Some(frame::put(&SERVING)), "the status is not SERVING");
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_results_in_a_row_reach_a_threshold() {
+        let probe = serde_json::from_str(r#"{"tcpSocket": {"port": 1}, "successThreshold": 2}"#).unwrap();
+        let mut state = ProbeState::default();
+
+        let readiness = "+-++--+---+".chars().map(|result| {
+            state.record(&probe, result == '+');
+            if state.is_ready { '+' } else { '-' }
+        });
+        assert_eq!(readiness.collect::<String>(), "---++++++--");
+    }
+}

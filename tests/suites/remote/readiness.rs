@@ -1,0 +1,73 @@
+//! Invocations follow the readiness probes of an app.
+
+use callboard_tests::app::{App, Reply};
+use callboard_tests::grpc;
+use callboard_tests::node::{Node, Setup};
+use callboard_tests::wait::{TIMEOUT, eventually};
+use serde_json::json;
+
+use crate::stage::{guest, stage};
+
+const GRPC_CHECK: &str = "/grpc.health.v1.Health/Check";
+const SERVING: i32 = 1;
+const NOT_SERVING: i32 = 2;
+const CALLS: usize = 40;
+
+/// Waits until the number of calls that the probed instance gets of [`CALLS`] is as expected. Half of them have a key.
+async fn wait_for_share(caller: &Node, what: &str, is_expected: fn(usize) -> bool) {
+    eventually(TIMEOUT, what, async || {
+        let mut share = 0;
+        for number in 0..CALLS {
+            let mut call = caller.get("/v1.0/invoke/probed/method/who");
+            if number % 2 == 0 {
+                call = call.header("callboard-hash-key", &number.to_string());
+            }
+            share += usize::from(call.send().await.expect(200).text() == "probed");
+        }
+        is_expected(share).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn an_instance_that_fails_a_probe_is_invoked_only_while_no_other_is_ready() {
+    let mut socket = App::plain().await;
+    let app = App::plain().await;
+    app.answers("/who", 200, "probed");
+    app.on("/moved", async |_| Reply::status(307).header("location", "/ready?deep=1"));
+    app.answers("/ready", 503, "");
+    app.on(GRPC_CHECK, async |_| grpc::answer(&SERVING));
+
+    let mut probes = [
+        json!({ "httpGet": { "port": app.port(), "path": "moved", "httpHeaders": [{ "name": "Host", "value": "shop" }] } }),
+        json!({ "grpc": { "port": app.port(), "service": "orders" } }),
+        json!({ "tcpSocket": { "port": socket.port() } }),
+    ];
+    for probe in &mut probes {
+        probe["periodSeconds"] = json!(1);
+        probe["failureThreshold"] = json!(1);
+    }
+    let node = guest(Setup::new("probed").app(&app).arg(format!("--app-readiness-probes={}", json!(probes)))).await;
+    let caller = stage().await.node(0);
+    wait_for_share(caller, "the only instance gets all calls", |share| share == CALLS).await;
+
+    let other = App::plain().await;
+    other.answers("/who", 200, "other");
+    let _other = guest(Setup::new("probed").app(&other)).await;
+    assert_eq!(app.wait_for(2, "/ready", TIMEOUT).await[0].header("host"), Some("shop"));
+    wait_for_share(caller, "the HTTP probe fails", |share| share == 0).await;
+    wait_for_share(&node, "its own calls reach the ready instance", |share| share == 0).await;
+    node.post("/v1.0/state/statestore").json(&json!([{ "key": "k", "value": 1 }])).send().await.expect(204);
+    node.get("/v1.0/healthz").send().await.expect(204);
+    app.answers("/ready", 200, "");
+    wait_for_share(caller, "all probes pass", |share| share > 0).await;
+
+    assert_eq!(grpc::message::<String>(app.calls_to(GRPC_CHECK)[0].body.clone()), "orders");
+    app.on(GRPC_CHECK, async |_| grpc::answer(&NOT_SERVING));
+    wait_for_share(caller, "the gRPC probe fails", |share| share == 0).await;
+    app.on(GRPC_CHECK, async |_| grpc::answer(&SERVING));
+    wait_for_share(caller, "all probes pass again", |share| share > 0).await;
+
+    socket.die().await;
+    wait_for_share(caller, "the TCP probe fails", |share| share == 0).await;
+}
