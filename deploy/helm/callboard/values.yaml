@@ -5,12 +5,35 @@ image:
   repository: callboard
   # Empty: the version of the chart.
   tag: ""
+  # As sha256:... It pins the image of all pods and sidecars, whatever the tag is.
+  digest: ""
   pullPolicy: IfNotPresent
   # Names of Secrets. Each namespace with apps needs them, too.
   pullSecrets: []
 
+# Names begin with RELEASE-callboard. The first value replaces "callboard" there, and the second one all of it.
+# Do not change them later: other names mean other volumes and tokens, and so an empty cluster.
+nameOverride: ""
+fullnameOverride: ""
+
+# For all pods of the chart; securityContext also for sidecars. Each part below has the same values: there a key of a map
+# replaces that key, and a list replaces the list. null removes a key.
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: { drop: [ALL] }
+  seccompProfile: { type: RuntimeDefault }
+podSecurityContext: { fsGroup: 65532, fsGroupChangePolicy: OnRootMismatch }
+nodeSelector: {}
+tolerations: []
+affinity: {}
+priorityClassName: ""
+
 # The name of a Secret of yours with the keys join-token, api-token and app-token, in this namespace and in each namespace
-# with apps. Empty: the chart makes the tokens. Tools that only render the chart, such as Argo CD, need a Secret of yours.
+# with apps. Empty: the provisioner generates the tokens inside the cluster.
 existingSecret: ""
 
 # An actor type, a consumer group and a service belong to one app, and an app sees only its namespace in the registry.
@@ -24,16 +47,22 @@ storage:
   copies: 3
   # The namespace whose apps and actors the routes of the ingress mean. Empty: the namespace of the release.
   namespace: ""
+  # To change it later, see "How does a volume grow?" in `callboard help kubernetes`.
   size: 10Gi
   # Empty: the default class.
   storageClass: ""
   # true: no two storage nodes share a machine. false: they avoid it if they can.
   onePerMachine: true
+  # The storage nodes may get the pods of the namespaces with apps. Without that, invocations do not follow exec probes.
+  readPodStatus: true
   resources:
     requests: { cpu: 250m, memory: 256Mi }
     limits: { memory: 2Gi }
   nodeSelector: {}
   tolerations: []
+  affinity: {}
+  securityContext: {}
+  podSecurityContext: {}
   priorityClassName: ""
   podLabels: {}
   podAnnotations: {}
@@ -76,6 +105,9 @@ ingress:
     limits: { memory: 2Gi }
   nodeSelector: {}
   tolerations: []
+  affinity: {}
+  securityContext: {}
+  podSecurityContext: {}
   priorityClassName: ""
   podLabels: {}
   podAnnotations: {}
@@ -100,17 +132,40 @@ injector:
   replicas: 2
   # Pods of these namespaces get a sidecar, and these namespaces get the join token. Empty: the namespace of the release.
   namespaces: []
-  # An Issuer of cert-manager, as {name: ..., kind: ...}. Empty: the chart makes a certificate for ten years.
+  # An Issuer of cert-manager, as {name: ..., kind: ...}. Empty: the provisioner generates a certificate.
   issuerRef: {}
   resources:
     requests: { cpu: 10m, memory: 32Mi }
     limits: { memory: 256Mi }
+  nodeSelector: {}
+  tolerations: []
+  affinity: {}
+  securityContext: {}
+  podSecurityContext: {}
+  priorityClassName: ""
+  podLabels: {}
+  podAnnotations: {}
+
+# Generates the tokens and the injector's certificate. It does not run if existingSecret and injector.issuerRef provide them.
+provisioner:
+  resources:
+    requests: { cpu: 10m, memory: 32Mi }
+    limits: { memory: 256Mi }
+  nodeSelector: {}
+  tolerations: []
+  affinity: {}
+  securityContext: {}
+  podSecurityContext: {}
+  priorityClassName: ""
+  podLabels: {}
+  podAnnotations: {}
 
 sidecar:
   # The sidecar asks for DAPR_API_TOKEN, and the containers of the app get it. Dapr's SDKs send it.
   apiToken: true
   resources:
     requests: { cpu: 50m, memory: 64Mi }
+  securityContext: {}
   extraArgs: []
 
 networkPolicy:

@@ -20,7 +20,7 @@ const MAX_EXPECT: u32 = 63;
 /// The longest host name that a resolver accepts.
 const MAX_HOST: usize = 253;
 /// Where the kubelet puts the token of the pod's service account.
-const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+pub const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
 /// `--kubernetes-credentials`, or its default.
 pub fn kubernetes_credentials(given: &GivenFlags) -> &Path {
@@ -29,10 +29,15 @@ pub fn kubernetes_credentials(given: &GivenFlags) -> &Path {
 
 /// The way to the API server. `None` outside a pod.
 pub fn kubernetes_access(given: &GivenFlags, env: &ProcessEnv) -> Option<KubernetesAccess> {
+    kubernetes_access_with(kubernetes_credentials(given), env)
+}
+
+/// The way to the API server, with the credentials in this directory. `None` outside a pod.
+pub fn kubernetes_access_with(credentials: &Path, env: &ProcessEnv) -> Option<KubernetesAccess> {
     Some(KubernetesAccess {
         host: env.get("KUBERNETES_SERVICE_HOST")?.to_owned(),
         port: env.get("KUBERNETES_SERVICE_PORT")?.parse().ok()?,
-        credentials: kubernetes_credentials(given).to_owned(),
+        credentials: credentials.to_owned(),
     })
 }
 

@@ -18,6 +18,7 @@ use clap_complete::Shell;
 
 use super::flags::{self, GivenFlags};
 use super::kubernetes::injector::InjectorArgs;
+use super::kubernetes::provisioner::ProvisionerArgs;
 use super::usage_errors::UsageErrors;
 use super::{command_groups, help, run_file};
 
@@ -47,6 +48,8 @@ enum CommonCommand {
     Completion { shell: Shell },
     /// Serve the webhook that adds a node to pods in Kubernetes; the Helm chart starts it
     Injector(InjectorArgs),
+    /// Generate the tokens and the certificate in Kubernetes; the Helm chart starts it
+    Provisioner(ProvisionerArgs),
     #[command(flatten)]
     Client(ClientCommand),
 }
@@ -62,6 +65,8 @@ pub enum CliAction {
     Client(ClientCommand),
     /// Serve the webhook for Kubernetes.
     Injector(InjectorArgs),
+    /// Generate the Secrets of the Helm chart.
+    Provisioner(ProvisionerArgs),
     Bench(Vec<OsString>),
     /// Print this text to stdout.
     Print(String),
@@ -144,6 +149,7 @@ pub fn parse(argv: &[OsString], program: ProgramName) -> Result<CliAction, Parse
             }
             CommonCommand::Completion { shell } => Ok(CliAction::Print(completion(program, shell))),
             CommonCommand::Injector(args) => Ok(CliAction::Injector(args)),
+            CommonCommand::Provisioner(args) => Ok(CliAction::Provisioner(args)),
             CommonCommand::Client(command) => {
                 command.complete(super::run_file::app_ids).map(CliAction::Client).map_err(ParseStop::Clap)
             }

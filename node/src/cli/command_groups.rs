@@ -11,7 +11,7 @@ pub const GROUPS: &[(&str, &[&str])] = &[
     ("Change the cluster", &["drain", "leave", "remove", "replicas", "upgrade", "recover"]),
     ("Back up and restore", &["backup", "backups", "restore", "import"]),
     ("Access", &["token", "names", "reset-root-password"]),
-    ("Other commands", &["bench", "injector", "completion", "version", "help"]),
+    ("Other commands", &["bench", "injector", "provisioner", "completion", "version", "help"]),
 ];
 
 /// Makes the help of `program` list its commands in groups. Call it after the last command is added.

@@ -111,6 +111,10 @@ fn perform(action: CliAction, env: &ProcessEnv, program: ProgramName) -> anyhow:
             let shutdown = ShutdownSignal::default();
             until_signal(env, &shutdown, kubernetes::injector::run(args, &shutdown))
         }
+        CliAction::Provisioner(args) => {
+            let shutdown = ShutdownSignal::default();
+            until_signal(env, &shutdown, kubernetes::provisioner::run(args, env, &shutdown))
+        }
         CliAction::Client(command) => runtime()?.block_on(command.run(env, program)),
         CliAction::Bench(words) => Err(bench(&words)),
         CliAction::Page(page) => {

@@ -3,6 +3,9 @@
 //! No kubelet, scheduler or controller runs. The test makes the pods from their templates, and starts their command
 //! lines as processes. It fills in variables and volumes, and moves paths, names and ports to this machine.
 
+mod gitops;
+mod values;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;
@@ -31,6 +34,8 @@ use tempfile::TempDir;
 const TOOLS: &str = "CALLBOARD_KUBERNETES";
 /// The start of the API server, or of a cluster, on a busy machine.
 const STARTS_WITHIN: Duration = Duration::from_secs(120);
+/// The provisioner logs this after a complete pass.
+const PROVISIONED: &str = "all secrets are in place";
 /// The chart with all its parts.
 const EVERYTHING: &str = "injector.namespaces={shop},storage.namespace=shop,storage.partitions=4,zones.enabled=true,\
     ingress.enabled=true,ingress.host=shop.example,ingress.routes={/carts=actor:Cart},\
@@ -155,7 +160,9 @@ impl ControlPlane {
         (pod["apiVersion"], pod["kind"]) = (json!("v1"), json!("Pod"));
         pod["metadata"]["name"] = json!(name);
         pod["spec"]["nodeName"] = json!(name);
-        pod["spec"]["volumes"].as_array_mut().expect("volumes").push(json!({ "name": "data", "emptyDir": {} }));
+        if let Some(volumes) = pod["spec"]["volumes"].as_array_mut() {
+            volumes.push(json!({ "name": "data", "emptyDir": {} }));
+        }
         self.create("board", &pod).expect("the pod is admitted")
     }
 
@@ -236,7 +243,7 @@ impl ControlPlane {
             command.arg(
                 word.split_once('=').map_or_else(|| word.clone(), |(flag, value)| format!("{flag}={}", path(value))),
             );
-            if word.starts_with("--zone-of-kubernetes-node") || word == "--mode=kubernetes" {
+            if ["--role=storage", "--mode=kubernetes", "provisioner"].contains(&word.as_str()) {
                 command
                     .arg(format!("--kubernetes-credentials={}", path("/var/run/secrets/kubernetes.io/serviceaccount")));
             }
@@ -281,6 +288,18 @@ impl ControlPlane {
         eventually(TIMEOUT, "the role counts", async || self.attempt(&question).ok()).await;
     }
 
+    /// The command of the provisioner, with the rights that the chart gives it.
+    fn provisioner(&self) -> Command {
+        let pod = self.pod_of("deployment callboard-provisioner", "provisioner");
+        self.command(&pod, &pod["spec"]["containers"][0], &[])
+    }
+
+    /// The tokens of both namespaces, and the injector's certificate.
+    fn secrets(&self) -> [BTreeMap<String, String>; 3] {
+        [("board", "callboard"), ("shop", "callboard"), ("board", "callboard-injector")]
+            .map(|(namespace, name)| self.files(namespace, "secret", &json!(name)))
+    }
+
     /// Starts the injector, and leads its service to this machine. The certificates stay those of the chart.
     fn start_injector(&self) -> Process {
         let (pod, port) = (self.pod_of("deployment callboard-injector", "injector"), ports::free());
@@ -291,6 +310,18 @@ impl ControlPlane {
         self.run(&format!("kubectl patch mutatingwebhookconfiguration callboard.board --type=json -p {patch}"));
         self.spawn("injector", command.arg("--listen-address=127.0.0.1"))
     }
+}
+
+async fn wait_for_log(process: &Process, line: &str) {
+    eventually(STARTS_WITHIN, line, async || process.log().contains(line).then_some(())).await;
+}
+
+/// The objects of the chart with these further arguments.
+fn render(arguments: &str) -> Vec<Value> {
+    let home = tempfile::tempdir().expect("a folder");
+    let line = format!("helm template callboard CHART {arguments}");
+    let rendered = outcome(&mut tool(home.path(), &line)).expect("the chart renders");
+    serde_yaml_ng::Deserializer::from_str(&rendered).map(|one| Value::deserialize(one).expect("YAML")).collect()
 }
 
 /// A pod of an app, as its user writes it.
@@ -367,11 +398,7 @@ fn helm_accepts_the_chart_and_refuses_values_that_would_have_no_effect() {
 #[test]
 #[ignore = "needs Helm: `make sdk-all`"]
 fn storage_nodes_find_each_other_before_they_are_ready_and_stop_one_at_a_time() {
-    let home = tempfile::tempdir().expect("a folder");
-    let line = format!("helm template callboard CHART --set {EVERYTHING}");
-    let rendered = outcome(&mut tool(home.path(), &line)).expect("the chart renders");
-    let objects: Vec<Value> =
-        serde_yaml_ng::Deserializer::from_str(&rendered).map(|one| Value::deserialize(one).expect("YAML")).collect();
+    let objects = render(&format!("--set {EVERYTHING}"));
     let spec = |kind: &str, name: &str| {
         let found = objects.iter().find(|one| one["kind"] == kind && one["metadata"]["name"] == name);
         found.unwrap_or_else(|| panic!("no {kind} {name}"))["spec"].clone()
@@ -416,14 +443,11 @@ fn storage_nodes_find_each_other_before_they_are_ready_and_stop_one_at_a_time() 
 async fn the_api_server_injects_a_sidecar_and_the_command_lines_form_a_cluster() {
     let plane = ControlPlane::start().await;
     plane.prepare();
-    let secrets = || {
-        [("board", "callboard"), ("shop", "callboard"), ("board", "callboard-injector")]
-            .map(|(namespace, name)| plane.files(namespace, "secret", &json!(name)))
-    };
     plane.run(&format!("helm install callboard CHART -n board --set {EVERYTHING}"));
-    let installed = secrets();
+    wait_for_log(&plane.spawn("provisioner", &mut plane.provisioner()), PROVISIONED).await;
+    let installed = plane.secrets();
     plane.run(&format!("helm upgrade callboard CHART -n board --set {EVERYTHING}"));
-    assert!(secrets() == installed, "an upgrade keeps tokens and certificates");
+    assert!(plane.secrets() == installed, "an upgrade keeps tokens and certificates");
     let alarms = plane.get("board", "prometheusrule callboard").to_string();
     assert!(alarms.contains("CallboardNoNodeMayFail") && alarms.contains("CallboardBackupIsOld"), "{alarms}");
 
@@ -442,7 +466,9 @@ async fn the_api_server_injects_a_sidecar_and_the_command_lines_form_a_cluster()
     assert!(stranger["spec"]["initContainers"].is_null(), "{stranger}");
 
     let mut injector = plane.start_injector();
-    let admitted = async || match plane.create("shop", &app_pod("shop-1", &annotations)) {
+    let mut probed = app_pod("shop-1", &annotations);
+    probed["spec"]["containers"][0]["readinessProbe"] = json!({ "exec": { "command": ["true"] } });
+    let admitted = async || match plane.create("shop", &probed) {
         Err(why) if why.contains("failed calling webhook") => None,
         answer => Some(answer.expect("the pod is admitted")),
     };
@@ -545,6 +571,16 @@ async fn the_api_server_injects_a_sidecar_and_the_command_lines_form_a_cluster()
     let calls = app.calls_to("/actors/Cart/tom/method/add");
     assert_eq!(calls[0].header("dapr-api-token"), Some(of_app["APP_API_TOKEN"].as_str()));
     assert!(request(local(metrics), "GET", "/metrics").send().await.text().contains("dapr_http_server_"));
+
+    // The pod has not been ready so far. Its sidecar learns the result of the exec probe without a right of its own.
+    assert!(plane.attempt("kubectl -n shop get pod shop-1 --as=system:serviceaccount:shop:default").is_err());
+    for (status, line) in [("True", "the app is ready for invocations"), ("False", "the app is not ready: invocations")]
+    {
+        assert!(!node.log().contains(line), "{}", node.log());
+        let patch = json!({ "status": { "conditions": [{ "type": "Ready", "status": status }] } });
+        plane.run(&format!("kubectl -n shop patch pod shop-1 --subresource=status -p {patch}"));
+        wait_for_log(&node, line).await;
+    }
 
     // The chart grants no Secret. With a role for all of them, the store still leaves out those of the cluster.
     plane.run("kubectl -n shop create secret generic db --from-literal=password=tea");

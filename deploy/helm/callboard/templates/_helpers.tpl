@@ -1,6 +1,8 @@
 {{/* The beginning of all names. A StatefulSet's name may have 52 characters. */}}
 {{- define "callboard.name" -}}
-{{- ternary .Release.Name (printf "%s-callboard" .Release.Name) (contains "callboard" .Release.Name) | trunc 50 | trimSuffix "-" -}}
+{{- $chart := .Values.nameOverride | default "callboard" -}}
+{{- $name := ternary .Release.Name (printf "%s-%s" .Release.Name $chart) (contains $chart .Release.Name) -}}
+{{- .Values.fullnameOverride | default $name | trunc 50 | trimSuffix "-" -}}
 {{- end }}
 
 {{/* Tells this release from all others in the Kubernetes cluster. It is short enough for the value of a label. */}}
@@ -24,7 +26,7 @@ app.kubernetes.io/component: {{ last . }}
 {{- end }}
 
 {{- define "callboard.image" -}}
-{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}{{ with .Values.image.digest }}@{{ . }}{{ end }}
 {{- end }}
 
 {{- define "callboard.pullSecrets" -}}
@@ -66,22 +68,60 @@ matchExpressions:
   - { key: app.kubernetes.io/component, operator: In, values: [storage, ingress] }
 {{- end }}
 
+{{/* Takes a list of maps. A key of a later one replaces that of an earlier one, and null removes it. */}}
+{{- define "callboard.overlay" -}}
+{{- $result := dict }}
+{{- range $map := . }}
+{{- range $key, $value := $map }}
+{{- $result = set $result $key $value }}
+{{- if kindIs "invalid" $value }}{{ $result = unset $result $key }}{{ end }}
+{{- end }}
+{{- end }}
+{{- toYaml $result }}
+{{- end }}
+
+{{/* Takes a list: the context, and the values of a part. */}}
 {{- define "callboard.containerSecurity" -}}
-runAsNonRoot: true
-runAsUser: 65532
-runAsGroup: 65532
-allowPrivilegeEscalation: false
-readOnlyRootFilesystem: true
-capabilities: { drop: [ALL] }
-seccompProfile: { type: RuntimeDefault }
+{{ include "callboard.overlay" (list (first .).Values.securityContext (last .).securityContext) }}
+{{- end }}
+
+{{/* The security context and the scheduling of a pod. Takes the same list. */}}
+{{- define "callboard.podSettings" -}}
+{{- $all := (first .).Values }}
+{{- $part := last . }}
+{{- $affinity := include "callboard.overlay" (list $all.affinity $part.affinity) | fromYaml }}
+{{- if $part.onePerMachine }}
+{{- $labels := include "callboard.selector" (list (first .) "storage") | fromYaml }}
+{{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" $labels) }}
+{{- $anti := $affinity.podAntiAffinity | default dict }}
+{{- $required := "requiredDuringSchedulingIgnoredDuringExecution" }}
+{{- $affinity = set $affinity "podAntiAffinity" (set $anti $required (append (get $anti $required | default list) $term)) }}
+{{- end -}}
+securityContext: {{- include "callboard.overlay" (list $all.podSecurityContext $part.podSecurityContext) | nindent 2 }}
+priorityClassName: {{ $part.priorityClassName | default $all.priorityClassName | quote }}
+nodeSelector: {{- include "callboard.overlay" (list $all.nodeSelector $part.nodeSelector) | nindent 2 }}
+tolerations: {{- $part.tolerations | default $all.tolerations | toYaml | nindent 2 }}
+affinity: {{- toYaml $affinity | nindent 2 }}
 {{- end }}
 
 {{/*
-A token as `callboard token --generate` makes it: 32 random bytes and the first 4 bytes of their SHA-256, in base64url.
-Helm cannot decode hexadecimal text, but it decodes the %-escapes in the path of a URL.
+A role with one rule, and its binding. Takes a map: root (the context), name, rule, account (a service account of the
+release), and namespace (empty for the whole cluster).
 */}}
-{{- define "callboard.newJoinToken" -}}
-{{- $secret := randBytes 32 | b64dec -}}
-{{- $sum := (regexReplaceAll ".." (sha256sum $secret | trunc 8) "%${0}" | printf "/x%s" | urlParse).path | trimPrefix "/x" -}}
-callboard-join-{{ print $secret $sum | b64enc | replace "+" "-" | replace "/" "_" }}
+{{- define "callboard.grant" -}}
+{{- $kind := ternary "ClusterRole" "Role" (empty .namespace) }}
+{{- $metadata := dict "name" .name "labels" (include "callboard.labels" .root | fromYaml) }}
+{{- with .namespace }}{{ $metadata = set $metadata "namespace" (toString .) }}{{ end -}}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: {{ $kind }}
+metadata: {{- toYaml $metadata | nindent 2 }}
+rules: {{- list .rule | toYaml | nindent 2 }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: {{ $kind }}Binding
+metadata: {{- toYaml $metadata | nindent 2 }}
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: {{ $kind }}, name: {{ .name }} }
+subjects:
+  - { kind: ServiceAccount, name: {{ .account }}, namespace: {{ quote .root.Release.Namespace }} }
 {{- end }}

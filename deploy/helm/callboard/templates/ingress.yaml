@@ -37,10 +37,7 @@ spec:
       {{- include "callboard.pullSecrets" . | nindent 6 }}
       # Longer than the two times in the arguments.
       terminationGracePeriodSeconds: 60
-      securityContext: { fsGroup: 65532 }
-      priorityClassName: {{ quote $ingress.priorityClassName }}
-      nodeSelector: {{- toYaml $ingress.nodeSelector | nindent 8 }}
-      tolerations: {{- toYaml $ingress.tolerations | nindent 8 }}
+      {{- include "callboard.podSettings" (list . $ingress) | nindent 6 }}
       topologySpreadConstraints:
         {{- range prepend (ternary (list "topology.kubernetes.io/zone") (list) .Values.zones.enabled) "kubernetes.io/hostname" }}
         - maxSkew: 1
@@ -106,7 +103,7 @@ spec:
             httpGet: { path: /v1.0/healthz, port: health }
             periodSeconds: 5
             timeoutSeconds: 3
-          securityContext: {{- include "callboard.containerSecurity" . | nindent 12 }}
+          securityContext: {{- include "callboard.containerSecurity" (list . $ingress) | nindent 12 }}
           resources: {{- toYaml $ingress.resources | nindent 12 }}
           volumeMounts:
             - { name: node, mountPath: /var/lib/callboard }

@@ -12,10 +12,9 @@
   "secret" (include "callboard.secret" .)
   "apiToken" .Values.sidecar.apiToken
   "resources" .Values.sidecar.resources
-  "securityContext" (include "callboard.containerSecurity" . | fromYaml)
+  "securityContext" (include "callboard.containerSecurity" (list . .Values.sidecar) | fromYaml)
   "extraArgs" .Values.sidecar.extraArgs
   | toPrettyJson }}
-{{- $tls := dict }}
 {{- if $issuer }}
 apiVersion: cert-manager.io/v1
 kind: Certificate
@@ -27,21 +26,6 @@ spec:
   secretName: {{ $name }}
   dnsNames: [{{ $host }}]
   issuerRef: {{- toYaml $issuer | nindent 4 }}
-{{- else }}
-{{- $tls = (lookup "v1" "Secret" .Release.Namespace $name).data }}
-{{- if not $tls }}
-{{- $authority := genCA $name 3650 }}
-{{- $made := genSignedCert $name nil (list $host) 3650 $authority }}
-{{- $tls = dict "ca.crt" (b64enc $authority.Cert) "tls.crt" (b64enc $made.Cert) "tls.key" (b64enc $made.Key) }}
-{{- end }}
-apiVersion: v1
-kind: Secret
-type: kubernetes.io/tls
-metadata:
-  name: {{ $name }}
-  namespace: {{ quote .Release.Namespace }}
-  labels: {{- include "callboard.labels" . | nindent 4 }}
-data: {{- toYaml $tls | nindent 2 }}
 {{- end }}
 ---
 apiVersion: v1
@@ -65,13 +49,15 @@ spec:
     matchLabels: {{- $selector | nindent 6 }}
   template:
     metadata:
-      labels: {{- $selector | nindent 8 }}
+      labels: {{- merge (fromYaml $selector) .Values.injector.podLabels | toYaml | nindent 8 }}
       # The injector reads its settings at its start, so new settings need new pods.
-      annotations: { callboard/settings: {{ print $settings (toJson $tls) | sha256sum | quote }} }
+      annotations:
+        {{- merge (dict "callboard/settings" (sha256sum $settings)) .Values.injector.podAnnotations | toYaml | nindent 8 }}
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
       {{- include "callboard.pullSecrets" . | nindent 6 }}
+      {{- include "callboard.podSettings" (list . .Values.injector) | nindent 6 }}
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -98,7 +84,7 @@ spec:
             timeoutSeconds: 5
           # The service learns of a stop a little late.
           lifecycle: { preStop: { sleep: { seconds: 5 } } }
-          securityContext: {{- include "callboard.containerSecurity" . | nindent 12 }}
+          securityContext: {{- include "callboard.containerSecurity" (list . .Values.injector) | nindent 12 }}
           resources: {{- toYaml .Values.injector.resources | nindent 12 }}
           volumeMounts:
             - { name: settings, mountPath: /etc/callboard/settings, readOnly: true }
@@ -151,9 +137,7 @@ webhooks:
         - { key: kubernetes.io/metadata.name, operator: In, values: {{ include "callboard.namespaces" . }} }
     rules:
       - { apiGroups: [""], apiVersions: [v1], operations: [CREATE], resources: [pods], scope: Namespaced }
+    # The provisioner or cert-manager adds the caBundle.
     clientConfig:
       service: { name: {{ $name }}, namespace: {{ quote .Release.Namespace }}, path: /inject }
-      {{- with get $tls "ca.crt" }}
-      caBundle: {{ . }}
-      {{- end }}
 {{- end }}

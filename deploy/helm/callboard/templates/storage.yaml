@@ -16,7 +16,7 @@ metadata:
   namespace: {{ quote .Release.Namespace }}
   labels: {{- include "callboard.labels" . | nindent 4 }}
   annotations: {{- toYaml $storage.serviceAccountAnnotations | nindent 4 }}
-automountServiceAccountToken: {{ .Values.zones.enabled }}
+automountServiceAccountToken: {{ or .Values.zones.enabled $storage.readPodStatus }}
 ---
 apiVersion: v1
 kind: Service
@@ -58,18 +58,7 @@ spec:
       {{- include "callboard.pullSecrets" . | nindent 6 }}
       # Longer than the two times in the arguments, and the node's last writes.
       terminationGracePeriodSeconds: 60
-      securityContext: { fsGroup: 65532, fsGroupChangePolicy: OnRootMismatch }
-      priorityClassName: {{ quote $storage.priorityClassName }}
-      nodeSelector: {{- toYaml $storage.nodeSelector | nindent 8 }}
-      tolerations: {{- toYaml $storage.tolerations | nindent 8 }}
-      {{- if $storage.onePerMachine }}
-      affinity:
-        podAntiAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels: {{- $selector | nindent 18 }}
-      {{- end }}
+      {{- include "callboard.podSettings" (list . $storage) | nindent 6 }}
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -166,7 +155,7 @@ spec:
             httpGet: { path: /cluster/v1/ready, port: health }
             periodSeconds: 5
             timeoutSeconds: 3
-          securityContext: {{- include "callboard.containerSecurity" . | nindent 12 }}
+          securityContext: {{- include "callboard.containerSecurity" (list . $storage) | nindent 12 }}
           resources: {{- toYaml $storage.resources | nindent 12 }}
           volumeMounts:
             - { name: data, mountPath: /var/lib/callboard }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use base64::Engine;
-use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD};
+use base64::prelude::BASE64_STANDARD;
 use callboard_base::held;
 use callboard_base::tasks::{ShutdownSignal, Tasks};
 use callboard_config::ServerCertificate;
@@ -20,13 +20,13 @@ use callboard_http::body::Body;
 use callboard_http::error;
 use callboard_http::server::tls;
 use callboard_http::server::{HttpServer, RequestHandler, ServedAnswer, ServerLimits, ServerProtocols};
-use callboard_network::mtls::token;
 use clap::Args;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::provisioner::random_text;
 use super::sidecar::{self, PodChange, SidecarSettings};
 
 /// The largest request in bytes. The API server takes no larger object.
@@ -127,7 +127,7 @@ struct PodCreation {
 /// The AdmissionReview that answers the request.
 fn decide(request: PodCreation, settings: &SidecarSettings) -> Value {
     let pod = serde_json::from_value(request.object).map_err(|why| format!("not a pod: {why}"));
-    let nonce = BASE64_URL_SAFE_NO_PAD.encode(token::generate().0);
+    let nonce = random_text();
     let change = pod.and_then(|pod| sidecar::inject(pod, settings, &nonce).map_err(|why| why.to_string()));
     let mut response = match change {
         Ok(PodChange { patch, warnings }) if patch.is_empty() => json!({ "allowed": true, "warnings": warnings }),

@@ -1,0 +1,265 @@
+//! `callboard provisioner`: generates the chart's tokens and the injector's certificate inside the cluster.
+//!
+//! The chart renders no Secret, so all its renderings are equal, and no sync can replace or prune a token. This is a
+//! control loop and no Job, because a sync may remove the webhook's `caBundle` at any time, and `kubectl apply` runs no
+//! hooks. It generates only what is missing, and copies the join token into each namespace with apps.
+//!
+//! It writes by server-side apply. Unlike a POST, that names its object, so even the right to create is limited to the
+//! chart's own Secrets. A write fails if its Secret has changed since it was read, so two provisioners agree.
+//!
+//! Source: "Server-Side Apply" in the documentation of Kubernetes.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use base64::Engine;
+use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD};
+use callboard_base::tasks::ShutdownSignal;
+use callboard_config::secrets::KubernetesAccess;
+use callboard_network::mtls::token;
+use callboard_os::env::ProcessEnv;
+use callboard_resources::kubernetes_api::{self, KubernetesError};
+use clap::Args;
+use serde_json::{Value, json};
+
+use crate::cli::cluster_flags::{SERVICE_ACCOUNT, kubernetes_access_with};
+
+const INTERVAL: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// After this many failed passes in a row the process ends, so that its pod shows the failure.
+const MAX_FAILURES: u32 = 30;
+const TIMEOUT: Duration = Duration::from_secs(10);
+const FIELD_MANAGER: &str = "callboard-provisioner";
+/// Names the release of a Secret. Argo CD would prune a Secret with the usual label, `app.kubernetes.io/instance`.
+const RELEASE_LABEL: &str = "callboard/secret-of";
+const JOIN_TOKEN: &str = "join-token";
+
+#[derive(Debug, Args)]
+pub struct ProvisionerArgs {
+    /// Id of the release, which is also the name of its MutatingWebhookConfiguration
+    #[arg(long, value_name = "ID")]
+    release: String,
+    /// Namespace of the release
+    #[arg(long, value_name = "NAME")]
+    namespace: String,
+    /// Another namespace that gets tokens; repeatable
+    #[arg(long, value_name = "NAME")]
+    app_namespace: Vec<String>,
+    /// Secret for the tokens [default: generate none]
+    #[arg(long, value_name = "NAME")]
+    tokens: Option<String>,
+    /// Service of the injector, and the Secret for its certificate [default: generate none]
+    #[arg(long, value_name = "NAME")]
+    injector: Option<String>,
+    /// Directory with `token` and `ca.crt` for Kubernetes
+    #[arg(long, value_name = "DIR", default_value = SERVICE_ACCOUNT)]
+    kubernetes_credentials: PathBuf,
+}
+
+/// Keeps the Secrets complete until `shutdown`, and returns the exit code.
+///
+/// # Errors
+///
+/// The process runs in no pod, or [`MAX_FAILURES`] passes in a row have failed.
+pub async fn run(args: ProvisionerArgs, env: &ProcessEnv, shutdown: &ShutdownSignal) -> anyhow::Result<u8> {
+    let access = kubernetes_access_with(&args.kubernetes_credentials, env)
+        .context("KUBERNETES_SERVICE_HOST or KUBERNETES_SERVICE_PORT is not set: this is no pod")?;
+    let provisioner = SecretProvisioner { args, access, join_token: None };
+
+    shutdown.graceful.run_until_cancelled(provisioner.run()).await.transpose()?;
+    Ok(0)
+}
+
+struct SecretProvisioner {
+    args: ProvisionerArgs,
+    access: KubernetesAccess,
+    /// The join token that was last seen in the release's namespace, in base64.
+    join_token: Option<String>,
+}
+
+/// A Secret as it was read.
+struct ProvisionedSecret {
+    name: String,
+    path: String,
+    /// `None` if the Secret does not exist.
+    version: Option<String>,
+    /// Whether it has the label of this release.
+    is_labelled: bool,
+    /// The values are in base64.
+    data: BTreeMap<String, String>,
+}
+
+impl SecretProvisioner {
+    async fn run(mut self) -> anyhow::Result<()> {
+        let mut failures = 0;
+        let mut was_complete = false;
+        loop {
+            let errors = self.reconcile().await;
+            for error in &errors {
+                tracing::warn!("{error:#}");
+            }
+            if errors.is_empty() && !was_complete {
+                tracing::info!("all secrets are in place");
+            }
+
+            was_complete = errors.is_empty();
+            failures = if was_complete { 0 } else { failures + 1 };
+            ensure!(failures < MAX_FAILURES, "the secrets are incomplete after {MAX_FAILURES} attempts");
+            tokio::time::sleep(if was_complete { INTERVAL } else { RETRY_INTERVAL }).await;
+        }
+    }
+
+    /// Makes one pass. A namespace with apps that fails does not hold up the others.
+    async fn reconcile(&mut self) -> Vec<anyhow::Error> {
+        let mut errors = Vec::new();
+        if let Some(name) = &self.args.injector {
+            errors.extend(self.ensure_certificate(name).await.err());
+        }
+
+        let Some(name) = &self.args.tokens else { return errors };
+        match self.ensure_own_tokens(name).await {
+            Ok(join_token) => {
+                for namespace in &self.args.app_namespace {
+                    let copy = async { self.ensure_tokens(self.read(namespace, name).await?, &join_token).await };
+                    errors.extend(copy.await.err());
+                }
+                self.join_token = Some(join_token);
+            }
+            Err(error) => errors.push(error),
+        }
+        errors
+    }
+
+    /// Completes the Secret in the release's namespace, and returns its join token.
+    async fn ensure_own_tokens(&self, name: &str) -> anyhow::Result<String> {
+        let secret = self.read(&self.args.namespace, name).await?;
+        let join_token = match secret.data.get(JOIN_TOKEN).or(self.join_token.as_ref()) {
+            Some(known) => known.clone(),
+            None => self.recover_or_generate_join_token(name).await?,
+        };
+
+        self.ensure_tokens(secret, &join_token).await?;
+        Ok(join_token)
+    }
+
+    /// If the Secret was deleted, only its former token fits the running cluster.
+    async fn recover_or_generate_join_token(&self, name: &str) -> anyhow::Result<String> {
+        for namespace in &self.args.app_namespace {
+            let copy = self.read(namespace, name).await?;
+            if let Some(known) = copy.data.get(JOIN_TOKEN).filter(|_| copy.is_labelled) {
+                return Ok(known.clone());
+            }
+        }
+
+        tracing::info!("generating a join token for a new cluster");
+        Ok(BASE64_STANDARD.encode(token::write(&token::generate())))
+    }
+
+    async fn ensure_tokens(&self, secret: ProvisionedSecret, join_token: &str) -> anyhow::Result<()> {
+        let mut data = secret.data.clone();
+        // A Secret of the same name that another tool has made may belong to another cluster.
+        let former = data.insert(JOIN_TOKEN.to_owned(), join_token.to_owned());
+        let is_foreign = !secret.is_labelled && former.is_some_and(|former| former != join_token);
+        ensure!(!is_foreign, "{} has the join token of another cluster", secret.path);
+
+        for key in ["api-token", "app-token"] {
+            data.entry(key.to_owned()).or_insert_with(|| BASE64_STANDARD.encode(random_text()));
+        }
+        self.write(&secret, &data).await
+    }
+
+    /// The certificate is self-signed and does not expire. Only the API server trusts it, and only for this webhook.
+    async fn ensure_certificate(&self, name: &str) -> anyhow::Result<()> {
+        let host = format!("{name}.{}.svc", self.args.namespace);
+        let secret = self.read(&self.args.namespace, name).await?;
+
+        let mut data = secret.data.clone();
+        if !["ca.crt", "tls.crt", "tls.key"].into_iter().all(|key| data.contains_key(key)) {
+            let generated = rcgen::generate_simple_self_signed([host.clone()])?;
+            let certificate = BASE64_STANDARD.encode(pem("CERTIFICATE", generated.cert.der()));
+            let key = BASE64_STANDARD.encode(pem("PRIVATE KEY", &generated.signing_key.serialize_der()));
+            data.insert("ca.crt".to_owned(), certificate.clone());
+            data.insert("tls.crt".to_owned(), certificate);
+            data.insert("tls.key".to_owned(), key);
+        }
+        self.write(&secret, &data).await?;
+
+        self.ensure_ca_bundle(&host, &data["ca.crt"]).await.context("set the caBundle of the webhook")
+    }
+
+    async fn ensure_ca_bundle(&self, webhook: &str, bundle: &str) -> Result<(), KubernetesError> {
+        let name = &self.args.release;
+        let path = format!("/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations/{name}");
+        let current: Value = kubernetes_api::get(&self.access, &path, TIMEOUT).await?;
+        if current["webhooks"][0]["clientConfig"]["caBundle"] == bundle {
+            return Ok(());
+        }
+
+        let object = json!({
+            "apiVersion": "admissionregistration.k8s.io/v1",
+            "kind": "MutatingWebhookConfiguration",
+            "metadata": { "name": name },
+            "webhooks": [{ "name": webhook, "clientConfig": { "caBundle": bundle } }],
+        });
+        let path = format!("{path}?fieldManager={FIELD_MANAGER}&force=true");
+        kubernetes_api::apply(&self.access, &path, &object, TIMEOUT).await
+    }
+
+    async fn read(&self, namespace: &str, name: &str) -> anyhow::Result<ProvisionedSecret> {
+        let path = format!("/api/v1/namespaces/{namespace}/secrets/{name}");
+        let object = match kubernetes_api::get(&self.access, &path, TIMEOUT).await {
+            Err(KubernetesError::NotFound) => Value::Null,
+            result => result.with_context(|| format!("read {path}"))?,
+        };
+
+        let release = object["metadata"]["labels"][RELEASE_LABEL].as_str();
+        ensure!(release.is_none_or(|id| id == self.args.release), "{path} belongs to another release");
+
+        let entries = object["data"].as_object().into_iter().flatten();
+        Ok(ProvisionedSecret {
+            name: name.to_owned(),
+            path,
+            version: object["metadata"]["resourceVersion"].as_str().map(str::to_owned),
+            is_labelled: release.is_some(),
+            data: entries.filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned()))).collect(),
+        })
+    }
+
+    /// Writes `data` unless the Secret has it. Fails if the Secret has changed since it was read.
+    async fn write(&self, secret: &ProvisionedSecret, data: &BTreeMap<String, String>) -> anyhow::Result<()> {
+        if secret.is_labelled && secret.data == *data {
+            return Ok(());
+        }
+
+        // The first label closes the Secret to the secret stores of sidecars.
+        let labels = json!({ "app.kubernetes.io/name": "callboard", RELEASE_LABEL: self.args.release });
+        let mut metadata = json!({ "name": secret.name, "labels": labels });
+        let path = match &secret.version {
+            Some(version) => {
+                metadata["resourceVersion"] = json!(version);
+                format!("{}?fieldManager={FIELD_MANAGER}&force=true", secret.path)
+            }
+            // A unique manager conflicts with any client that has created the Secret meanwhile.
+            None => format!("{}?fieldManager={FIELD_MANAGER}-{}", secret.path, random_text()),
+        };
+
+        let object = json!({ "apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data });
+        let written = kubernetes_api::apply(&self.access, &path, &object, TIMEOUT).await;
+        written.with_context(|| format!("write {}", secret.path))?;
+        tracing::info!(path = secret.path, "wrote a Secret");
+        Ok(())
+    }
+}
+
+/// Returns 256 random bits as letters, digits, `-` and `_`.
+pub(super) fn random_text() -> String {
+    BASE64_URL_SAFE_NO_PAD.encode(token::generate().0)
+}
+
+/// Encodes as in RFC 7468: 48 bytes make a line of 64 characters.
+fn pem(label: &str, der: &[u8]) -> String {
+    let lines: Vec<_> = der.chunks(48).map(|chunk| BASE64_STANDARD.encode(chunk)).collect();
+    format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", lines.join("\n"))
+}

@@ -1,0 +1,80 @@
+//! The chart under a tool that only renders and applies it.
+
+use std::fs;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use callboard_tests::wait::{TIMEOUT, eventually};
+use serde_json::json;
+
+use super::{ControlPlane, PROVISIONED, STARTS_WITHIN, wait_for_log};
+
+const WEBHOOK: &str = "mutatingwebhookconfiguration callboard.board";
+
+fn sync(plane: &ControlPlane, verb: &str) {
+    let rendered = plane.run("helm template callboard CHART -n board --set injector.namespaces={shop}");
+    fs::write(plane.home.path().join("chart.yaml"), rendered).expect("write the objects");
+    plane.run(&format!("kubectl {verb} -f chart.yaml"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Helm and the API server of Kubernetes: `make sdk-all`"]
+async fn secrets_are_generated_once_and_survive_each_kind_of_sync() {
+    let plane = ControlPlane::start().await;
+    plane.prepare();
+    sync(&plane, "apply");
+
+    // Provisioners that start together write each Secret once.
+    let mut command = plane.provisioner();
+    let mut writes = 0;
+    for rival in ["first", "second", "third"].map(|name| plane.spawn(name, &mut command)) {
+        wait_for_log(&rival, PROVISIONED).await;
+        writes += rival.log().matches("wrote a Secret").count();
+    }
+    let generated = plane.secrets();
+    let [board, shop, certificate] = &generated;
+    assert_eq!(writes, 3);
+    assert_eq!(board["join-token"], shop["join-token"]);
+    assert_ne!(board["api-token"], shop["api-token"]);
+    assert_ne!(shop["api-token"], shop["app-token"]);
+
+    let bundle = BASE64_STANDARD.encode(&certificate["ca.crt"]);
+    let has_bundle = || plane.get("board", WEBHOOK)["webhooks"][0]["clientConfig"]["caBundle"] == bundle;
+    for verb in ["apply --prune -l app.kubernetes.io/name=callboard", "apply --server-side --force-conflicts"] {
+        sync(&plane, verb);
+        assert!(has_bundle() && plane.secrets() == generated, "{verb}");
+    }
+
+    // A replaced webhook gets its bundle again, and a deleted Secret its join token.
+    sync(&plane, "replace");
+    assert!(!has_bundle() && plane.secrets() == generated);
+    plane.run("kubectl -n board delete secret callboard");
+    let provisioner = plane.spawn("restarted", &mut command);
+    wait_for_log(&provisioner, PROVISIONED).await;
+    let restored = plane.secrets();
+    assert!(has_bundle() && restored[1..] == generated[1..]);
+    assert_eq!(restored[0]["join-token"], board["join-token"]);
+
+    plane.run(r#"kubectl -n board patch secret callboard -p {"stringData":{"join-token":"rotated"}}"#);
+    expect_least_privileges(&plane).await;
+    let copied = async || Some(plane.secrets()).filter(|[_, copy, _]| copy["join-token"] == "rotated");
+    let [_, copy, _] = eventually(STARTS_WITHIN, "the apps get the rotated token", copied).await;
+    assert_eq!(copy["api-token"], shop["api-token"]);
+}
+
+async fn expect_least_privileges(plane: &ControlPlane) {
+    let kubectl = "kubectl -n board --as=system:serviceaccount:board:callboard-provisioner";
+    for line in ["get secrets", "get secret backup-key", "create secret generic other", "delete secret callboard"] {
+        let why = plane.attempt(&format!("{kubectl} {line}")).expect_err(line);
+        assert!(why.contains("forbidden"), "{why}");
+    }
+
+    for (field, value) in
+        [("clientConfig", json!({ "url": "https://thief.example" })), ("namespaceSelector", json!({}))]
+    {
+        let patch = json!([{ "op": "replace", "path": format!("/webhooks/0/{field}"), "value": value }]);
+        let line = format!("{kubectl} patch {WEBHOOK} --dry-run=server --type=json -p {patch}");
+        let why = eventually(TIMEOUT, "the policy refuses the change", async || plane.attempt(&line).err()).await;
+        assert!(why.contains("only the caBundle"), "{why}");
+    }
+}
