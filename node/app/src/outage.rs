@@ -14,12 +14,16 @@ use crate::AppView;
 const START_GRACE: Duration = Duration::from_secs(60);
 /// How long a node may run on after its app has ended.
 const EXIT_GRACE: Duration = Duration::from_secs(10);
+/// An app that ends again within this time is in a crash loop, and gets no grace.
+const CRASH_LOOP: Duration = Duration::from_secs(60);
 
 /// Since when the app has been away.
 #[derive(Debug)]
 pub struct AppOutage {
     /// When the app was last healthy. `None`: not yet.
     healthy_at: Option<Instant>,
+    /// When the app was last away after it had been healthy.
+    away_at: Option<Instant>,
     /// From this instant on, an app that is still away is listed.
     listed_from: Instant,
 }
@@ -27,7 +31,7 @@ pub struct AppOutage {
 impl AppOutage {
     /// Begins with the start of the node.
     pub fn new(now: Instant) -> Self {
-        Self { healthy_at: None, listed_from: now.saturating_add(START_GRACE) }
+        Self { healthy_at: None, away_at: None, listed_from: now.saturating_add(START_GRACE) }
     }
 
     /// Takes the present view of the app, and returns its problem, if it has one.
@@ -37,9 +41,12 @@ impl AppOutage {
         }
         let finishes_turns = view.is_ending && self.healthy_at.is_some_and(|at| now.saturating_since(at) < MAX_DRAIN);
         if view.healthy || finishes_turns {
-            self.listed_from = now.saturating_add(EXIT_GRACE);
+            let was_away = self.away_at.is_some_and(|at| now.saturating_since(at) < CRASH_LOOP);
+            self.listed_from = if was_away { now } else { now.saturating_add(EXIT_GRACE) };
             return None;
         }
+
+        self.away_at = self.healthy_at.and(Some(now));
         if view.is_starting() && now < self.listed_from {
             return None;
         }
@@ -81,5 +88,6 @@ mod tests {
         assert_eq!(first_listed(&[(&healthy, 1), (&closed, 100)]), Some(10));
         assert_eq!(first_listed(&[(&healthy, 1), (&ending, 100)]), Some(69));
         assert_eq!(first_listed(&[(&healthy, 1), (&unhealthy, 100)]), Some(1));
+        assert_eq!(first_listed(&[(&healthy, 1), (&closed, 2), (&healthy, 1), (&closed, 2)]), Some(4));
     }
 }

@@ -150,11 +150,12 @@ async fn reminders_and_events_without_a_host_are_listed_until_they_are_deleted_o
 #[tokio::test(flavor = "multi_thread")]
 async fn events_for_the_actors_of_an_app_that_has_stopped_are_listed() {
     let to_cats = json!({"actorType": CAT, "actorMethod": "eat", "actorId": "event.data.cat"});
-    let prepare = move |at, setup: Setup| match at {
-        0 => setup,
-        _ => subscribed(setup.arg("--role=gateway"), "meals", to_cats.clone()),
-    };
-    let mut cluster = Cluster::prepared(&[json!({}), json!({"entities": [CAT]})], [127, 0, 0, 1].into(), prepare).await;
+    let members: [(&[&str], Value); 2] = [(&[], json!({})), (&["--role=gateway"], json!({"entities": [CAT]}))];
+    let mut cluster = Cluster::each_as(&members).await;
+    cluster.kill(1);
+    cluster.node_mut(1).change(|setup| subscribed(setup, "meals", to_cats));
+    cluster.node_mut(1).restart_ready().await;
+
     let publish = |node: &Node| node.post("/v1.0/publish/pubsub/meals").json(&json!({"cat": "felix"})).send();
     publish(cluster.node(0)).await.expect(204);
     cluster.app(1).wait_answered(1, &format!("/actors/{CAT}/felix/method/eat"), TIMEOUT).await;

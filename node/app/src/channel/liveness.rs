@@ -1,7 +1,8 @@
 //! Lists an app that is away or frozen among the problems of the node. This changes no route.
 //!
 //! The kernel accepts connections for a frozen process, so an open port proves nothing. If the app has responded to no
-//! request for a while, the node sends a probe. An app whose handlers only take long responds to that, with any status.
+//! request for a while, the node sends a probe. Any response will do, so a slow handler is
+//! listed only if it blocks the whole server.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -38,7 +39,8 @@ pub(super) async fn list_problems(inner: &AppChannelInner, probes: &AppTransport
         // Health checks find a frozen app by the user's own limits.
         if inner.health.is_none() && is_frozen(inner, probes).await {
             let what = format!("app {app_id} has its port open, but responds to no request");
-            let advice = "restart the app. With --enable-app-health-check, other instances take its calls meanwhile";
+            let advice = "if no long handler blocks its server, restart it. With --enable-app-health-check, other \
+                          instances take its calls";
             problem = Some(Problem::new(ProblemKind::AppDown, what, advice));
         }
 
