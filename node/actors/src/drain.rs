@@ -9,10 +9,10 @@ use callboard_engine::Instant;
 use callboard_engine::actor::final_drain::{FinalDrain, NeededCalls};
 use callboard_engine::actor::mailbox::MailboxCounts;
 use callboard_network::questions::NodeQuestions;
-use callboard_types::NodeId;
+use callboard_types::{NodeId, PartitionMap};
 
 use crate::host::ActorHost;
-use crate::live_calls::CallSurvey;
+use crate::live_calls::turns_at;
 use crate::owner::{NextOwner, OwnerState, PartitionOwner};
 use crate::owner_cache::OwnerCache;
 use crate::partition_owners::PartitionOwners;
@@ -40,7 +40,7 @@ pub(crate) struct ActorDrain<'a> {
     pub stop: &'a StopFlags,
     pub questions: &'a NodeQuestions,
     pub node: NodeId,
-    pub partition_count: usize,
+    pub partitions: PartitionMap,
 }
 
 impl ActorDrain<'_> {
@@ -54,7 +54,7 @@ impl ActorDrain<'_> {
         }
         self.stop.begin_drain();
 
-        let has_other_owners = self.owners.serving().len() < self.partition_count;
+        let has_other_owners = self.owners.serving().len() < self.partitions.count() as usize;
         if has_other_owners {
             self.finish_hosted_turns(turns_by).await;
         }
@@ -63,6 +63,8 @@ impl ActorDrain<'_> {
         self.wait_for_successors(now.saturating_add(SUCCESSOR_WAIT.min(end.saturating_since(now) / 2))).await;
         OwnerState::at_rest(&self.owners.serving(), NextOwner::AfterRestart, turns_by).await;
 
+        // A turn that waits for a held call now gets an error, and may then end in time.
+        let is_blocked = clock::monotonic() >= turns_by && self.has_blocked_turns();
         self.stop.close();
         for state in self.owners.serving() {
             state.drain.close();
@@ -76,8 +78,17 @@ impl ActorDrain<'_> {
             tracing::info!(actors, "the app has not been told in time that these actors end");
         }
         // Actors whose `DELETE` takes long are no reason to report a failure.
-        let runs_calls = || self.owners.serving().iter().any(|state| state.scheduler.runs_calls());
-        has_cut_none && (finished || (self.host.is_quiet() && !runs_calls()))
+        has_cut_none && !is_blocked && (finished || (self.host.is_quiet() && !self.runs_calls()))
+    }
+
+    /// Whether turns still run while calls are held back.
+    fn has_blocked_turns(&self) -> bool {
+        let has_waiting = self.owners.all().iter().filter_map(|owner| owner.counts()).any(|counts| counts.waiting > 0);
+        (has_waiting && self.runs_calls()) || (self.stop.has_held_call() && !self.host.is_quiet())
+    }
+
+    fn runs_calls(&self) -> bool {
+        self.owners.serving().iter().any(|state| state.scheduler.runs_calls())
     }
 
     /// Waits until this node's app has no turn, until `by` at most.
@@ -95,11 +106,14 @@ impl ActorDrain<'_> {
     async fn serve_nested_calls(&self, by: Instant) {
         let mut final_drain = FinalDrain::new(clock::monotonic(), by);
         // In a rollout, other apps take all calls, and the owners need not be asked.
-        self.stop.call_held().await;
+        while !self.stop.has_held_call() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
 
         loop {
-            let mut turns = CallSurvey::take(self.questions, Duration::ZERO).await.calls;
-            turns.retain(|turn| turn.host == Some(self.node.0));
+            let owners = self.partitions.ranges().filter_map(|range| self.owner_cache.owner(range.partition));
+            let owners = owners.chain([self.node]).collect();
+            let turns = turns_at(self.questions, owners, self.node).await;
             self.stop.serve_only(final_drain.observe(clock::monotonic(), &turns));
             tokio::time::sleep(SURVEY_INTERVAL).await;
         }

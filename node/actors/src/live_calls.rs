@@ -12,6 +12,7 @@ use callboard_engine::actor::deadlock::{self, LiveCall, WaitCycle};
 use callboard_engine::actor::mailbox::ActivationSummary;
 use callboard_network::questions::{NodeQuestion, NodeQuestions, QuestionHandlers};
 use callboard_types::{ActorKey, NodeId};
+use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
 use crate::host::ActorHost;
@@ -62,6 +63,15 @@ impl CallSurvey {
         survey.cycles = deadlock::cycles(&survey.calls);
         survey
     }
+}
+
+/// Asks these owners for the turns that run in the app of `host`.
+pub(crate) async fn turns_at(questions: &NodeQuestions, owners: BTreeSet<NodeId>, host: NodeId) -> Vec<LiveCall> {
+    let question = CallsQuestion { least: Duration::ZERO };
+    let responses = join_all(owners.into_iter().map(|owner| questions.ask(owner, &question))).await;
+
+    let calls = responses.into_iter().flatten().flat_map(|response| response.calls);
+    calls.filter(|call| call.host == Some(host.0)).collect()
 }
 
 #[derive(Serialize, Deserialize)]

@@ -191,8 +191,8 @@ impl Actors {
     /// until `turns_by`. Returns false if the time was not enough.
     pub async fn drain(&self, questions: &NodeQuestions, grace: Duration, turns_by: Instant) -> bool {
         let ActorRouter { node, owners, owner_cache, partitions, stop, .. } = &*self.inner.router;
-        let partition_count = partitions.map().count() as usize;
-        ActorDrain { owners, owner_cache, host: &self.inner.host, stop, questions, node: *node, partition_count }
+        let partitions = partitions.map();
+        ActorDrain { owners, owner_cache, host: &self.inner.host, stop, questions, node: *node, partitions }
             .run(grace, turns_by)
             .await
     }

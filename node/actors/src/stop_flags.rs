@@ -4,7 +4,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use callboard_engine::actor::final_drain::NeededCalls;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
 
 use crate::protocol::ActorTurn;
 
@@ -13,7 +12,7 @@ use crate::protocol::ActorTurn;
 pub(crate) struct StopFlags {
     draining: AtomicBool,
     needed_calls: Mutex<Option<NeededCalls>>,
-    call_held: Notify,
+    has_held_call: AtomicBool,
     closed: AtomicBool,
 }
 
@@ -31,7 +30,7 @@ impl StopFlags {
     pub fn serves_as_last_host(&self, turn: &ActorTurn) -> bool {
         let is_served = self.needed_calls.lock().as_ref().is_none_or(|needed| turn.is_among(needed));
         if !is_served {
-            self.call_held.notify_one();
+            self.has_held_call.store(true, Ordering::Release);
         }
         is_served
     }
@@ -41,9 +40,9 @@ impl StopFlags {
         *self.needed_calls.lock() = Some(needed);
     }
 
-    /// Resolves when [`Self::serves_as_last_host`] has refused a call.
-    pub async fn call_held(&self) {
-        self.call_held.notified().await;
+    /// Whether [`Self::serves_as_last_host`] has refused a call.
+    pub fn has_held_call(&self) -> bool {
+        self.has_held_call.load(Ordering::Acquire)
     }
 
     /// No turn begins in this node's app or at its owners.

@@ -11,9 +11,13 @@
 //! until that turn has ended: first the other entry points, then all calls. A turn that only takes long looks the same, so
 //! the stall timeout grows whenever the node finds that it has let a new turn of an entry point begin.
 //!
-//! A wrong guess costs time, and at worst a turn that is cut off at the deadline. It never lets turns overlap.
+//! A turn that hangs keeps the stall up until the deadline. So a stall admits no call that would still run then, to judge by
+//! the turns of its method that have ended.
+//!
+//! A wrong guess costs time, and at worst a turn that is cut off at the deadline. It never lets turns overlap. Methods that
+//! call each other in a cycle, under steady load and without a context, never drain.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::deadlock::{LiveCall, LiveCallId, TurnMark};
@@ -24,6 +28,8 @@ const SHORT_TURN: Duration = Duration::from_millis(100);
 /// The bounds of the first stall timeout. Within them, it is a third of the available time.
 const MIN_STALL_TIMEOUT: Duration = Duration::from_millis(500);
 const MAX_FIRST_STALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// How many methods have their duration recorded.
+const MAX_METHODS: usize = 256;
 
 /// An actor type, and one of its methods.
 type ActorMethod = (String, String);
@@ -73,21 +79,28 @@ pub struct FinalDrain {
     stall_timeout: Duration,
     /// When the first stall under the present timeout began.
     stalled_at: Option<Instant>,
-    /// From here on, a stall changes nothing. If a turn hangs, the others then still end before the deadline.
-    last_stall_ends: Instant,
+    /// Until when a stall serves all calls.
+    serves_all_until: Instant,
+    /// The method and the age of each turn at the last observation.
+    observed: BTreeMap<LiveCallId, (ActorMethod, Duration)>,
+    /// The longest turn of each method that has ended.
+    durations: BTreeMap<ActorMethod, Duration>,
+    deadline: Instant,
 }
 
 impl FinalDrain {
     /// Begins a drain whose remaining turns are cut off at `deadline`.
     pub fn new(now: Instant, deadline: Instant) -> Self {
-        let stall_timeout = (deadline.saturating_since(now) / 3).clamp(MIN_STALL_TIMEOUT, MAX_FIRST_STALL_TIMEOUT);
         Self {
             entry_points: Vec::new(),
             oldest: None,
             progressed_at: now,
-            stall_timeout,
+            stall_timeout: (deadline.saturating_since(now) / 3).clamp(MIN_STALL_TIMEOUT, MAX_FIRST_STALL_TIMEOUT),
             stalled_at: None,
-            last_stall_ends: deadline.saturating_sub(stall_timeout / 2),
+            serves_all_until: now,
+            observed: BTreeMap::new(),
+            durations: BTreeMap::new(),
+            deadline,
         }
     }
 
@@ -97,30 +110,54 @@ impl FinalDrain {
     pub fn observe(&mut self, now: Instant, running: &[LiveCall]) -> NeededCalls {
         let oldest = running.iter().min_by_key(|turn| (turn.since, turn.id));
         self.follow_oldest(now, oldest);
+        self.record_durations(running);
 
-        let entry_point =
-            oldest.filter(|turn| turn.age() >= SHORT_TURN).map(|turn| (turn.actor_type.clone(), turn.method.clone()));
-        let may_stall = now < self.last_stall_ends;
-        let waited = now.saturating_since(self.progressed_at);
-        if may_stall && waited >= self.stall_timeout / 2 {
-            self.stalled_at.get_or_insert(now);
-            self.entry_points.clear();
-        }
-
-        let held_methods = match entry_point {
-            _ if may_stall && waited >= self.stall_timeout => Some(Vec::new()),
-            None => None,
-            Some(method) => {
-                if !self.entry_points.contains(&method) {
-                    self.entry_points.push(method);
-                }
-                Some(self.entry_points.clone())
-            }
-        };
         NeededCalls {
             marks: running.iter().filter_map(|turn| turn.mark).collect(),
             chains: running.iter().filter_map(|turn| turn.chain.clone()).collect(),
-            held_methods,
+            held_methods: self.held_methods(now, oldest),
+        }
+    }
+
+    /// Returns `None` to hold all methods back.
+    fn held_methods(&mut self, now: Instant, oldest: Option<&LiveCall>) -> Option<Vec<ActorMethod>> {
+        let waited = now.saturating_since(self.progressed_at);
+        if waited >= self.stall_timeout / 2 {
+            self.stalled_at.get_or_insert(now);
+            self.entry_points = self.too_long_methods(now);
+        }
+        if waited >= self.stall_timeout {
+            // This outlasts the oldest turn, so that the released backlog does not get stuck as a whole.
+            self.serves_all_until = now.saturating_add(MIN_STALL_TIMEOUT);
+        }
+        if now < self.serves_all_until {
+            return Some(self.too_long_methods(now));
+        }
+
+        let entry_point = oldest.filter(|turn| turn.age() >= SHORT_TURN).map(actor_method)?;
+        if !self.entry_points.contains(&entry_point) {
+            self.entry_points.push(entry_point);
+        }
+        Some(self.entry_points.clone())
+    }
+
+    /// The methods whose next turn may not end before the deadline.
+    fn too_long_methods(&self, now: Instant) -> Vec<ActorMethod> {
+        let left = self.deadline.saturating_since(now);
+        let too_long = self.durations.iter().filter(|(_, duration)| **duration + **duration / 4 >= left);
+        too_long.map(|(method, _)| method.clone()).collect()
+    }
+
+    fn record_durations(&mut self, running: &[LiveCall]) {
+        let observed = running.iter().map(|turn| (turn.id, (actor_method(turn), turn.age()))).collect();
+        let mut ended = std::mem::replace(&mut self.observed, observed);
+        ended.retain(|id, _| !self.observed.contains_key(id));
+
+        for (method, age) in ended.into_values() {
+            if self.durations.len() < MAX_METHODS {
+                let longest = self.durations.entry(method).or_default();
+                *longest = age.max(*longest);
+            }
         }
     }
 
@@ -138,6 +175,10 @@ impl FinalDrain {
             self.stalled_at = None;
         }
     }
+}
+
+fn actor_method(turn: &LiveCall) -> ActorMethod {
+    (turn.actor_type.clone(), turn.method.clone())
 }
 
 #[cfg(test)]
@@ -200,12 +241,18 @@ mod tests {
     #[test]
     fn steady_load_without_a_context_drains_within_the_default_grace() {
         const ORDER: CallPath = &[("order", 300), ("pay", 20)];
-        let loads: [&[(CallPath, u64)]; 6] = [
+        let loads: [&[(CallPath, u64)]; 8] = [
             &[(&[("pay", 30)], 10)],
             &[(ORDER, 50), (&[("pay", 20)], 10)],
             &[(ORDER, 50), (&[("refund", 400), ("pay", 20)], 70)],
             &[(&[("cart", 200), ("order", 200), ("pay", 200)], 50)],
             &[(&[("order", 3_000), ("pay", 20)], 500)],
+            &[(&[("order", 3_000)], 1_900)],
+            &[
+                (&[("report", 4_200)], STOP_MS),
+                (&[("order", 1_000), ("pay", 20)], 3_000),
+                (&[("buy", 900), ("pay", 20)], 200),
+            ],
             // The oldest turn is a payment, although orders need payments, too.
             &[(&[("order", 50), ("pay", 300)], 400), (&[("pay", 300)], 20)],
         ];
