@@ -1,5 +1,6 @@
 //! Finds the tokens of operators in the data directories of this machine's nodes.
 
+use std::collections::BTreeSet;
 use std::net::{ToSocketAddrs, UdpSocket};
 
 use anyhow::{Context, bail};
@@ -24,10 +25,17 @@ pub fn read(registry: &NodeRegistry, node: &RunningNode, role: OperatorRole) -> 
 }
 
 /// The node of this machine that answers at `endpoint`. It may listen at more addresses than the one that it has registered.
+///
+/// Returns `None` if nodes of several users claim the address: a service writes its own entry, and may lie.
 pub fn node_at<'a>(endpoint: &ApiEndpoint, running: &'a [RunningNode]) -> Option<&'a RunningNode> {
     let is_registered = |entry: &&RunningNode| {
         ApiEndpoint::parse(&entry.http_address).is_ok_and(|registered| registered.authority == endpoint.authority)
     };
+    let users: BTreeSet<_> = running.iter().filter(is_registered).map(|node| node.realm.service_user).collect();
+    if users.len() > 1 {
+        return None;
+    }
+
     running.iter().find(is_registered).or_else(|| {
         let mut addresses = endpoint.authority.to_socket_addrs().ok()?;
         // Only an address of this machine can be bound.
@@ -58,5 +66,10 @@ mod tests {
         assert_eq!(found("127.0.0.3:3500").as_deref(), Some("http://127.0.0.1:3500"), "an address of this machine");
         assert_eq!(found("192.0.2.1:3500"), None, "a node of another machine");
         assert_eq!(found("127.0.0.1:3600"), None);
+
+        let mut impostor = running[0].clone();
+        impostor.realm.service_user = Some(61_000);
+        let endpoint = ApiEndpoint::parse("127.0.0.1:3500").unwrap();
+        assert!(node_at(&endpoint, &[impostor, running[0].clone()]).is_none());
     }
 }

@@ -143,13 +143,17 @@ impl FlagSpec {
 
 /// The values of a command line, by flag name. Has only names of the table.
 #[derive(Debug, Clone, Default)]
-pub struct GivenFlags(BTreeMap<&'static str, Vec<String>>);
+pub struct GivenFlags {
+    values: BTreeMap<&'static str, Vec<String>>,
+    /// The flags whose values are from the environment.
+    inherited: Vec<&'static str>,
+}
 
 impl GivenFlags {
     /// The last value of `name`. An empty value counts as absent, as in `daprd`.
     pub fn text(&self, name: &str) -> Option<&str> {
         debug_assert!(FLAGS.iter().any(|flag| flag.name == name), "{name} is not in the table");
-        self.0.get(name)?.last().map(String::as_str).map(str::trim).filter(|value| !value.is_empty())
+        self.values.get(name)?.last().map(String::as_str).map(str::trim).filter(|value| !value.is_empty())
     }
 
     /// Whether `name` is given with an empty last value. Most often a script has used an unset variable.
@@ -160,7 +164,7 @@ impl GivenFlags {
     /// All values of `name`, split at commas, without empty ones.
     pub fn list(&self, name: &str) -> Vec<String> {
         debug_assert!(FLAGS.iter().any(|flag| flag.name == name), "{name} is not in the table");
-        let values = self.0.get(name).map(Vec::as_slice).unwrap_or_default();
+        let values = self.values.get(name).map(Vec::as_slice).unwrap_or_default();
         values
             .iter()
             .flat_map(|value| value.split(','))
@@ -170,13 +174,18 @@ impl GivenFlags {
             .collect()
     }
 
+    /// Whether `name` has a value that is not from the environment.
+    pub fn is_explicit(&self, name: &str) -> bool {
+        self.text(name).is_some() && !self.inherited.contains(&name)
+    }
+
     /// Whether `name` is given, with any value.
     pub fn has(&self, name: &str) -> bool {
-        self.0.contains_key(name)
+        self.values.contains_key(name)
     }
 
     pub fn set(&mut self, name: &'static str, value: impl Into<String>) {
-        self.0.entry(name).or_default().push(value.into());
+        self.values.entry(name).or_default().push(value.into());
     }
 
     /// Adds the environment's value for each flag that is absent.
@@ -186,6 +195,7 @@ impl GivenFlags {
                 && !self.has(flag.name)
             {
                 self.set(flag.name, value);
+                self.inherited.push(flag.name);
             }
         }
     }

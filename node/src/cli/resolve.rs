@@ -118,7 +118,8 @@ fn launch(reader: &mut FlagReader<'_>, child: Option<app_process::AppCommand>) -
         ProgramName::Callboard | ProgramName::Dapr => http.listen.clone(),
     });
     let data = data(reader, &cluster, &node_name, &join, advertise.as_deref());
-    let names_cluster = !join.is_empty() || reader.given.text("cluster").is_some();
+    // A project may export the name of its cluster for all commands, also for its tests.
+    let names_cluster = !join.is_empty() || reader.given.is_explicit("cluster");
     let base = Config::new(&app_id);
     let config = Config {
         namespace: reader.env.get("NAMESPACE").unwrap_or(callboard_config::DEFAULT_NAMESPACE).to_owned(),

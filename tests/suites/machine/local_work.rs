@@ -49,8 +49,9 @@ async fn an_ephemeral_node_reaches_real_data_only_if_it_names_the_cluster() {
     let named = start_ephemeral(home, "tool", &["--cluster=default"]).await;
     assert_eq!(count(&named).await, 4);
 
-    // The next one joins the test, although an ephemeral node of the real cluster runs, too.
-    let till = start_ephemeral(home, "till", &[]).await;
+    // The next one joins the test, although an ephemeral node of the real cluster runs, and a variable names that cluster.
+    let till =
+        Service::start_as(home, "till", |setup| setup.arg("--ephemeral").env("CALLBOARD_CLUSTER", "default")).await;
     reaches(test.node.http(), "till").await;
     assert_eq!(count(&till).await, 2);
 }
