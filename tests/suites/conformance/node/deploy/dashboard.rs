@@ -41,6 +41,9 @@ async fn the_dashboard_shows_the_actors_topics_and_workflows_of_an_app_beside_a_
     let mut checks = Vec::new();
     for query in queries() {
         checks.push(format!("absent(({}) >= 0)", query.replace("$app", "shop")));
+        if query.contains("topic") {
+            assert!(query.contains("namespace, component, topic"), "equal names are merged: {query}");
+        }
         if query.contains("$app") {
             checks.push(query.replace("$app", "storage"));
         }
