@@ -83,6 +83,7 @@ fn start_parts(
     let started_subscriber = Arc::new(OnceLock::new());
     let offers = PublishedOffers::new(Vec::new());
     let alias_cache = Arc::new(AliasCache::default());
+    let pod_cache = Arc::new(super::readiness::pod_status::PodCache::default());
     let workers = Workers::new(parts::workers_context(&joined));
     let telemetry = InstanceTelemetry::new(WorkflowApp::new(&*config.namespace, &*config.app_id), &config.metrics);
 
@@ -102,12 +103,13 @@ fn start_parts(
     let answers = actors.answer_live_calls(answers);
     let answers = telemetry.answer(workers.answer_questions(answers));
     let answers = access::answer(answers, config.clone(), resources.clone());
-    let answers = super::readiness::pod_status::answer(answers, config.secrets.kubernetes.clone(), tasks);
+    let answers = pod_cache.clone().answer(answers, config.secrets.kubernetes.clone(), tasks);
 
     // 3. The node accepts links, and gossips. From here on, other nodes rely on it.
     let member = starting.serve(handlers, answers)?;
 
     // 4. The parts and tasks that follow the cluster.
+    pod_cache.connect(member.gossip.view());
     let aliases =
         AliasResolver::start(config, resources.clone(), broker.clone(), member.questions.clone(), alias_cache, tasks);
     let subscriber = Subscriber::start(config, app.clone(), actors.clone(), resources.clone(), aliases, tasks);

@@ -11,6 +11,7 @@
   "join" (printf "%s:50002" (include "callboard.nodes" .))
   "secret" (include "callboard.secret" .)
   "apiToken" .Values.sidecar.apiToken
+  "readPodStatus" .Values.storage.readPodStatus
   "resources" .Values.sidecar.resources
   "securityContext" (include "callboard.containerSecurity" (list . .Values.sidecar) | fromYaml)
   "extraArgs" .Values.sidecar.extraArgs

@@ -2,9 +2,12 @@
 //!
 //! A sidecar has the service account of its app, which must not read pods: each has a part of its `APP_API_TOKEN`.
 //! While the condition cannot be read, the last known one stays.
+//!
+//! A storage node reads only pods that have the namespace and the name of a running member. So each member takes at most
+//! one entry of the cache, and learns nothing about other pods.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use callboard_api::NodeContext;
@@ -12,18 +15,22 @@ use callboard_base::clock;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_config::secrets::KubernetesAccess;
 use callboard_engine::Instant;
-use callboard_engine::cluster::view::ViewRole;
+use callboard_engine::cluster::view::{ClusterView, NodePresence, ViewRole};
 use callboard_network::questions::{NodeQuestion, QuestionHandlers};
 use callboard_resources::kubernetes_api;
 use callboard_types::NodeId;
+use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use tokio::sync::watch;
 
 /// The interval of a sidecar's questions.
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause after a storage node has read all pods. It reads one at a time, which limits the load on the API server.
+/// The pause after a storage node has read all pods.
 const READ_INTERVAL: Duration = Duration::from_secs(2);
+/// [`kubernetes_api`] allows a process four requests at a time. One stays free for secret stores.
+const CONCURRENT_READS: usize = 3;
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// A pod is forgotten if its sidecar has not asked for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -91,23 +98,11 @@ fn storage_node(node: &NodeContext, choice: usize) -> Option<NodeId> {
     Some(storage[choice.checked_rem(storage.len())?].node)
 }
 
-/// Lets this node tell sidecars whether their pods are ready. `access` is `None` outside Kubernetes.
-pub fn answer(handlers: QuestionHandlers, access: Option<KubernetesAccess>, tasks: &Tasks) -> QuestionHandlers {
-    let Some(access) = access else {
-        return handlers.on(|_: PodQuestion| PodReadiness::Unreadable { reason: "it runs in no pod".to_owned() });
-    };
-
-    let cache = Arc::new(PodCache { access, pods: Mutex::default() });
-    let refreshing = tasks.stop_token().run_until_cancelled_owned(cache.clone().refresh());
-    tasks.spawn(TaskKind::Service, "pod-status", async move {
-        refreshing.await;
-    });
-    handlers.on(move |pod: PodQuestion| cache.get(pod))
-}
-
 /// The pods that sidecars have asked for lately.
-struct PodCache {
-    access: KubernetesAccess,
+#[derive(Default)]
+pub struct PodCache {
+    /// Empty until the node gossips.
+    view: OnceLock<watch::Receiver<Arc<ClusterView>>>,
     pods: Mutex<BTreeMap<PodQuestion, CachedPod>>,
 }
 
@@ -117,9 +112,38 @@ struct CachedPod {
 }
 
 impl PodCache {
+    /// Lets this node tell sidecars whether their pods are ready. `access` is `None` outside Kubernetes.
+    pub fn answer(
+        self: Arc<Self>,
+        handlers: QuestionHandlers,
+        access: Option<KubernetesAccess>,
+        tasks: &Tasks,
+    ) -> QuestionHandlers {
+        let Some(access) = access else {
+            return handlers.on(|_: PodQuestion| PodReadiness::Unreadable { reason: "it runs in no pod".to_owned() });
+        };
+
+        let refreshing = tasks.stop_token().run_until_cancelled_owned(self.clone().refresh(access));
+        tasks.spawn(TaskKind::Service, "pod-status", async move {
+            refreshing.await;
+        });
+        handlers.on(move |pod: PodQuestion| self.get(pod))
+    }
+
+    /// Supplies the members whose pods may be read. Until then, each question is pending.
+    pub fn connect(&self, view: watch::Receiver<Arc<ClusterView>>) {
+        self.view.get_or_init(|| view);
+    }
+
     fn get(&self, pod: PodQuestion) -> PodReadiness {
         if !kubernetes_api::is_name(&pod.namespace) || !kubernetes_api::is_name(&pod.name) {
             return PodReadiness::Unreadable { reason: "no pod can have this name".to_owned() };
+        }
+
+        let Some(view) = self.view.get().map(|view| view.borrow().clone()) else { return PodReadiness::Pending };
+        let mut running = view.nodes().filter(|node| node.presence != NodePresence::Down);
+        if !running.any(|node| *node.name == *pod.name && *node.namespace == *pod.namespace) {
+            return PodReadiness::Unreadable { reason: "it knows no node whose --node-name is this pod".to_owned() };
         }
 
         let mut pods = self.pods.lock();
@@ -133,24 +157,26 @@ impl PodCache {
         cached.readiness.clone()
     }
 
-    async fn refresh(self: Arc<Self>) {
+    async fn refresh(self: Arc<Self>, access: KubernetesAccess) {
         loop {
             tokio::time::sleep(READ_INTERVAL).await;
             let now = clock::monotonic();
             self.pods.lock().retain(|_, cached| now.saturating_since(cached.asked_at) < IDLE_TIMEOUT);
 
             let wanted: Vec<_> = self.pods.lock().keys().cloned().collect();
-            for pod in wanted {
-                let readiness = self.read(&pod).await;
+            let access = &access;
+            let reads = stream::iter(wanted).map(|pod| async move { (Self::read(access, &pod).await, pod) });
+            let mut results = reads.buffer_unordered(CONCURRENT_READS);
+            while let Some((readiness, pod)) = results.next().await {
                 self.pods.lock().entry(pod).and_modify(|cached| cached.readiness = readiness);
             }
         }
     }
 
-    async fn read(&self, pod: &PodQuestion) -> PodReadiness {
+    async fn read(access: &KubernetesAccess, pod: &PodQuestion) -> PodReadiness {
         // With this version, the API server responds from its cache.
         let path = format!("/api/v1/namespaces/{}/pods/{}?resourceVersion=0", pod.namespace, pod.name);
-        match kubernetes_api::get::<Value>(&self.access, &path, READ_TIMEOUT).await {
+        match kubernetes_api::get::<Value>(access, &path, READ_TIMEOUT).await {
             Ok(object) => {
                 let mut conditions = object["status"]["conditions"].as_array().into_iter().flatten();
                 let is_ready = conditions.any(|one| one["type"] == "Ready" && one["status"] == "True");
@@ -158,5 +184,20 @@ impl PodCache {
             }
             Err(error) => PodReadiness::Unreadable { reason: error.to_string() },
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pod_without_a_member_takes_no_entry() {
+        let cache = PodCache::default();
+        cache.connect(watch::channel(Arc::default()).1);
+
+        let readiness = cache.get(PodQuestion { namespace: "shop".to_owned(), name: "invented".to_owned() });
+        assert!(matches!(readiness, PodReadiness::Unreadable { .. }), "{readiness:?}");
+        assert!(cache.pods.lock().is_empty());
     }
 }

@@ -3,6 +3,7 @@
 //! Sources: "Configure Liveness, Readiness and Startup Probes" in the documentation of Kubernetes, and "GRPC Health
 //! Checking Protocol".
 
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
@@ -44,6 +45,7 @@ pub(super) async fn follow(node: &NodeContext, probes: &[ReadinessProbe], host: 
                 let mut states = states.lock();
                 states[index].record(probe, has_passed);
                 super::announce(node, states.iter().all(|state| state.is_ready));
+                states[index].is_final(probe)
             })
         });
 
@@ -56,13 +58,13 @@ pub(super) async fn follow(node: &NodeContext, probes: &[ReadinessProbe], host: 
     }
 }
 
-/// Runs one probe in each of its periods, and reports whether it has passed.
-async fn repeat(node: &NodeContext, probe: &ReadinessProbe, host: &str, report: impl Fn(bool)) {
-    tokio::time::sleep(Duration::from_secs(probe.initial_delay_seconds.into())).await;
-    // An earlier probe would fail, and keep the app waiting for a whole period.
+/// Runs one probe in each of its periods, and reports whether it has passed, until `report` says that this is final.
+async fn repeat(node: &NodeContext, probe: &ReadinessProbe, host: &str, report: impl Fn(bool) -> bool) {
+    // The open port is the first sign of the app's container, which may start long after its sidecar.
     if node.app().watch().wait_for(|view| view.port_open).await.is_err() {
         return;
     }
+    tokio::time::sleep(Duration::from_secs(probe.initial_delay_seconds.into())).await;
 
     let mut periods = tokio::time::interval(Duration::from_secs(probe.period_seconds.get().into()));
     periods.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -77,7 +79,10 @@ async fn repeat(node: &NodeContext, probe: &ReadinessProbe, host: &str, report: 
         }
 
         has_failed = result.is_err();
-        report(result.is_ok());
+        if report(result.is_ok()) {
+            // `follow` must keep waiting for the next process of the app.
+            std::future::pending::<()>().await;
+        }
     }
 }
 
@@ -90,6 +95,11 @@ struct ProbeState {
 }
 
 impl ProbeState {
+    /// Whether no later result can count. The injector gives a `startupProbe` this threshold.
+    fn is_final(&self, probe: &ReadinessProbe) -> bool {
+        self.is_ready && probe.failure_threshold == NonZeroU32::MAX
+    }
+
     fn record(&mut self, probe: &ReadinessProbe, has_passed: bool) {
         self.streak = if has_passed == self.is_ready { 0 } else { self.streak + 1 };
 

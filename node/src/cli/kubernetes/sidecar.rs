@@ -61,6 +61,8 @@ pub struct SidecarSettings {
     secret: String,
     /// Whether a pod that names no token of its own gets `api-token`.
     api_token: bool,
+    /// Whether the storage nodes may read pods, and so can tell the results of `exec` probes.
+    read_pod_status: bool,
     /// `requests` and `limits`, each by resource.
     resources: BTreeMap<String, Map<String, Value>>,
     security_context: Map<String, Value>,
@@ -131,8 +133,9 @@ pub fn inject(mut pod: AdmittedPod, settings: &SidecarSettings, nonce: &str) -> 
         return Ok(PodChange { patch: Vec::new(), warnings: vec![warning] });
     }
     let mut flags = flags(&mut asked, &pod.metadata.name);
+    let mut warnings = Vec::new();
     if flags.contains_key("app-port") {
-        flags.extend(readiness_flag(&pod.spec));
+        flags.extend(readiness_flag(&pod.spec, settings, &mut warnings));
     }
     let (launch, mistakes) = resolve::attempt(given(&flags), &ProcessEnv::default(), ProgramName::Callboard, None);
     asked.mistakes.extend(mistakes);
@@ -185,7 +188,8 @@ pub fn inject(mut pod: AdmittedPod, settings: &SidecarSettings, nonce: &str) -> 
     let pull_secrets = settings.image_pull_secrets.iter().map(|name| json!({ "name": name }));
     add_missing(&mut pod.spec.image_pull_secrets, pull_secrets);
     mark(&mut pod.metadata, &launch.config.app_id, metrics, settings);
-    Ok(PodChange { warnings: asked.finish()?, patch: patch(&pod) })
+    warnings.extend(asked.finish()?);
+    Ok(PodChange { warnings, patch: patch(&pod) })
 }
 
 /// The user of the first container. `None`: only its image knows it, or it is root, which the node must not be.
@@ -207,26 +211,44 @@ fn flags(asked: &mut PodAnnotations, pod_name: &str) -> BTreeMap<&'static str, S
     flags
 }
 
-/// The flag by which the node follows the readiness probes of all containers. `None` if there are none.
-fn readiness_flag(pod: &PodParts) -> Option<(&'static str, String)> {
+/// The flag by which the node follows the startup and readiness probes of all containers. `None` if it can follow none.
+fn readiness_flag(
+    pod: &PodParts,
+    settings: &SidecarSettings,
+    warnings: &mut Vec<String>,
+) -> Option<(&'static str, String)> {
     let apps = pod.containers.iter().map(|app| &app.other);
     let containers = apps.chain(pod.init_containers.iter().filter_map(Value::as_object));
-    let probes: Vec<Value> = containers.filter_map(readiness_probe).collect();
+    let (probes, kubelet_only): (Vec<Value>, Vec<Value>) = containers
+        .flat_map(|container| [startup_probe(container), container_probe(container, "readinessProbe")])
+        .flatten()
+        .partition(|probe| ReadinessProbe::deserialize(probe).is_ok());
+
+    if !kubelet_only.is_empty() {
+        if settings.read_pod_status {
+            return Some(("app-readiness-of-pod", "$(POD_NAME)".to_owned()));
+        }
+        warnings
+            .push("invocations follow only the network probes of this pod: storage.readPodStatus is false".to_owned());
+    }
     if probes.is_empty() {
         return None;
     }
 
-    if probes.iter().any(|probe| ReadinessProbe::deserialize(probe).is_err()) {
-        // Only the kubelet can run this probe, as with `exec`.
-        return Some(("app-readiness-of-pod", "$(POD_NAME)".to_owned()));
-    }
     // The kubelet expands `$(NAME)` in arguments, but not in probes.
     Some(("app-readiness-probes", Value::Array(probes).to_string().replace('$', r"\u0024")))
 }
 
-/// The `readinessProbe` of a container, with a number in place of a named port.
-fn readiness_probe(container: &Map<String, Value>) -> Option<Value> {
-    let mut probe = container.get("readinessProbe")?.clone();
+/// The `startupProbe` of a container, as a readiness probe that must pass only once.
+fn startup_probe(container: &Map<String, Value>) -> Option<Value> {
+    let mut probe = container_probe(container, "startupProbe")?;
+    probe.as_object_mut()?.insert("failureThreshold".to_owned(), json!(u32::MAX));
+    Some(probe)
+}
+
+/// The probe in `field` of a container, with a number in place of a named port.
+fn container_probe(container: &Map<String, Value>, field: &str) -> Option<Value> {
+    let mut probe = container.get(field)?.clone();
     let declared = container.get("ports").and_then(Value::as_array);
 
     for port in probe.as_object_mut()?.values_mut().filter_map(|action| action.get_mut("port")) {

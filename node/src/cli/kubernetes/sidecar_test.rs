@@ -13,6 +13,7 @@ fn settings() -> SidecarSettings {
         "image": "callboard:1", "imagePullPolicy": "Never", "imagePullSecrets": ["pull"], "release": "board.system",
         "join": "nodes.system.svc:50002", "secret": "tokens", "apiToken": true, "extraArgs": ["--reads=index"],
         "resources": { "requests": { "cpu": "50m", "memory": "64Mi" } }, "securityContext": { "runAsUser": 65532 },
+        "readPodStatus": true,
     });
     serde_json::from_value(settings).unwrap()
 }
@@ -257,4 +258,24 @@ fn the_sidecar_repeats_network_probes_and_follows_the_pod_for_others() {
         pod["spec"]["containers"][0]["readinessProbe"] = probe;
         assert_eq!(flag(&pod).unwrap(), "of-pod=$(POD_NAME)");
     }
+}
+
+#[test]
+fn startup_probes_count_and_exec_probes_are_skipped_if_pods_cannot_be_read() {
+    let follow = |container: Value, read_pod_status| {
+        let pod = serde_json::from_value(json!({ "containers": [container] })).unwrap();
+        let mut warnings = Vec::new();
+        let flag = super::readiness_flag(&pod, &SidecarSettings { read_pod_status, ..settings() }, &mut warnings);
+        (flag.map(|(_, value)| value), warnings.len())
+    };
+    let exec = json!({ "exec": { "command": ["true"] } });
+    let tcp = json!({ "tcpSocket": { "port": 81 } });
+    let once = json!([{ "tcpSocket": { "port": 81 }, "failureThreshold": u32::MAX }]);
+
+    assert_eq!(follow(json!({ "startupProbe": tcp }), true), (Some(once.to_string()), 0));
+    assert_eq!(follow(json!({ "readinessProbe": exec }), false), (None, 1));
+
+    let mixed = json!({ "startupProbe": exec, "readinessProbe": tcp });
+    assert_eq!(follow(mixed.clone(), true), (Some("$(POD_NAME)".to_owned()), 0));
+    assert_eq!(follow(mixed, false), (Some(json!([tcp]).to_string()), 1));
 }
