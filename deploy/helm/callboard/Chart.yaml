@@ -4,5 +4,5 @@ description: Storage nodes of a Callboard cluster, and a node beside each pod th
 type: application
 version: 0.4.0
 appVersion: 0.4.0
-# Native sidecars, and match conditions of webhooks.
+# Native sidecars, match conditions of webhooks, and ValidatingAdmissionPolicy.
 kubeVersion: ">=1.30.0-0"

@@ -68,8 +68,10 @@ spec:
   "resourceNames" (list $id)
   "verbs" (list "get" "patch") }}
 {{ include "callboard.grant" (dict "root" . "account" $name "name" (print $id "-provisioner") "namespace" "" "rule" $rule) }}
+{{- end }}
 ---
-# A role cannot name a field. Without this policy, the provisioner could send any object of the cluster to any server.
+# A role cannot name a field. Without this policy, the provisioner could get the token of any service account, have the
+# garbage collector delete its objects, or send any object of the cluster to any server.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -78,6 +80,12 @@ metadata:
 spec:
   matchConstraints:
     resourceRules:
+      - apiGroups: [""]
+        apiVersions: [v1]
+        operations: [CREATE, UPDATE]
+        resources: [secrets]
+        resourceNames: {{ list $tokens $injector | compact | toJson }}
+        scope: Namespaced
       - apiGroups: [admissionregistration.k8s.io]
         apiVersions: [v1]
         operations: [UPDATE]
@@ -88,11 +96,18 @@ spec:
     - name: is-provisioner
       expression: request.userInfo.username == 'system:serviceaccount:{{ .Release.Namespace }}:{{ $name }}'
   validations:
+    - message: the provisioner may write only Opaque and TLS Secrets
+      expression: request.kind.kind != 'Secret' || dyn(object).type in ['Opaque', 'kubernetes.io/tls']
+    - message: the provisioner may not change ownerReferences
+      expression: >-
+        request.operation == 'CREATE'
+        ? !has(object.metadata.ownerReferences)
+        : object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences
     - message: the provisioner may change only the caBundle
       expression: >-
-        size(object.webhooks) == 1
+        request.kind.kind == 'Secret' || size(dyn(object).webhooks) == 1
         {{- range list "rules" "namespaceSelector" "objectSelector" "matchConditions" "failurePolicy" "clientConfig.?service" }}
-        && object.webhooks[0].?{{ . }} == oldObject.webhooks[0].?{{ . }}
+        && dyn(object).webhooks[0].?{{ . }} == dyn(oldObject).webhooks[0].?{{ . }}
         {{- end }}
 ---
 apiVersion: admissionregistration.k8s.io/v1
@@ -103,5 +118,4 @@ metadata:
 spec:
   policyName: {{ $id }}-provisioner
   validationActions: [Deny]
-{{- end }}
 {{- end }}

@@ -4,6 +4,9 @@
 //! control loop and no Job, because a sync may remove the webhook's `caBundle` at any time, and `kubectl apply` runs no
 //! hooks. It generates only what is missing, and copies the join token into each namespace with apps.
 //!
+//! It never takes a join token from a namespace with apps, whose users could plant one. So a Secret that was deleted
+//! may return with a new token, which does not fit the running cluster. A generated token therefore replaces no other.
+//!
 //! It writes by server-side apply. Unlike a POST, that names its object, so even the right to create is limited to the
 //! chart's own Secrets. A write fails if its Secret has changed since it was read, so two provisioners agree.
 //!
@@ -35,6 +38,8 @@ const FIELD_MANAGER: &str = "callboard-provisioner";
 /// Names the release of a Secret. Argo CD would prune a Secret with the usual label, `app.kubernetes.io/instance`.
 const RELEASE_LABEL: &str = "callboard/secret-of";
 const JOIN_TOKEN: &str = "join-token";
+/// Only in the release's namespace. It equals [`JOIN_TOKEN`] until an operator writes another token there.
+const GENERATED_JOIN_TOKEN: &str = "generated-join-token";
 
 #[derive(Debug, Args)]
 pub struct ProvisionerArgs {
@@ -75,8 +80,15 @@ pub async fn run(args: ProvisionerArgs, env: &ProcessEnv, shutdown: &ShutdownSig
 struct SecretProvisioner {
     args: ProvisionerArgs,
     access: KubernetesAccess,
-    /// The join token that was last seen in the release's namespace, in base64.
-    join_token: Option<String>,
+    /// The join token that was last seen in the release's namespace.
+    join_token: Option<ReleaseJoinToken>,
+}
+
+#[derive(Clone)]
+struct ReleaseJoinToken {
+    base64: String,
+    /// `false`: an operator has written it.
+    is_generated: bool,
 }
 
 /// A Secret as it was read.
@@ -122,8 +134,7 @@ impl SecretProvisioner {
         match self.ensure_own_tokens(name).await {
             Ok(join_token) => {
                 for namespace in &self.args.app_namespace {
-                    let copy = async { self.ensure_tokens(self.read(namespace, name).await?, &join_token).await };
-                    errors.extend(copy.await.err());
+                    errors.extend(self.ensure_copy(namespace, name, &join_token).await.err());
                 }
                 self.join_token = Some(join_token);
             }
@@ -133,41 +144,55 @@ impl SecretProvisioner {
     }
 
     /// Completes the Secret in the release's namespace, and returns its join token.
-    async fn ensure_own_tokens(&self, name: &str) -> anyhow::Result<String> {
+    async fn ensure_own_tokens(&self, name: &str) -> anyhow::Result<ReleaseJoinToken> {
         let secret = self.read(&self.args.namespace, name).await?;
-        let join_token = match secret.data.get(JOIN_TOKEN).or(self.join_token.as_ref()) {
-            Some(known) => known.clone(),
-            None => self.recover_or_generate_join_token(name).await?,
-        };
+        let stored = secret.data.get(JOIN_TOKEN).map(|stored| ReleaseJoinToken {
+            base64: stored.clone(),
+            is_generated: secret.data.get(GENERATED_JOIN_TOKEN) == Some(stored),
+        });
+        let join_token = stored.or_else(|| self.join_token.clone()).unwrap_or_else(|| {
+            tracing::info!("generating a join token for a new cluster");
+            ReleaseJoinToken { base64: BASE64_STANDARD.encode(token::write(&token::generate())), is_generated: true }
+        });
 
-        self.ensure_tokens(secret, &join_token).await?;
+        let mut data = secret.data.clone();
+        data.insert(JOIN_TOKEN.to_owned(), join_token.base64.clone());
+        if join_token.is_generated {
+            data.insert(GENERATED_JOIN_TOKEN.to_owned(), join_token.base64.clone());
+        }
+        self.write_with_api_tokens(&secret, data).await?;
         Ok(join_token)
     }
 
-    /// If the Secret was deleted, only its former token fits the running cluster.
-    async fn recover_or_generate_join_token(&self, name: &str) -> anyhow::Result<String> {
-        for namespace in &self.args.app_namespace {
-            let copy = self.read(namespace, name).await?;
-            if let Some(known) = copy.data.get(JOIN_TOKEN).filter(|_| copy.is_labelled) {
-                return Ok(known.clone());
-            }
-        }
+    /// Completes the Secret in a namespace with apps.
+    async fn ensure_copy(&self, namespace: &str, name: &str, join_token: &ReleaseJoinToken) -> anyhow::Result<()> {
+        let secret = self.read(namespace, name).await?;
+        let mut data = secret.data.clone();
 
-        tracing::info!("generating a join token for a new cluster");
-        Ok(BASE64_STANDARD.encode(token::write(&token::generate())))
+        let former = data.insert(JOIN_TOKEN.to_owned(), join_token.base64.clone());
+        if former.is_some_and(|former| former != join_token.base64) {
+            // A Secret of the same name that another tool has made may belong to another cluster.
+            ensure!(secret.is_labelled, "{} has the join token of another cluster", secret.path);
+            ensure!(
+                !join_token.is_generated,
+                "the Secret {namespace}/{name} keeps a join token that differs from the generated one. If {own}/{name} \
+                 was deleted, run `callboard token` in a storage pod, and write the output into its key {JOIN_TOKEN}. \
+                 Otherwise delete {namespace}/{name}",
+                own = self.args.namespace,
+            );
+        }
+        self.write_with_api_tokens(&secret, data).await
     }
 
-    async fn ensure_tokens(&self, secret: ProvisionedSecret, join_token: &str) -> anyhow::Result<()> {
-        let mut data = secret.data.clone();
-        // A Secret of the same name that another tool has made may belong to another cluster.
-        let former = data.insert(JOIN_TOKEN.to_owned(), join_token.to_owned());
-        let is_foreign = !secret.is_labelled && former.is_some_and(|former| former != join_token);
-        ensure!(!is_foreign, "{} has the join token of another cluster", secret.path);
-
+    async fn write_with_api_tokens(
+        &self,
+        secret: &ProvisionedSecret,
+        mut data: BTreeMap<String, String>,
+    ) -> anyhow::Result<()> {
         for key in ["api-token", "app-token"] {
             data.entry(key.to_owned()).or_insert_with(|| BASE64_STANDARD.encode(random_text()));
         }
-        self.write(&secret, &data).await
+        self.write(secret, &data).await
     }
 
     /// The certificate is self-signed and does not expire. Only the API server trusts it, and only for this webhook.

@@ -9,6 +9,7 @@ use serde_json::json;
 
 use super::{ControlPlane, PROVISIONED, STARTS_WITHIN, wait_for_log};
 
+const AS_PROVISIONER: &str = "--as=system:serviceaccount:board:callboard-provisioner";
 const WEBHOOK: &str = "mutatingwebhookconfiguration callboard.board";
 
 fn sync(plane: &ControlPlane, verb: &str) {
@@ -45,25 +46,49 @@ async fn secrets_are_generated_once_and_survive_each_kind_of_sync() {
         assert!(has_bundle() && plane.secrets() == generated, "{verb}");
     }
 
-    // A replaced webhook gets its bundle again, and a deleted Secret its join token.
+    // A replaced webhook gets its bundle again. A deleted Secret neither adopts nor replaces the apps' join token.
     sync(&plane, "replace");
     assert!(!has_bundle() && plane.secrets() == generated);
     plane.run("kubectl -n board delete secret callboard");
     let provisioner = plane.spawn("restarted", &mut command);
-    wait_for_log(&provisioner, PROVISIONED).await;
+    wait_for_log(&provisioner, "run `callboard token` in a storage pod").await;
+    drop(provisioner);
+    let provisioner = plane.spawn("restarted-again", &mut command);
+    wait_for_log(&provisioner, "run `callboard token` in a storage pod").await;
     let restored = plane.secrets();
     assert!(has_bundle() && restored[1..] == generated[1..]);
-    assert_eq!(restored[0]["join-token"], board["join-token"]);
+    assert_ne!(restored[0]["join-token"], shop["join-token"]);
+
+    let patch = json!({ "stringData": { "join-token": board["join-token"] } });
+    plane.run(&format!("kubectl -n board patch secret callboard -p {patch}"));
+    wait_for_log(&provisioner, PROVISIONED).await;
 
     plane.run(r#"kubectl -n board patch secret callboard -p {"stringData":{"join-token":"rotated"}}"#);
     expect_least_privileges(&plane).await;
     let copied = async || Some(plane.secrets()).filter(|[_, copy, _]| copy["join-token"] == "rotated");
     let [_, copy, _] = eventually(STARTS_WITHIN, "the apps get the rotated token", copied).await;
     assert_eq!(copy["api-token"], shop["api-token"]);
+
+    drop(provisioner);
+    expect_no_account_token(&plane);
+}
+
+/// Kubernetes would fill such a Secret with a token of the named account.
+fn expect_no_account_token(plane: &ControlPlane) {
+    let secret = json!({
+        "apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/service-account-token",
+        "metadata": { "name": "callboard", "annotations": { "kubernetes.io/service-account.name": "default" } },
+    });
+    fs::write(plane.home.path().join("secret.json"), secret.to_string()).expect("write the object");
+    plane.run("kubectl -n shop delete secret callboard");
+
+    let line = format!("kubectl -n shop {AS_PROVISIONER} apply --server-side -f secret.json");
+    let why = plane.attempt(&line).expect_err("the policy refuses the type");
+    assert!(why.contains("only Opaque and TLS"), "{why}");
 }
 
 async fn expect_least_privileges(plane: &ControlPlane) {
-    let kubectl = "kubectl -n board --as=system:serviceaccount:board:callboard-provisioner";
+    let kubectl = format!("kubectl -n board {AS_PROVISIONER}");
     for line in ["get secrets", "get secret backup-key", "create secret generic other", "delete secret callboard"] {
         let why = plane.attempt(&format!("{kubectl} {line}")).expect_err(line);
         assert!(why.contains("forbidden"), "{why}");
@@ -76,5 +101,12 @@ async fn expect_least_privileges(plane: &ControlPlane) {
         let line = format!("{kubectl} patch {WEBHOOK} --dry-run=server --type=json -p {patch}");
         let why = eventually(TIMEOUT, "the policy refuses the change", async || plane.attempt(&line).err()).await;
         assert!(why.contains("only the caBundle"), "{why}");
+    }
+
+    let owner = json!({ "apiVersion": "v1", "kind": "Namespace", "name": "gone", "uid": "1" });
+    let patch = json!({ "metadata": { "ownerReferences": [owner] } });
+    for object in [WEBHOOK, "secret callboard", "secret callboard-injector"] {
+        let why = plane.attempt(&format!("{kubectl} patch {object} -p {patch}")).expect_err(object);
+        assert!(why.contains("may not change ownerReferences"), "{why}");
     }
 }

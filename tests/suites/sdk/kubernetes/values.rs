@@ -12,6 +12,7 @@ fn two_renderings_are_equal_and_have_no_secret() {
         let objects = render(&arguments);
         assert!(objects == render(&arguments), "{values}");
         assert!(objects.iter().all(|object| object["kind"] != "Secret"), "{values}");
+        assert!(objects.iter().any(|object| object["kind"] == "ValidatingAdmissionPolicyBinding"), "{values}");
     }
 
     let provided = render("--set existingSecret=own,injector.issuerRef.name=own");
