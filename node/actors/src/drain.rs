@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::clock;
+use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 use callboard_engine::Instant;
 use callboard_engine::actor::final_drain::{FinalDrain, NeededCalls};
 use callboard_engine::actor::mailbox::MailboxCounts;
@@ -39,6 +40,7 @@ pub(crate) struct ActorDrain<'a> {
     pub host: &'a ActorHost,
     pub stop: &'a StopFlags,
     pub questions: &'a NodeQuestions,
+    pub problems: &'a NodeProblems,
     pub node: NodeId,
     pub partitions: PartitionMap,
 }
@@ -65,6 +67,13 @@ impl ActorDrain<'_> {
 
         // A turn that waits for a held call now gets an error, and may then end in time.
         let is_blocked = clock::monotonic() >= turns_by && self.has_blocked_turns();
+        if is_blocked {
+            let what =
+                "a stop has refused calls that running turns may have needed, so those may have ended only in part";
+            let advice = "run two storage nodes and two instances of the app: see `callboard help clusters`";
+            self.problems.record(Problem::new(ProblemKind::TurnsCut, what, advice), 1);
+        }
+
         self.stop.close();
         for state in self.owners.serving() {
             state.drain.close();

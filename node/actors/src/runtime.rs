@@ -190,11 +190,20 @@ impl Actors {
     /// Lets running turns end, and removes all actors from the app, within `grace`. Turns have
     /// until `turns_by`. Returns false if the time was not enough.
     pub async fn drain(&self, questions: &NodeQuestions, grace: Duration, turns_by: Instant) -> bool {
-        let ActorRouter { node, owners, owner_cache, partitions, stop, .. } = &*self.inner.router;
+        let ActorRouter { node, owners, owner_cache, partitions, stop, tasks, .. } = &*self.inner.router;
         let partitions = partitions.map();
-        ActorDrain { owners, owner_cache, host: &self.inner.host, stop, questions, node: *node, partitions }
-            .run(grace, turns_by)
-            .await
+        ActorDrain {
+            owners,
+            owner_cache,
+            host: &self.inner.host,
+            stop,
+            questions,
+            problems: tasks.problems(),
+            node: *node,
+            partitions,
+        }
+        .run(grace, turns_by)
+        .await
     }
 
     /// Reports that an event waits because no app hosts the type of its actor. If that lasts, it becomes a listed problem.

@@ -206,7 +206,7 @@ mod tests {
         let mut serial = 0;
 
         for now in (0..STOP_MS + grace_ms).step_by(TICK_MS as usize) {
-            let due = load.iter().filter(|(_, interval)| (now + TICK_MS) % interval == 0);
+            let due = load.iter().filter(|(_, interval)| (now + TICK_MS).is_multiple_of(*interval));
             requests.extend(due.map(|(path, _)| Request { path, turns: Vec::new(), works_until: now }));
             requests.retain(|request| request.turns.len() < request.path.len() || now < request.works_until);
 
