@@ -74,6 +74,7 @@ pub struct NodeStart {
 pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u8> {
     let NodeStart { mut config, mut listeners, data, app_dir, entry, child, announce, reload } = start;
     let began = clock::monotonic();
+    app_port::check_not_of_real_app(&config)?;
     egress::set_own_apis(listeners.api_addresses());
     let tasks = Tasks::new();
     let api_tls = config.api_tls.clone().map(|certificate| tls::acceptor(certificate, &tasks)).transpose();

@@ -7,6 +7,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use callboard_app::AppChannel;
+use callboard_config::{AppConfig, Config};
+use callboard_os::discovery::NodeRegistry;
 use callboard_os::port_holder;
 
 /// Most apps listen within this time.
@@ -40,6 +42,25 @@ fn where_to(port: u16, found: &BTreeSet<SocketAddr>) -> Option<String> {
         [only] => Some(format!("it listens on port {only}: give --app-port {only}")),
         several => Some(format!("it listens on ports {}: give --app-port the right one", several.join(", "))),
     }
+}
+
+/// Refuses to start a test run whose app port belongs to an app with real data. That app would handle the calls of the test,
+/// and write through its own node.
+pub fn check_not_of_real_app(config: &Config) -> anyhow::Result<()> {
+    let is_local = |app: &&AppConfig| ["127.0.0.1", "localhost", "::1"].contains(&app.address.as_str());
+    let Some(app) = config.app.as_ref().filter(is_local).filter(|_| config.needs_ephemeral_cluster) else {
+        return Ok(());
+    };
+
+    let running = NodeRegistry::of_user().running();
+    if let Some(real) = running.iter().find(|node| node.app_port == Some(app.port) && !node.realm.ephemeral) {
+        anyhow::bail!(
+            "--app-port {} belongs to the running app {}, which has real data: give this ephemeral run another port",
+            app.port,
+            real.app_id
+        );
+    }
+    Ok(())
 }
 
 #[cfg(test)]

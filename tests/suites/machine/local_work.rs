@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use callboard_tests::binary::callboard;
-use callboard_tests::node::live_in;
+use callboard_tests::node::{Setup, live_in};
 use callboard_tests::wait::TIMEOUT;
 
 use crate::service::{CAT, Service, reaches};
@@ -34,6 +34,10 @@ async fn an_ephemeral_node_reaches_real_data_only_if_it_names_the_cluster() {
     let home = home.path();
     let shop = Service::start(home, "shop").await;
     assert_eq!([count(&shop).await, count(&shop).await], [1, 2]);
+
+    let mut same_port = Setup::new("shop").app(&shop.app).of_user(home).arg("--ephemeral").spawn();
+    assert!(!same_port.wait_end(TIMEOUT).await.success());
+    assert!(same_port.log().contains("belongs to the running app shop"), "{}", same_port.log());
 
     let test = start_ephemeral(home, "shop", &[]).await;
     assert_eq!([count(&test).await, count(&shop).await], [1, 3]);
