@@ -150,7 +150,8 @@ async fn reminders_and_events_without_a_host_are_listed_until_they_are_deleted_o
 #[tokio::test(flavor = "multi_thread")]
 async fn events_for_the_actors_of_an_app_that_has_stopped_are_listed() {
     let to_cats = json!({"actorType": CAT, "actorMethod": "eat", "actorId": "event.data.cat"});
-    let members: [(&[&str], Value); 2] = [(&[], json!({})), (&["--role=gateway"], json!({"entities": [CAT]}))];
+    let members: [(&[&str], Value); 2] =
+        [(&["--role=storage"], json!({})), (&["--role=gateway"], json!({"entities": [CAT]}))];
     let mut cluster = Cluster::each_as(&members).await;
     cluster.kill(1);
     cluster.node_mut(1).change(|setup| subscribed(setup, "meals", to_cats));
