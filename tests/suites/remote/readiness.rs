@@ -60,6 +60,7 @@ async fn an_instance_that_fails_a_probe_is_invoked_only_while_no_other_is_ready(
     ];
     for probe in &mut probes {
         probe["periodSeconds"] = json!(1);
+        probe["timeoutSeconds"] = json!(TIMEOUT.as_secs());
         probe["failureThreshold"] = json!(1);
     }
     let node = guest(Setup::new("probed").app(&app).arg(format!("--app-readiness-probes={}", json!(probes)))).await;
@@ -95,7 +96,12 @@ async fn the_initial_delay_counts_from_the_open_port_and_a_startup_probe_passes_
     app.die().await;
 
     let probes = json!([
-        { "httpGet": { "port": app.port(), "path": "/started" }, "periodSeconds": 1, "failureThreshold": u32::MAX },
+        {
+            "httpGet": { "port": app.port(), "path": "/started" },
+            "periodSeconds": 1,
+            "timeoutSeconds": TIMEOUT.as_secs(),
+            "failureThreshold": u32::MAX,
+        },
         { "httpGet": { "port": app.port(), "path": "/ready" }, "initialDelaySeconds": 2 },
     ]);
     let _node = Setup::new("delayed").app(&app).arg(format!("--app-readiness-probes={probes}")).start().await;
