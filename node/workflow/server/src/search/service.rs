@@ -76,7 +76,10 @@ impl PartitionSearch {
             let _permit = self.checks.acquire().await;
             let step = range.clone();
             let checked = self.scanner.repair(|scan| damage::check_range(scan, step)).await;
-            let CheckedRange { unchecked, has_damage } = checked.map_err(|_| range)?;
+            let CheckedRange { unchecked, has_damage } = checked.map_err(|error| {
+                tracing::debug!(%error, "the check for damaged workflows has failed, and will be retried");
+                range
+            })?;
 
             if has_damage {
                 self.new_work.notify_one();
