@@ -11,7 +11,7 @@ use callboard_engine::actor::drain::MAX_DRAIN;
 use crate::AppView;
 
 /// How long an app may need from the start of its node until it is healthy.
-const START_GRACE: Duration = Duration::from_secs(60);
+pub const START_GRACE: Duration = Duration::from_secs(60);
 /// How long a node may run on after its app has ended.
 const EXIT_GRACE: Duration = Duration::from_secs(10);
 /// An app that ends again within this time is in a crash loop, and gets no grace.

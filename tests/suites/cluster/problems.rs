@@ -90,6 +90,13 @@ async fn until_problems_are(node: &Node, expected: &[[&str; 2]]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_frozen_app_is_listed_until_it_responds_to_any_request() {
+    // This app is silent for longer than the other one, but it is still starting.
+    let loading_app = App::hosting(&[CAT]).await;
+    let loaded = Arc::new(Gate::closed());
+    loading_app.hold_at("/healthz", &loaded);
+    loading_app.hold_at("/dapr/config", &loaded);
+    let starting = Setup::default().app(&loading_app).start().await;
+
     let app = App::hosting(&[CAT]).await;
     let node = Setup::default().app(&app).ready().await;
     let server = Arc::new(Gate::closed());
@@ -105,6 +112,8 @@ async fn a_frozen_app_is_listed_until_it_responds_to_any_request() {
     until_problems_are(&node, &[]).await;
     handler.open();
     call.await.expect("sent").expect(200);
+
+    assert_eq!(starting.listed_problem("app-down").await, None);
 }
 
 #[tokio::test(flavor = "multi_thread")]

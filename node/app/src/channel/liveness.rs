@@ -16,7 +16,7 @@ use http::Method;
 use super::supervise::{WATCH_EVERY, request};
 use super::transport::AppTransport;
 use super::{AppChannelInner, grpc};
-use crate::outage::AppOutage;
+use crate::outage::{AppOutage, START_GRACE};
 
 /// The app gets a probe when requests have had no response for this long.
 const PROBE_AFTER: Duration = Duration::from_secs(4);
@@ -36,8 +36,11 @@ pub(super) async fn list_problems(inner: &AppChannelInner, probes: &AppTransport
         if !view.port_open {
             inner.note_response();
         }
+
+        // A prefork server, such as gunicorn, opens its port before it has loaded the app.
+        let probe_after = if view.config_read { PROBE_AFTER } else { START_GRACE };
         // Health checks find a frozen app by the user's own limits.
-        if inner.health.is_none() && is_frozen(inner, probes).await {
+        if inner.health.is_none() && is_frozen(inner, probes, probe_after).await {
             let what = format!("app {app_id} has its port open, but responds to no request");
             let advice = "if no long handler blocks its server, restart it. With --enable-app-health-check, other \
                           instances take its calls";
@@ -54,14 +57,14 @@ pub(super) async fn list_problems(inner: &AppChannelInner, probes: &AppTransport
     }
 }
 
-async fn is_frozen(inner: &AppChannelInner, probes: &AppTransport) -> bool {
-    if inner.silence() < PROBE_AFTER {
+async fn is_frozen(inner: &AppChannelInner, probes: &AppTransport, probe_after: Duration) -> bool {
+    if inner.silence() < probe_after {
         return false;
     }
     if tokio::time::timeout(PROBE_TIMEOUT, responds(inner, probes)).await == Ok(true) {
         inner.note_response();
     }
-    inner.silence() >= PROBE_AFTER + PROBE_TIMEOUT
+    inner.silence() >= probe_after + PROBE_TIMEOUT
 }
 
 async fn responds(inner: &AppChannelInner, probes: &AppTransport) -> bool {
