@@ -175,9 +175,9 @@ impl SecretProvisioner {
             ensure!(secret.is_labelled, "{} has the join token of another cluster", secret.path);
             ensure!(
                 !join_token.is_generated,
-                "the Secret {namespace}/{name} keeps a join token that differs from the generated one. If {own}/{name} \
-                 was deleted, run `callboard token` in a storage pod, and write the output into its key {JOIN_TOKEN}. \
-                 Otherwise delete {namespace}/{name}",
+                "the Secret {namespace}/{name} keeps a join token that differs from the generated one. If the cluster is \
+                 new, delete {namespace}/{name}. If it has kept its volumes, run `callboard token` in a storage pod, and \
+                 write the output into the key {JOIN_TOKEN} of {own}/{name}",
                 own = self.args.namespace,
             );
         }
