@@ -74,7 +74,7 @@ pub struct NodeStart {
 pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u8> {
     let NodeStart { mut config, mut listeners, data, app_dir, entry, child, announce, reload } = start;
     let began = clock::monotonic();
-    app_port::check_not_of_real_app(&config)?;
+    app_port::check_isolation(&config)?;
     egress::set_own_apis(listeners.api_addresses());
     let tasks = Tasks::new();
     let api_tls = config.api_tls.clone().map(|certificate| tls::acceptor(certificate, &tasks)).transpose();
@@ -114,7 +114,7 @@ pub async fn run(start: NodeStart, shutdown: ShutdownSignal) -> anyhow::Result<u
     let metrics = telemetry::start(&node);
     let servers = RunningServers::start(&node, metrics, counts, listeners, api_tls.as_ref())?;
     node.phase.send_replace(NodePhase::Outbound);
-    let app = child.map(|command| SupervisedApp::start(&command, &node, announce.clone())).transpose()?;
+    let app = child.map(|command| SupervisedApp::start(command, &node, announce.clone())).transpose()?;
     node.tasks().spawn(TaskKind::Work, "ready", announce_when_ready(node.clone(), announce.clone(), began));
     redis_warning::start(&node, data.path());
     readiness::start(&node);

@@ -60,6 +60,8 @@ pub struct AppCommand {
     dir: Option<PathBuf>,
     /// The binary that runs the supervisor: by default this one.
     supervisor: PathBuf,
+    /// Variables of this process that the app does not inherit.
+    hidden_variables: &'static [&'static str],
 }
 
 /// Where the app's stdout and stderr go.
@@ -87,13 +89,27 @@ impl AppCommand {
     pub fn of(words: impl IntoIterator<Item = OsString>, output: AppOutput) -> Option<Self> {
         let mut words = words.into_iter();
         let program = words.next()?;
-        Some(Self { program, args: words.collect(), output, dir: None, supervisor: this_binary() })
+        Some(Self {
+            program,
+            args: words.collect(),
+            output,
+            dir: None,
+            supervisor: this_binary(),
+            hidden_variables: &[],
+        })
     }
 
     /// Sets the working directory.
     #[must_use]
     pub fn in_dir(self, dir: Option<PathBuf>) -> Self {
         Self { dir, ..self }
+    }
+
+    /// Hides the inherited variables that would lead an SDK to another sidecar. The SDKs prefer them to the ports of
+    /// [`environment`].
+    #[must_use]
+    pub fn without_inherited_endpoints(self) -> Self {
+        Self { hidden_variables: &["DAPR_HTTP_ENDPOINT", "DAPR_GRPC_ENDPOINT"], ..self }
     }
 
     /// Sets another callboard binary as the supervisor. Tests need this, because their own binary cannot be one.
@@ -134,6 +150,9 @@ impl AppCommand {
     pub fn start(&self, env: &[(String, String)]) -> io::Result<AppGroup> {
         let mut command = tokio::process::Command::new(&self.supervisor);
         command.arg(supervisor::SUBCOMMAND).arg(std::process::id().to_string()).arg(&self.program).args(&self.args);
+        for variable in self.hidden_variables {
+            command.env_remove(variable);
+        }
         command.envs(env.iter().map(|(name, value)| (name, value))).process_group(0);
         command.envs(descriptors::inherited_limit().map(|files| (supervisor::OPEN_FILES, files.to_string())));
         // They are for nodes only. `run -f` starts nodes, and these get the variables of their apps in one of their own.

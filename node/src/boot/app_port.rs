@@ -6,9 +6,10 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use anyhow::ensure;
 use callboard_app::AppChannel;
-use callboard_config::{AppConfig, Config};
-use callboard_os::discovery::NodeRegistry;
+use callboard_config::{AppConfig, Config, DataDir};
+use callboard_os::discovery::{NodeRegistry, RunningNode};
 use callboard_os::port_holder;
 
 /// Most apps listen within this time.
@@ -44,23 +45,35 @@ fn where_to(port: u16, found: &BTreeSet<SocketAddr>) -> Option<String> {
     }
 }
 
-/// Refuses to start a test run whose app port belongs to an app with real data. That app would handle the calls of the test,
-/// and write through its own node.
-pub fn check_not_of_real_app(config: &Config) -> anyhow::Result<()> {
-    let is_local = |app: &&AppConfig| ["127.0.0.1", "localhost", "::1"].contains(&app.address.as_str());
-    let Some(app) = config.app.as_ref().filter(is_local).filter(|_| config.needs_ephemeral_cluster) else {
-        return Ok(());
-    };
+/// Refuses to start if a test run and a node with real data would have the same app port.
+///
+/// The app writes through its own node, whichever node has called it. So the test would change real data, or real reminders
+/// and events would take effect in a cluster that is about to be deleted.
+pub fn check_isolation(config: &Config) -> anyhow::Result<()> {
+    let Some(address) = config.app.as_ref().and_then(AppConfig::loopback_address) else { return Ok(()) };
+    let port = address.port();
 
-    let running = NodeRegistry::of_user().running();
-    if let Some(real) = running.iter().find(|node| node.app_port == Some(app.port) && !node.realm.ephemeral) {
-        anyhow::bail!(
-            "--app-port {} belongs to the running app {}, which has real data: give this ephemeral run another port",
-            app.port,
-            real.app_id
-        );
+    for other in NodeRegistry::of_user().running().iter().filter(|node| node.app_port == Some(port)) {
+        let app_id = &other.app_id;
+        match config.data {
+            DataDir::Path(_) => ensure!(
+                !other.realm.ephemeral,
+                "--app-port {port} belongs to an ephemeral run of the app {app_id}: stop that, or use another port"
+            ),
+            DataDir::Ephemeral => ensure!(
+                other.realm.ephemeral || asks_for_cluster(config, other),
+                "--app-port {port} belongs to the running app {app_id}, which has real data: give this ephemeral run \
+                 another port"
+            ),
+        }
     }
     Ok(())
+}
+
+/// Whether the user has told an ephemeral node to join a cluster that may be the one of `other`.
+fn asks_for_cluster(config: &Config, other: &RunningNode) -> bool {
+    let joins_by_name = !config.needs_ephemeral_cluster && !config.standalone && !other.standalone;
+    !config.join.is_empty() || (joins_by_name && config.cluster == other.cluster)
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@ use callboard_actors as actors;
 use callboard_api::{NodeContext, NodePhase, RequestAdmission};
 use callboard_base::clock;
 use callboard_base::tasks::{TaskKind, Tasks};
+use callboard_config::DataDir;
 use callboard_http::tunnel;
 use callboard_os::port_holder::PortTransport;
 use callboard_os::{app_process, port_holder, supervisor};
@@ -70,7 +71,7 @@ pub struct SupervisedApp {
 impl SupervisedApp {
     /// Starts the app. When it ends by itself, the node drains.
     pub fn start(
-        command: &app_process::AppCommand,
+        mut command: app_process::AppCommand,
         node: &Arc<NodeContext>,
         announce: StartupAnnouncer,
     ) -> anyhow::Result<Self> {
@@ -81,6 +82,10 @@ impl SupervisedApp {
                 "port {port} is in use by {holder}, which would be taken for the app: stop it, or use another --app-port"
             );
         }
+        if node.config.data == DataDir::Ephemeral {
+            command = command.without_inherited_endpoints();
+        }
+
         let grace = node.config.shutdown.grace;
         let mut env = app_process::environment(&node.config, &node.ports);
         env.extend(app_process::variables_of_run_file());

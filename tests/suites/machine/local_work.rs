@@ -18,6 +18,13 @@ async fn start_ephemeral(home: &Path, name: &str, flags: &[&str]) -> Service {
     Service::start_as(home, name, |setup| setup.arg("--ephemeral").args(flags)).await
 }
 
+/// Starts a node with the app port of `holder`, and expects it to exit with this message.
+async fn expect_refusal_of_port(home: &Path, holder: &Service, flags: &[&str], message: &str) {
+    let mut node = Setup::new("second").app(&holder.app).of_user(home).args(flags).spawn();
+    assert!(!node.wait_end(TIMEOUT).await.success());
+    assert!(node.log().contains(message), "{}", node.log());
+}
+
 /// Returns what a command prints. With `parent`, the app of that service runs it.
 fn run_command(home: &Path, parent: Option<&Service>, args: &[&str]) -> String {
     let mut command = Command::new(callboard());
@@ -35,12 +42,13 @@ async fn an_ephemeral_node_reaches_real_data_only_if_it_names_the_cluster() {
     let shop = Service::start(home, "shop").await;
     assert_eq!([count(&shop).await, count(&shop).await], [1, 2]);
 
-    let mut same_port = Setup::new("shop").app(&shop.app).of_user(home).arg("--ephemeral").spawn();
-    assert!(!same_port.wait_end(TIMEOUT).await.success());
-    assert!(same_port.log().contains("belongs to the running app shop"), "{}", same_port.log());
+    for flags in [&["--ephemeral"][..], &["--ephemeral", "--cluster=tests"]] {
+        expect_refusal_of_port(home, &shop, flags, "belongs to the running app shop").await;
+    }
 
     let test = start_ephemeral(home, "shop", &[]).await;
     assert_eq!([count(&test).await, count(&shop).await], [1, 3]);
+    expect_refusal_of_port(home, &test, &[], "belongs to an ephemeral run of the app shop").await;
 
     // A command does not guess which shop is meant, unless the test itself runs it.
     for args in [&["status"][..], &["invoke", "--app-id=shop", "--method=hello"]] {
@@ -73,6 +81,21 @@ async fn an_app_that_starts_during_an_ephemeral_run_keeps_its_data() {
         drop(test);
         assert_eq!(count(&shop).await, 2, "{flags:?}");
     }
+}
+
+#[tokio::test]
+async fn the_app_of_an_ephemeral_run_inherits_no_endpoint_of_another_node() {
+    let home = tempfile::tempdir().expect("a directory");
+    let mut node = Setup::new("shop")
+        .of_user(home.path())
+        .env("DAPR_HTTP_ENDPOINT", "http://127.0.0.1:3500")
+        .env("DAPR_GRPC_ENDPOINT", "127.0.0.1:50001")
+        .arg("--ephemeral")
+        .command(&["sh", "-c", "echo endpoints=[$DAPR_HTTP_ENDPOINT$DAPR_GRPC_ENDPOINT]"])
+        .spawn();
+
+    assert!(node.wait_end(TIMEOUT).await.success(), "{}", node.log());
+    assert!(node.log().contains("endpoints=[]"), "{}", node.log());
 }
 
 #[tokio::test(flavor = "multi_thread")]
