@@ -153,3 +153,34 @@ impl Drop for HandedRequest {
         self.turns.0.lock().by_number.remove(&self.number);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The app responds, and then the owner sends this verdict, or none. Returns what the origin makes of it.
+    async fn end_with(verdict: Option<TurnVerdict>) -> TurnVerdict {
+        let turns = HandedTurns::default();
+        let request = turns.add(&ActorKey::new("default", "Cat", "felix"), Activation(1), &Arc::default());
+        let number = request.number();
+        let responded = TurnOutcome { has_response: true, ..TurnOutcome::unanswered(TurnEnd::Done) };
+
+        let owner = async {
+            turns.outcome(number).await.expect("the origin knows the turn");
+            if let Some(verdict) = verdict {
+                turns.conclude(number, verdict);
+            }
+        };
+        let (ended, ()) = tokio::join!(request.end(responded), owner);
+
+        assert!(turns.is_empty());
+        ended
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_response_that_has_arrived_is_released_only_if_the_owner_agrees() {
+        assert!(end_with(Some(Ok(()))).await.is_ok());
+        assert!(matches!(end_with(Some(Err(Error::Cut))).await, Err(Error::Cut)));
+        assert!(matches!(end_with(None).await, Err(Error::Unknown(_))));
+    }
+}
