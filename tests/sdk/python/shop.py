@@ -109,6 +109,8 @@ def serve():
 
 
 def work():
+    # Workflows run back to back, and take all the CPU that they get. In a cluster, the app's CPU request would protect it.
+    os.nice(10)
     runtime = wf.WorkflowRuntime()
 
     @runtime.activity
