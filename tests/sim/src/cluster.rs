@@ -48,6 +48,8 @@ pub struct Machine {
     pub is_paused: bool,
     /// Its node may end with an error.
     pub may_refuse: bool,
+    /// Its log has lost its end. The node may restart by itself, also after the faults, to replace its data.
+    pub may_reset: bool,
     node: Option<NodeProcess>,
 }
 

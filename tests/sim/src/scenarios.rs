@@ -391,6 +391,7 @@ fn lost_end_of_log(cluster: &mut SimCluster) -> Verdict {
     cluster.pass(world.dice(|dice| dice.millis(0, 500)))?;
     [a, c].into_iter().for_each(|host| cluster.end(host, Ending::Kill));
     disk::with(c, |disk| disk.stores.lose_log_since(&point));
+    cluster.machines[c].may_reset = true;
     [b, c].into_iter().for_each(|host| restart(cluster, host));
     cluster.pass(world.dice(|dice| dice.millis(4_000, 8_000)))?;
     restart(cluster, a);

@@ -42,7 +42,9 @@ impl WorkflowClients {
         if !cluster.pass_until(ANSWERED_WITHIN, |_| running.iter().all(JoinHandle::is_finished))? {
             return Err(format!("a client of workflows gets no answer after the faults: {:?}", load.failures().last()));
         }
-        let host = cluster.running()[0];
+
+        let stays_up = |host: &Host| !cluster.machines[*host].may_reset;
+        let host = cluster.running().into_iter().find(stays_up).expect("a node with a whole log");
         let ask = move |path: String| async move {
             SimCluster::operator(host, "GET", &path).await.map(|answer| answer.json()).unwrap_or_default()
         };
