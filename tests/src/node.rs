@@ -596,6 +596,17 @@ impl Node {
         eventually(within, &format!("the log says {text:?}"), async || self.log().contains(text).then_some(())).await;
     }
 
+    /// Waits until this node lists `peer` as down.
+    pub async fn wait_peer_down(&self, peer: &Node, timeout: Duration) {
+        let address = peer.peer().to_string();
+        eventually(timeout, "the other node is down", async || {
+            let listing = self.get("/cluster/v1/nodes").send().await.expect(200).json();
+            let row = listing["nodes"].as_array()?.iter().find(|row| row["address"] == address)?;
+            (row["state"] == "down").then_some(())
+        })
+        .await;
+    }
+
     pub fn is_running(&mut self) -> bool {
         self.process.is_running()
     }

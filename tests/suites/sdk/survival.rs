@@ -100,14 +100,8 @@ pub async fn survives(kit: Kit) {
 
     // The app of the killed node keeps running, with the state that its instances remember.
     first.node.kill();
-    let address = first.node.peer().to_string();
     // A call that was running at a node when it was killed may have no answer.
-    eventually(STARTED_WITHIN, "everybody knows that the node is gone", async || {
-        let nodes = guest.get("/cluster/v1/nodes").send().await.expect(200).json();
-        let row = nodes["nodes"].as_array()?.iter().find(|node| node["address"] == address.as_str())?.clone();
-        (row["state"] == "down").then_some(())
-    })
-    .await;
+    guest.wait_peer_down(&first.node, STARTED_WITHIN).await;
     eat(&guest, kit, &["toast", "honey", "ale"]).await;
 
     first.node.restart().await;

@@ -75,7 +75,7 @@ async fn an_app_reaches_only_what_the_policy_of_another_allows_and_no_other_name
     guarded.start_again();
     assert!(!guarded.wait_end(TIMEOUT).await.success(), "a broken policy stops the start");
     // Otherwise gossip could report the crash after the next start, when the event has left and the child has not.
-    wait_until_down(&node, &guarded).await;
+    node.wait_peer_down(&guarded, TIMEOUT).await;
     assert_eq!(refused(shop.app("bank").get("secret").await, "no node of the app 'bank'"), Code::Unavailable);
     shop.start("parent", "early", json!({"name": "chain", "app": "bank"})).await.unwrap();
     // The start of this child leaves together with its termination, and the policy allows only the start.
@@ -85,17 +85,6 @@ async fn an_app_reaches_only_what_the_policy_of_another_allows_and_no_other_name
     guarded.start_again();
     assert!(shop.failure("early").await.contains(DENIED), "the child has waited for the policy");
     bank.reaches("ended:0000", OrchestrationStatus::Running).await;
-}
-
-/// Waits until `observer` has noticed the crash of a node.
-async fn wait_until_down(observer: &Node, crashed: &Node) {
-    let address = crashed.peer().to_string();
-    eventually(TIMEOUT, "the crashed node is down", async || {
-        let listing = observer.get("/cluster/v1/nodes").send().await.expect(200).json();
-        let row = listing["nodes"].as_array()?.iter().find(|row| row["address"] == address)?;
-        (row["state"] == "down").then_some(())
-    })
-    .await;
 }
 
 async fn workflows_obey_the_policy(shop: &TaskHub, bank: &TaskHub) {
