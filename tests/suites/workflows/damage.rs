@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tonic::Code;
 
 use crate::search::{OF_SHOP, found, printed};
-use crate::stage::{HOUR, disconnect, own_node, refused};
+use crate::stage::{HOUR, disconnect, is_outbox_row, own_node, refused};
 
 const FIRST_HISTORY_ROW: &str = "history-000000000000";
 
@@ -69,7 +69,12 @@ async fn imported_damage_is_listed_without_a_request_until_a_forced_purge() {
     hub.reaches("child", OrchestrationStatus::Running).await;
     disconnect(&node, worker).await;
 
-    let mut rows = export(&node).await;
+    // The child runs before its parent commits the delivery of the start. An export from between the two would send
+    // the start again, which brings the child back after its purge.
+    let mut rows = eventually(TIMEOUT, "the parent's outbox is empty", async || {
+        Some(export(&node).await).filter(|rows| !rows.iter().any(is_outbox_row))
+    })
+    .await;
     rows.retain(|row| {
         !is_row(row, "headless", "meta")
             && !is_row(row, "cut", "history-000000000001")

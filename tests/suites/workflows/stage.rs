@@ -87,11 +87,15 @@ pub async fn wait_history(hub: &TaskHub, id: &str, words: &str) {
     eventually(TIMEOUT, &what, async || outline(&hub.history(id).await).contains(words).then_some(())).await;
 }
 
+/// Returns whether an exported row is a message whose delivery its sender has not committed yet.
+pub fn is_outbox_row(row: &Value) -> bool {
+    row["stateKey"].as_str().is_some_and(|key| key.starts_with("outbox-"))
+}
+
 /// A purge leaves only messages that are on their way, with their reminders. After their delivery, nothing is left.
 pub async fn expect_purged(node: &Node, id: &str) {
     for row in stored_rows(node, id).await {
-        let is_message = row["stateKey"].as_str().is_some_and(|key| key.starts_with("outbox-"));
-        assert!(is_message || row["kind"] == "reminder", "{row}");
+        assert!(is_outbox_row(&row) || row["kind"] == "reminder", "{row}");
     }
     eventually(TIMEOUT, &format!("{id} has no row"), async || stored_rows(node, id).await.is_empty().then_some(()))
         .await;
