@@ -1,5 +1,5 @@
 // Drives Chromium through all pages of the console, as an operator would, and writes a picture of each.
-// tests/suites/sdk/console.rs starts it. The names of elements are listed in node/console/src/lib.rs.
+// tests/suites/sdk/console.rs starts it. The names of elements are listed in node/interfaces/console/src/lib.rs.
 "use strict";
 
 const assert = require("node:assert/strict");

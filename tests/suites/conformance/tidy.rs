@@ -301,7 +301,7 @@ fn uses(text: &str, word: &str) -> bool {
 
 #[test]
 fn tasks_are_spawned_in_one_place_per_crate() {
-    const SPAWNERS: [&str; 2] = ["node/base/src/tasks.rs", "node/bench/"];
+    const SPAWNERS: [&str; 2] = ["node/platform/base/src/tasks.rs", "node/interfaces/bench/"];
     let mut found = Vec::new();
     for (path, text) in files(&[".rs"]) {
         let allowed = is_test(&path) || path.starts_with("raft/") || SPAWNERS.iter().any(|own| path.starts_with(own));
@@ -309,14 +309,19 @@ fn tasks_are_spawned_in_one_place_per_crate() {
             found.push(path);
         }
     }
-    assert!(found.is_empty(), "these spawn past node/base/src/tasks.rs: {found:#?}");
+    assert!(found.is_empty(), "these spawn past node/platform/base/src/tasks.rs: {found:#?}");
 }
 
 #[test]
 fn the_clock_is_read_in_one_place() {
     // The commands are separate programs: they read the clock as a user does.
-    const READERS: [&str; 5] =
-        ["node/base/src/clock.rs", "node/bench/", "node/commands/", "node/src/cli/", "node/registry/core/examples/"];
+    const READERS: [&str; 5] = [
+        "node/platform/base/src/clock.rs",
+        "node/interfaces/bench/",
+        "node/interfaces/commands/",
+        "node/src/cli/",
+        "node/blocks/registry/core/examples/",
+    ];
     let words = ["Instant::now(", "SystemTime::now(", "Utc::now(", "Local::now(", "OffsetDateTime::now"];
     let mut found = Vec::new();
     for (path, text) in files(&[".rs"]) {
@@ -326,18 +331,18 @@ fn the_clock_is_read_in_one_place() {
             found.push(path);
         }
     }
-    assert!(found.is_empty(), "these read the clock past node/base/src/clock.rs: {found:#?}");
+    assert!(found.is_empty(), "these read the clock past node/platform/base/src/clock.rs: {found:#?}");
 }
 
 #[test]
 fn only_the_gossip_module_names_its_library() {
-    let of_gossip = |path: &str| path.starts_with("node/network/src/gossip/") || path.ends_with("/tidy.rs");
+    let of_gossip = |path: &str| path.starts_with("node/cluster/network/src/gossip/") || path.ends_with("/tidy.rs");
     let found: Vec<_> = files(&[".rs"])
         .into_iter()
         .filter(|(path, text)| !of_gossip(path) && text.contains("chitchat::"))
         .map(|(path, _)| path)
         .collect();
-    assert!(found.is_empty(), "these name chitchat past node/network/src/gossip: {found:#?}");
+    assert!(found.is_empty(), "these name chitchat past node/cluster/network/src/gossip: {found:#?}");
 }
 
 /// No committed file names a package registry or a folder of one machine: both depend on the user.
@@ -406,9 +411,9 @@ fn every_conformance_line_has_a_test_that_exists_or_an_explained_reason() {
 /// Whether one of the files has this test. Its path begins at the tests or at one of these crates.
 fn is_there(name: &str, sources: &[(String, String)]) -> bool {
     const CRATES: [(&str, &str); 3] = [
-        ("ingress/", "node/ingress/core/src"),
-        ("registry/", "node/registry/core/src"),
-        ("ingress_server/", "node/ingress/server/src"),
+        ("ingress/", "node/blocks/ingress/core/src"),
+        ("registry/", "node/blocks/registry/core/src"),
+        ("ingress_server/", "node/blocks/ingress/server/src"),
     ];
     let (module, test) = name.rsplit_once("::").expect("a path");
     let module = module.replace("::", "/");

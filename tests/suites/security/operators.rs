@@ -180,7 +180,7 @@ const RIGHTS: &[(&str, &str, [bool; 4])] = &[
 ];
 
 fn source(file: &str) -> String {
-    std::fs::read_to_string(root().join("node/api/src").join(file)).expect("read a source file")
+    std::fs::read_to_string(root().join("node/interfaces/api/src").join(file)).expect("read a source file")
 }
 
 /// The names of the variants of an enum.

@@ -1,4 +1,4 @@
-//! What one Resiliency resource defines. `node/resources` reads it from its file.
+//! What one Resiliency resource defines. `node/platform/resources` reads it from its file.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,0 +1,88 @@
+//! The HTTP ingress of this node: API proxies in the Apigee format, and routes without a bundle.
+//!
+//! The pure crate `callboard-ingress-core` decides what happens with a request. This crate gives it a network and time:
+//!
+//! ```text
+//!   ingress      what all requests share; `context`: what it needs from the node
+//!   server       takes a request of a client, and sends the answer
+//!   forwarded    what the ingress believes of a client, and tells a target
+//!   flows        runs the flow of a request, and the steps that follow its answer
+//!   outside      sends the calls that flows ask for, and reads the bodies that they need
+//!   scripts      the processes that run scripts
+//!   gzip         compresses the answers of routes
+//!   background   limits the work after clients have their answers
+//!   pace         ends calls if the transfer of a body stops
+//!   client       connections to servers outside the cluster
+//!   egress       which addresses may be called
+//!   caches       the cache that the cluster keeps; `memory`: the responses that this node keeps
+//!   maps         key value maps, which the cluster keeps
+//!   oauth_tokens OAuth tokens, which the cluster keeps
+//!   quotas       counts requests together with other nodes
+//!   tls          the TLS port, with its `certificates`
+//!   probes       checks the health of target servers
+//!   syslog       delivers the lines that flows log
+//!   traces       records the steps of requests for users who wait for this
+//!   spans        describes requests and calls to the collector of traces
+//!   environment  the environment file
+//!   secrets      the files and variables of this node that it names
+//!   sources      where bundles come from: a folder; `store`: the cluster
+//!   deployments  compiles them, and checks them before a deployment
+//!   follow       watches them, and replaces what is served
+//!   management   bundles, products, developers, apps, target servers and maps, in the shape of the vendor's API
+//! ```
+//!
+//! Bundles are rows of the registry group. Their files and the environment file are large rows of it. `deployments.rs`
+//! compiles what has changed, and `follow.rs` replaces all that is served in one step. Running requests keep the old
+//! table. Products, apps, target servers and maps of the management API are one more large row
+//! (`node/blocks/ingress/core/src/organization`), replaced only if it is unchanged. OAuth tokens are general state under their
+//! hash, with a TTL. A route is a generated bundle (`node/blocks/ingress/core/src/route_policies.rs`). A CORS preflight or a
+//! cache hit sets a shortcut, which skips steps and the target (`node/blocks/ingress/core/src/flow/steps.rs`).
+//!
+//! A script runs in a child process, because only a kill ends the native loops of QuickJS. A thread of `scripts.rs`
+//! lends it the variables of the flow, holds its permit of the compute pool, and counts its memory every 10 ms. An
+//! engine serves one request, and is then dropped.
+//!
+//! A flow moves to the compute pool before a step, unless its messages are small and all its steps together cheap; it
+//! returns when it waits. A document is measured before its tree is built. An evaluation that its library cannot
+//! interrupt runs in a child process, which the pool charges and kills (`node/blocks/ingress/core/src/extract/isolated.rs`).
+
+// The future of a flow contains the futures of all kinds of calls. Its layout is deeper than the default limit.
+#![recursion_limit = "256"]
+
+mod background;
+mod bundle;
+mod caches;
+mod certificates;
+mod client;
+mod context;
+pub mod deployments;
+mod egress;
+mod environment;
+mod flows;
+pub mod follow;
+mod forwarded;
+mod gzip;
+mod health;
+mod ingress;
+pub mod management;
+mod maps;
+mod memory;
+mod oauth_tokens;
+mod outside;
+mod pace;
+mod probes;
+pub mod quotas;
+mod scripts;
+mod secrets;
+pub mod server;
+pub mod sources;
+mod spans;
+mod store;
+mod syslog;
+pub mod tls;
+pub mod traces;
+
+pub use context::{ActorCaller, IngressContext};
+pub use deployments::ServedProxies;
+pub use ingress::Ingress;
+pub use scripts::process as script_process;

@@ -1,0 +1,87 @@
+//! What the service registry answers. Pure: no clock, no task, no I/O, no randomness.
+//!
+//! A request comes in as a [`RegistryRequest`], with the time and a random seed in it. Its handler reads and writes
+//! rows through a [`Draft`], as if it were alone, and returns an answer ([`handle`]). The node then commits the draft
+//! by the registry's Raft group: if another request has changed a row that the handler read, it runs again. This is
+//! optimistic concurrency control (Kung and Robinson, "On Optimistic Methods for Concurrency Control", 1981). A handler
+//! that writes nothing is a read, which every node answers from its own [`RowStore`].
+//!
+//! A module uses only modules below it:
+//!
+//! | layer | module | what |
+//! |---|---|---|
+//! | dispatch | [`memory`] | a whole registry in memory, for tests |
+//! | | `dispatch` | finds the handler of a request, checks the permission, and runs it |
+//! | APIs | [`listing`] | what the registry has of all tenants, for operators |
+//! | | [`names`] | which app owns an actor type, a consumer group or a service; what an app may see and change |
+//! | | [`restore`] | stores the rows of a backup |
+//! | | `catalogue` | services and their methods, in the shape of Alibaba Cloud's SAE |
+//! | | `engines` | the engine API of Huawei's CSE: lists, creates and deletes tenant spaces |
+//! | | [`bundles`] | bundles of the HTTP ingress, and which are deployed |
+//! | | [`environment`] | the environment file of the HTTP ingress |
+//! | | [`nacos`] | the client protocol of Nacos, on the rows of `v4` and `kie` |
+//! | | [`kie`] | configuration values and governance policies |
+//! | | [`accounts`] | accounts and roles, and which permission a request needs |
+//! | | [`v4`] | the registry API of ServiceComb: services, instances, contracts, tags, rules, dependencies |
+//! | derived rows | `applications`, [`contract`] | what `v4` writes for the catalogue |
+//! | a call | `call`, `caller`, `settings`, [`cluster`], `token` | what a handler is given |
+//! | rows | [`draft`], [`store`], [`keys`] | what one request reads and writes; the rows of a node; every table |
+//! | messages | [`request`], `error`, [`answer`], `model`, `login`, `tenant` | what comes in and goes out |
+//! | texts | `json`, `document`, `wildcard` | reads texts of users, within limits |
+
+pub mod accounts;
+pub mod answer;
+mod applications;
+pub mod bundles;
+mod call;
+mod caller;
+mod catalogue;
+pub mod cluster;
+pub mod contract;
+mod dispatch;
+mod document;
+pub mod draft;
+mod engines;
+pub mod environment;
+mod error;
+mod json;
+pub mod keys;
+pub mod kie;
+pub mod listing;
+mod login;
+pub mod memory;
+mod model;
+pub mod nacos;
+pub mod names;
+pub mod request;
+pub mod restore;
+pub mod restore_mark;
+mod settings;
+pub mod store;
+mod tenant;
+mod token;
+pub mod v4;
+mod wildcard;
+
+pub use answer::{Failure, Handled, RegistryAnswer};
+pub use call::{Call, RunsAt};
+pub use caller::CallerAccess;
+pub use catalogue::has_path as is_for_catalogue;
+pub use dispatch::{admit, complete, handle, over_budget, refusal, runs_at};
+pub use draft::{Draft, Transaction};
+pub use engines::ports as engine_ports;
+pub use error::ErrorCode;
+pub use login::LoginResult;
+pub use model::NewDependency;
+pub use request::{RegistryRequest, SidecarCaller, Verb};
+pub use settings::RegistrySettings;
+pub use store::{RowChange, RowStore};
+pub use tenant::Tenant;
+
+#[cfg(test)]
+extern crate self as callboard_registry_core;
+#[cfg(test)]
+#[path = "../../../../../tests/fuzz/bodies/registry.rs"]
+pub mod fuzz_bodies;
+#[cfg(test)]
+mod hostile_test;

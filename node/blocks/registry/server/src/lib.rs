@@ -1,0 +1,79 @@
+//! The service registry on a node.
+//!
+//! The pure crate `callboard-registry-core` decides what a request answers and writes. This crate gives it rows, a
+//! leader and time. [`ServiceRegistry`] is the interface. Each part behind it owns its state, and uses only parts below
+//! it:
+//!
+//! ```text
+//!   restore_watch  lists a restore that has not ended as a problem
+//!   nacos          connections of clients of Nacos
+//!   sockets        websockets: clients watch instances, or prove that one is alive
+//!   presence       keeps instances of this node in the registry
+//!   names          claims names for this node's app, and lists those that are refused
+//!   startup        switches accounts on or off, and catches up once
+//!   requests       answers a request here, or has the leader answer it
+//!   peers          answers other nodes
+//!   learner        asks instances and this node's app for their contracts
+//!   leader_client  finds the leader, and repeats a request until it answers
+//!   committer      on the leader: runs a request, and commits what it writes
+//!   follow         keeps the rows up to date: from this node's replica, or from another node's
+//!   leader         on the leader: leases of instances, and failed logins
+//!   instances      calls registered instances: health checks, and documents
+//!   runner         runs handlers; slow ones on other threads
+//!   readiness      whether this node may answer yet
+//!   watchers       clients that watch the providers of a service
+//!   subscribers    clients of Nacos that wait for changes
+//!   polls          long polls for configuration values
+//!   found          dependencies that finds have shown, on their way to the leader
+//!   large          rows that only replicas have
+//!   disk_copy      the rows on the disk of a node without a replica
+//!   flushes        flushes the first rows early, so that they survive a crash
+//!   rows           the rows in memory, which every node has
+//!   wire           the messages between nodes
+//! ```
+//!
+//! The lock of the rows comes first. While `follow` holds it, it takes those of the settings, the watchers and the
+//! leader, one after another.
+//!
+//! Contracts and histories are large: only replicas have them (`large.rs`). The catalogue reads a contract that was
+//! never uploaded like a large row: its key names instances, and `learner.rs` asks them. The leader checks instances in
+//! pull mode (`node/blocks/registry/core/src/v4/probes.rs`).
+
+mod committer;
+mod context;
+mod disk_copy;
+mod flushes;
+mod follow;
+mod found;
+#[doc(hidden)]
+pub mod fuzzing;
+mod instances;
+mod large;
+mod leader;
+mod leader_client;
+mod learner;
+mod nacos;
+mod names;
+mod peers;
+mod polls;
+pub mod presence;
+mod readiness;
+mod refusals;
+mod registry;
+mod requests;
+pub mod restore_watch;
+mod rows;
+mod runner;
+mod settings;
+mod sockets;
+mod startup;
+mod subscribers;
+mod watchers;
+mod wire;
+
+pub use callboard_registry_core::accounts::root_password::RootPasswordError;
+pub use context::{RegistryAudience, RegistryContext};
+pub use learner::{DescribedApp, OwnAppCall};
+pub use nacos::NacosConnection;
+pub use names::NameKeeper;
+pub use registry::ServiceRegistry;

@@ -1,0 +1,27 @@
+//! The connections of clients of Nacos. `node/blocks/registry/core/src/nacos` decides what their messages mean.
+//!
+//! A client opens one stream, on which the node pushes changes. It makes all other calls over the same connection. The
+//! stream is its *session*: its instances and subscriptions last as long.
+//!
+//! ```text
+//!   grpc      the two methods
+//!   calls     answers the requests of a connection
+//!   stream    pushes changes, and notices that a client is gone
+//!   sessions  the sessions of this node; renews the leases of their instances
+//!   session   what one client has registered and subscribed to
+//!   envelope  the one message of protobuf
+//! ```
+//!
+//! A client whose stream ends connects to its next node, and registers and subscribes again. The node relies on this
+//! whenever a session cannot go on: it stops, it reaches no leader, an instance is gone, or an account has lost a right.
+
+mod calls;
+pub mod envelope;
+mod grpc;
+mod session;
+mod sessions;
+mod stream;
+
+pub use calls::NacosConnection;
+pub use session::SessionParts;
+pub use sessions::NacosSessions;

@@ -1,0 +1,36 @@
+//! How a node finds other nodes, calls them, and proves its identity.
+//!
+//! | module | what it decides or hands out |
+//! |---|---|
+//! | [`gossip`] | which nodes are alive, and what each of them offers now |
+//! | [`peer`] | links to other nodes: calls with an answer, and whether a failed call may have had an effect |
+//! | [`protocol`] | the latest protocol that this node offers |
+//! | [`foreign`] | whether another cluster of this name sends to this node's address |
+//! | [`mtls`] | the certificates of links, and join tokens |
+//! | [`meta`] | commands for the meta group and a copy of its state, on any node |
+//! | [`known_cluster`] | gossip, the meta state and the links at one moment |
+//! | [`node_client`] | the small interface through which actors and the registry call other nodes |
+//! | [`questions`] | asks all nodes what they have in memory, and gathers their answers |
+//!
+//! Addresses and gossip are hints. The replicated logs decide which nodes are members, and which node owns a partition.
+//!
+//! A link is made by its first call, and closes when it is idle, unless it carries Raft.
+//!
+//! **Closed ports:** if a node cannot be dialled, its link uses a tunnel: a byte stream over the links that exist, in
+//! either direction and through up to three members (`peer/tunnels.rs`). TLS and hellos pass through it. Gossip uses
+//! the links where UDP does not arrive.
+//!
+//! **Encryption:** a secret in the meta group makes a certificate authority, the same on every node, and each node
+//! issues its own certificate (`mtls/mod.rs`). Permissive nodes also take plain links, until all encrypt and the
+//! cluster makes its keys (`node/cluster/server/src/keyring.rs`).
+
+pub mod digest_cache;
+pub mod foreign;
+pub mod gossip;
+pub mod known_cluster;
+pub mod meta;
+pub mod mtls;
+pub mod node_client;
+pub mod peer;
+pub mod protocol;
+pub mod questions;

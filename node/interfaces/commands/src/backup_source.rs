@@ -1,0 +1,116 @@
+//! The source of `callboard backup`: a cluster behind its HTTP API. `node/interfaces/api/src/http/admin/backup.rs` answers.
+
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use callboard_admin::AdminRequest;
+use callboard_admin::body::RawJson;
+use callboard_admin::client::AdminClient;
+use callboard_admin::requests::{CutBackup, ReadBackupChanges, ReadBackupRows};
+use callboard_backup::source::{BackupSource, BasePage, BaseScan, ChangePage, ChangeRange, ClusterCut, SourceError};
+use http::StatusCode;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::operator_client::{ClusterApiError, OperatorClient};
+
+/// How long a node has for one answer. It may ask several other nodes for it.
+const ANSWER_LIMIT: Duration = Duration::from_secs(30);
+
+/// Asks one node, and the next one when that does not answer.
+pub struct ApiSource {
+    nodes: Vec<OperatorClient>,
+    /// How often it has changed to the next node.
+    failures: AtomicUsize,
+    /// The cluster of the first cut. A node of another cluster may get the port of a node that has stopped.
+    cluster: OnceLock<String>,
+}
+
+impl ApiSource {
+    /// `nodes` belong to one cluster.
+    pub fn new(nodes: Vec<OperatorClient>) -> Self {
+        Self { nodes, failures: AtomicUsize::new(0), cluster: OnceLock::new() }
+    }
+
+    async fn ask<R, A>(&self, request: R, body: R::Body) -> Result<A, SourceError>
+    where
+        R: AdminRequest<Response = RawJson>,
+        A: DeserializeOwned,
+    {
+        let failures = self.failures.load(Ordering::Relaxed);
+        let node = self.nodes.get(failures % self.nodes.len().max(1));
+        let node = node.ok_or_else(|| SourceError::Refused("no node is named".to_owned()))?;
+        let answer = match tokio::time::timeout(ANSWER_LIMIT, node.send(request, body)).await {
+            Ok(answer) => read(answer),
+            Err(_) => Err(SourceError::Unavailable(format!("{} does not answer", node.endpoint.url()))),
+        };
+        if matches!(answer, Err(SourceError::Unavailable(_))) {
+            // Requests that fail together change the node once.
+            self.failures.fetch_max(failures + 1, Ordering::Relaxed);
+        }
+        answer
+    }
+}
+
+#[async_trait]
+impl BackupSource for ApiSource {
+    async fn cut(&self) -> Result<ClusterCut, SourceError> {
+        let cut: ClusterCut = self.ask(CutBackup {}, ()).await?;
+        if *self.cluster.get_or_init(|| cut.cluster.clone()) != cut.cluster {
+            return Err(SourceError::Refused("a node of another cluster has answered".to_owned()));
+        }
+        Ok(cut)
+    }
+
+    async fn scan(&self, request: &BaseScan) -> Result<BasePage, SourceError> {
+        self.ask(ReadBackupRows {}, written(request)?).await
+    }
+
+    async fn changes(&self, request: &ChangeRange) -> Result<ChangePage, SourceError> {
+        self.ask(ReadBackupChanges {}, written(request)?).await
+    }
+}
+
+fn written(request: &impl Serialize) -> Result<RawJson, SourceError> {
+    RawJson::of(request).map_err(|error| SourceError::Refused(error.to_string()))
+}
+
+fn read<A: DeserializeOwned>(answer: Result<RawJson, ClusterApiError>) -> Result<A, SourceError> {
+    let body = answer.map_err(|error| match &error {
+        ClusterApiError::Unanswered(cause) => SourceError::Unavailable(format!("{cause:#}")),
+        ClusterApiError::Refused(refusal) => match refusal.status {
+            StatusCode::CONFLICT => SourceError::ChangesLost,
+            StatusCode::TOO_MANY_REQUESTS => SourceError::Unavailable(error.to_string()),
+            status if status.is_server_error() => SourceError::Unavailable(error.to_string()),
+            _ => SourceError::Refused(error.to_string()),
+        },
+        ClusterApiError::Unwritable(_) | ClusterApiError::Unreadable(_) => SourceError::Refused(error.to_string()),
+    })?;
+    body.parse().map_err(|error| SourceError::Refused(format!("read the node's answer: {error}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use callboard_admin::client::AdminRefusal;
+
+    use super::*;
+
+    #[test]
+    fn the_status_of_an_answer_says_whether_a_backup_can_go_on() {
+        let outcome = |status: u16| {
+            let answer = match StatusCode::from_u16(status).unwrap() {
+                StatusCode::OK => Ok(RawJson("7".into())),
+                status => Err(ClusterApiError::Refused(AdminRefusal::of(status, b"7"))),
+            };
+            match read::<u8>(answer) {
+                Ok(_) => "done",
+                Err(SourceError::Unavailable(_)) => "again",
+                Err(SourceError::ChangesLost) => "lost",
+                Err(SourceError::Refused(_)) => "ends",
+            }
+        };
+        assert_eq!([200, 503, 429, 409, 403, 404].map(outcome), ["done", "again", "again", "lost", "ends", "ends"]);
+    }
+}
