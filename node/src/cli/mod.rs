@@ -212,7 +212,7 @@ fn prepare(launch: resolve::NodeLaunch, program: ProgramName) -> anyhow::Result<
         ingress: config.ingress.port.is_some() || config.ingress.tls_port.is_some(),
         registry: config.registry.has_own_ports(),
     });
-    let data = data_dir::hold(&launch.data, &config.cluster)?;
+    let data = data_dir::hold(&launch.data, &config.cluster, callboard_raft::held_groups)?;
     let app_dir = app_dir::hold(&launch.data, &config).context("make the folder for the notes about the app")?;
     config.data = if data.is_ephemeral() { DataDir::Ephemeral } else { DataDir::Path(data.path().to_owned()) };
     if let Some(name) = data.node_name() {

@@ -50,8 +50,8 @@ impl ReplicaHoldings {
 /// # Errors
 ///
 /// The store cannot be read.
-pub fn held_groups(view: &(impl StateView + ?Sized)) -> Result<BTreeSet<GroupId>, Error> {
-    Ok(ReplicaHoldings::read(view)?.held().into_keys().collect())
+pub fn held_groups(state: &dyn StateDb) -> Result<BTreeSet<GroupId>, Error> {
+    Ok(ReplicaHoldings::read(state)?.held().into_keys().collect())
 }
 
 /// What the stores contain before any replica is opened.

@@ -19,11 +19,13 @@
 //! `past-events` keeps listed problems across a restart, `claimed-by` names the cluster for which the node has stopped,
 //! `place` has what it needs to join again without its store.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use callboard_storage::StateDb;
 use callboard_types::GroupId;
 use rustix::fs::Access;
 
@@ -237,19 +239,24 @@ impl Error {
     }
 }
 
+/// Lists the groups of which a state store holds a replica.
+///
+/// The records of replicas belong to `callboard-raft`, so callers pass its `held_groups`.
+pub type ListGroups = fn(&dyn StateDb) -> Result<BTreeSet<GroupId>, callboard_storage::Error>;
+
 /// Locks the data directory of `choice` for a node of `cluster`.
 ///
 /// # Errors
 ///
 /// If it is in use, belongs to another cluster, is outdated, or cannot be written.
-pub fn hold(choice: &DataDirChoice, cluster: &str) -> Result<HeldDataDir, Error> {
+pub fn hold(choice: &DataDirChoice, cluster: &str, list_groups: ListGroups) -> Result<HeldDataDir, Error> {
     match choice {
         // A copy of the shared store, for example from a backup.
         DataDirChoice::Explicit(path) if has_shared_store(path) => wait_for_lock(|| hold_shared(path, cluster)),
         DataDirChoice::Explicit(path) => hold_path(path, cluster, None),
         DataDirChoice::Default { folder, name } => hold_default(folder, name, cluster),
         DataDirChoice::Standalone { folder, name } | DataDirChoice::Advertised { folder, name }
-            if has_own_data(folder, name, cluster) =>
+            if has_own_data(folder, name, cluster, list_groups) =>
         {
             hold_default(folder, name, cluster)
         }
@@ -280,11 +287,11 @@ fn hold_beside_shared(folder: &Path, name: &str, cluster: &str) -> Result<HeldDa
 
 /// Whether a node has its own data. Beside a shared store its directory may hold an empty store, so only then the store
 /// is opened, after the last process of the node has ended.
-fn has_own_data(folder: &Path, name: &str, cluster: &str) -> bool {
+fn has_own_data(folder: &Path, name: &str, cluster: &str, list_groups: ListGroups) -> bool {
     let own = folder.join(name);
     let holds = || {
         drop(wait_for_lock(|| hold_now(&own, cluster)));
-        holds_data(&own).unwrap_or(true)
+        holds_data(&own, list_groups).unwrap_or(true)
     };
     own.join("store").is_dir() && (!has_shared_store(&folder.join(SHARED)) || holds())
 }
@@ -335,7 +342,7 @@ pub fn has_shared_store(shared: &Path) -> bool {
 /// # Errors
 ///
 /// If the store cannot be read.
-pub fn holds_data(path: &Path) -> anyhow::Result<bool> {
+pub fn holds_data(path: &Path, list_groups: ListGroups) -> anyhow::Result<bool> {
     let store = path.join("store");
     if !store.is_dir() {
         return Ok(false);
@@ -343,7 +350,7 @@ pub fn holds_data(path: &Path) -> anyhow::Result<bool> {
     check_format(path)?;
     let Some(_lock) = lock_if_free(path)? else { return Ok(false) };
     let stores = callboard_storage::open(&store, &callboard_storage::OpenOptions::default())?;
-    let groups = callboard_raft::held_groups(&*stores.state)?;
+    let groups = list_groups(&*stores.state)?;
     Ok(groups.iter().any(|group| matches!(group, GroupId::Partition(_))))
 }
 

@@ -1,6 +1,12 @@
 //! One node at a time uses a directory, each node finds its own again, and an unusable directory gives a clear error.
 
+use callboard_raft::held_groups;
+
 use super::*;
+
+fn hold(choice: &DataDirChoice, cluster: &str) -> Result<HeldDataDir, Error> {
+    super::hold(choice, cluster, held_groups)
+}
 
 fn default(folder: &Path) -> DataDirChoice {
     DataDirChoice::Default { folder: folder.to_owned(), name: "shop".into() }
@@ -222,7 +228,7 @@ fn each_way_to_an_outdated_store_is_refused_before_any_lock() {
         let before = entries();
         assert!(matches!(check(&choice, "default"), Err(Error::Outdated { .. })), "{choice:?}");
         assert!(matches!(hold(&choice, "default"), Err(Error::Outdated { .. })), "{choice:?}");
-        assert!(holds_data(&data).is_err());
+        assert!(holds_data(&data, held_groups).is_err());
         assert_eq!(entries(), before, "{choice:?}");
         fs::remove_dir_all(folder()).unwrap();
     }

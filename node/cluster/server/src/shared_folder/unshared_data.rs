@@ -58,7 +58,7 @@ fn with_data(nodes: &Path) -> anyhow::Result<BTreeSet<PathBuf>> {
         if name.starts_with('@') || path.is_symlink() || !path.join("store").is_dir() {
             continue;
         }
-        match data_dir::holds_data(&path) {
+        match data_dir::holds_data(&path, callboard_raft::held_groups) {
             Ok(true) => drop(found.insert(path)),
             Ok(false) => {}
             Err(error) => tracing::warn!(directory = %path.display(), "the data there cannot be read: {error:#}"),
