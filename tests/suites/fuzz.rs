@@ -212,7 +212,7 @@ fn a_body_that_takes_too_much_memory_is_reported() {
 
 #[test]
 fn two_runs_have_the_same_inputs() {
-    let first = inputs("engine_duration");
+    let first = inputs("util_duration");
     assert_eq!(first.len(), INPUTS);
-    assert_eq!(first, inputs("engine_duration"));
+    assert_eq!(first, inputs("util_duration"));
 }

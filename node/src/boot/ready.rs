@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use callboard_api::{NodeContext, NodePhase};
 use callboard_base::clock;
-use callboard_engine::Instant;
+use callboard_util::Instant;
 
 use super::announcer::StartupAnnouncer;
 

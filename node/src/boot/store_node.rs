@@ -13,7 +13,7 @@ use callboard_cluster::ClusterMember;
 use callboard_cluster::join::JoinMode;
 use callboard_cluster::local_node::LocalSetup;
 use callboard_cluster::shared_store::{StoreParts, StoreWiring};
-use callboard_engine::Instant;
+use callboard_util::Instant;
 use tokio::sync::watch;
 
 use super::wiring::{self, WiredNode};

@@ -11,9 +11,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use callboard_config::{PortChoice, ServerCertificate};
-use callboard_engine::parse::{duration, quantity};
 use callboard_os::env::ProcessEnv;
 use callboard_os::program_name::ProgramName;
+use callboard_util::parse::{duration, quantity};
 
 use super::flags::GivenFlags;
 use super::usage_errors::UsageErrors;

@@ -9,15 +9,15 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use callboard_actors_core::missed;
 use callboard_base::held;
+use callboard_cluster_core::placement::ring::MAX_WEIGHT;
 use callboard_config::metrics::MetricsSpec;
 use callboard_config::readiness::{AppReadiness, ReadinessProbe};
 use callboard_config::{
     AppConfig, AppProtocol, BootstrapConfig, Config, HealthCheck, HttpConfig, NodeRole, ReadMode, ServerCertificate,
     ShutdownConfig,
 };
-use callboard_engine::placement::ring::MAX_WEIGHT;
-use callboard_engine::reminder::missed;
 use callboard_os::discovery::RunTemplate;
 use callboard_os::env::ProcessEnv;
 use callboard_os::memory_room::memory_size;

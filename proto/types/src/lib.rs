@@ -4,12 +4,14 @@
 //! arithmetic but "the next one"; an [`ErrorClass`] says what may have happened. This crate must stay small: a type
 //! that only one crate needs belongs to that crate.
 
+pub mod bucket;
 mod epoch;
 mod error;
 mod idempotency;
 mod ids;
 mod partition;
 mod policy;
+mod reentrancy;
 mod registry_quotas;
 mod reserved;
 mod time;
@@ -22,6 +24,7 @@ pub use idempotency::{is_of_actor_keys, keys_place, target_namespace};
 pub use ids::{ActorKey, ClusterId, GroupId, NodeId, PartitionId, ReplicaId};
 pub use partition::{HASH_VERSION, HashRange, MAX_PARTITIONS, PartitionMap, key_hash};
 pub use policy::FailurePolicy;
+pub use reentrancy::ReentrancyId;
 pub use registry_quotas::RegistryQuotas;
 pub use reserved::{COMPANIONS_NAMESPACE, JOB_TYPES, RESERVED_TYPES, companion_place};
 pub use time::Timestamp;

@@ -1,5 +1,5 @@
 //! What the owner does when the app fails to handle an occurrence of a reminder. The request that registers the
-//! reminder chooses the policy, which is stored with it. `callboard_engine::reminder` counts the attempts.
+//! reminder chooses the policy, which is stored with it. `callboard_dapr::reminder` counts the attempts.
 
 /// What the owner does when the app fails to handle an occurrence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

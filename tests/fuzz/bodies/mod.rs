@@ -3,22 +3,26 @@
 //! Seeds are in `seeds/<name>/`. `make test` runs each body with its seeds and mutations of them
 //! (`tests/suites/fuzz.rs`); `make fuzz` is guided by coverage. Tests of the crates also use their own bodies.
 
+mod actors;
 mod bench;
-mod engine;
+mod dapr;
 mod ingress;
 mod node;
 mod raft;
 mod registry;
 mod storage;
+mod util;
 mod workflow;
 
+pub use actors::*;
 pub use bench::*;
-pub use engine::*;
+pub use dapr::*;
 pub use ingress::*;
 pub use node::*;
 pub use raft::*;
 pub use registry::*;
 pub use storage::*;
+pub use util::*;
 pub use workflow::*;
 
 /// Passes the names of all bodies to the macro `$with`.
@@ -30,14 +34,14 @@ macro_rules! with_every_body {
             raft_records,
             raft_snapshot,
             raft_apply,
-            engine_quantity,
-            engine_duration,
-            engine_schedule,
-            engine_reminder,
-            engine_timer,
-            engine_actor_config,
-            engine_json,
-            engine_names,
+            util_quantity,
+            util_duration,
+            dapr_schedule,
+            dapr_reminder,
+            actor_timer,
+            dapr_actor_config,
+            util_json,
+            util_names,
             api_route,
             api_transaction,
             api_state,

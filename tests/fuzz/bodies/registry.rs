@@ -4,7 +4,6 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use bytes::Bytes;
-use callboard_engine::work::WorkBudget;
 use callboard_registry_core::contract::derive;
 use callboard_registry_core::kie::poll::plan_poll;
 use callboard_registry_core::memory::MemoryRegistry;
@@ -13,6 +12,7 @@ use callboard_registry_core::v4::callable::find_callable;
 use callboard_registry_core::v4::leases::LeaseTable;
 use callboard_registry_core::v4::watch::{first_frames, frames_of};
 use callboard_registry_core::{Draft, RegistryAnswer, RegistryRequest, RowChange, Tenant};
+use callboard_util::work::WorkBudget;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Uri};
 use serde::de::IgnoredAny;

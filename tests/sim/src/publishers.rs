@@ -5,20 +5,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use callboard_engine::human::rfc3339;
+use callboard_util::human::rfc3339;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use crate::Verdict;
 use crate::app::{ACTOR_TYPE, TALLY, stored_value};
 use crate::clients::{self, Clients};
 use crate::cluster::SimCluster;
 use crate::event_history::{GROUPS, NumberedOrder, RequestOfOnes};
 use crate::machine::{Host, now, wall_at};
 use crate::plan::{EventLoad, Scenario};
-use crate::request;
 use crate::world::World;
+use crate::{Verdict, request};
 
 const OF_ORDERS: u64 = 4;
 const OF_ONES: u64 = 2;

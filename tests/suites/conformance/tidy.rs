@@ -14,17 +14,21 @@ const SHARED_TEST_NAMES: usize = 26;
 
 /// Crates that the pure crates must not depend on, not even indirectly.
 const IMPURE: [&str; 9] = ["tokio", "tonic", "openraft", "chitchat", "rocksdb", "hyper", "mio", "socket2", "async-std"];
-const PURE: [&str; 9] = [
+/// The pure crates, besides those in a directory `core`.
+const PURE: [&str; 8] = [
     "callboard-types",
     "callboard-machine",
-    "callboard-engine",
-    "callboard-registry-core",
-    "callboard-ingress-core",
+    "callboard-util",
+    "callboard-policy",
+    "callboard-dapr",
     "callboard-jwt",
-    "callboard-pubsub-core",
     "callboard-config",
     "callboard-admin",
 ];
+
+/// The directories of the layers, from the lowest one up. A crate is in the first one that contains it.
+const LAYERS: [&str; 9] =
+    ["proto", "storage", "raft", "node/platform", "node/cluster", "node/blocks", "node/interfaces", "node", "tests"];
 
 /// Packages that only one crate may depend on.
 const SINGLE_OWNERS: [(&str, &str); 3] =
@@ -48,11 +52,29 @@ fn compiled(selection: &[&str]) -> BTreeSet<String> {
     tree.lines().filter(|line| !line.is_empty()).map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
 }
 
+/// Returns the packages of the workspace, in the format of `cargo metadata`.
+fn packages() -> Vec<Value> {
+    let metadata: Value = serde_json::from_str(&cargo(&["metadata", "--format-version=1", "--no-deps"])).expect("JSON");
+    metadata["packages"].as_array().expect("packages").clone()
+}
+
+/// Returns the directory of each crate, relative to the root.
+fn crate_directories() -> BTreeMap<String, PathBuf> {
+    let root = root().canonicalize().expect("the root exists");
+
+    let mut directories = BTreeMap::new();
+    for package in packages() {
+        let name = package["name"].as_str().expect("a name");
+        let manifest = Path::new(package["manifest_path"].as_str().expect("a path"));
+        let directory = manifest.parent().and_then(|directory| directory.strip_prefix(&root).ok());
+        directories.insert(name.to_owned(), directory.expect("a directory below the root").to_owned());
+    }
+    directories
+}
+
 /// The crates with code: name -> names of the dependencies of the wanted kinds.
 fn direct(wanted: impl Fn(&Value) -> bool) -> BTreeMap<String, BTreeSet<String>> {
-    let metadata: Value = serde_json::from_str(&cargo(&["metadata", "--format-version=1", "--no-deps"])).expect("JSON");
-    let packages = metadata["packages"].as_array().expect("packages");
-    packages
+    packages()
         .iter()
         .filter(|package| package["name"] != FEATURES)
         .map(|package| {
@@ -87,43 +109,83 @@ fn rocksdb_openraft_and_chitchat_have_one_owner_each() {
     }
 }
 
-/// A part that needs one beside it names a trait, and `node/src/boot/wiring.rs` connects the two.
+/// Returns the crates that `name` uses, directly or through others.
+fn reachable<'a>(name: &str, direct: &'a BTreeMap<String, BTreeSet<String>>) -> BTreeSet<&'a str> {
+    let mut reached = BTreeSet::new();
+    let mut pending = Vec::from_iter(&direct[name]);
+    while let Some(name) = pending.pop() {
+        if let Some(dependencies) = direct.get(name)
+            && reached.insert(name.as_str())
+        {
+            pending.extend(dependencies);
+        }
+    }
+    reached
+}
+
+/// Returns the index in [`LAYERS`] of the crate in this directory.
+fn layer(directory: &Path) -> usize {
+    assert_ne!(directory.parent(), Some(Path::new("node")), "{directory:?} must move into a layer");
+    LAYERS.iter().position(|layer| directory.starts_with(layer)).expect("every crate is in a layer")
+}
+
+#[test]
+fn no_crate_uses_a_higher_layer() {
+    let directories = crate_directories();
+    for (name, dependencies) in direct(|kind| kind != "dev") {
+        let user = &directories[&name];
+        for used in dependencies.iter().filter_map(|used| directories.get(used)) {
+            assert!(layer(used) <= layer(user), "{user:?} uses {used:?}");
+        }
+    }
+}
+
+/// Returns the name of the building block that has the crate in this directory.
+fn block(directory: &Path) -> Option<&str> {
+    directory.strip_prefix("node/blocks").ok()?.iter().next()?.to_str()
+}
+
+/// A block that needs another one names a trait, and `node/src/boot/wiring.rs` connects the two.
 #[test]
 fn the_cluster_and_the_building_blocks_stand_side_by_side() {
-    // Each part, with the other parts that it reaches: it calls actors, or finds and calls services.
-    const PARTS: [(&str, &[&str]); 8] = [
-        ("cluster", &[]),
-        ("actors", &[]),
-        ("backup", &[]),
-        ("registry-server", &[]),
-        ("pubsub-server", &["actors"]),
-        ("invoke", &["registry-server"]),
-        ("bindings", &["actors", "registry-server", "invoke"]),
-        ("ingress-server", &["actors", "registry-server", "invoke"]),
+    // The exceptions: these blocks call actors, or find and call services. Any block may use the core of another one.
+    const CALLS: [(&str, &[&str]); 5] = [
+        ("pubsub", &["actors"]),
+        ("workflow", &["actors"]),
+        ("invoke", &["registry"]),
+        ("bindings", &["actors", "invoke", "registry"]),
+        ("ingress", &["actors", "invoke", "registry"]),
     ];
+    let directories = crate_directories();
     let direct = direct(Value::is_null);
-    for (part, expected) in PARTS {
-        let mut reached = BTreeSet::new();
-        let mut next = Vec::from_iter(&direct[&format!("callboard-{part}")]);
-        while let Some(name) = next.pop() {
-            if reached.insert(name.clone()) {
-                next.extend(direct.get(name).into_iter().flatten());
-            }
+
+    let mut calls: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for (name, directory) in &directories {
+        let Some(user) = block(directory) else { continue };
+        let reached = reachable(name, &direct);
+        assert!(!reached.contains("callboard-cluster"), "{name} uses the cluster's server");
+
+        let servers = reached.into_iter().map(|name| &directories[name]).filter(|used| !used.ends_with("core"));
+        for used in servers.filter_map(|used| block(used)).filter(|used| *used != user) {
+            calls.entry(user).or_default().insert(used);
         }
-        let others = PARTS.into_iter().map(|(other, _)| other);
-        let used: Vec<_> = others.filter(|other| reached.contains(&format!("callboard-{other}"))).collect();
-        assert_eq!(used, expected, "the parts below {part}");
     }
-    let core = direct["callboard-cluster"].iter().find(|name| name.starts_with("callboard") && name.ends_with("-core"));
-    assert_eq!(core, None, "the cluster uses the rules of a building block");
+
+    assert_eq!(calls, CALLS.map(|(user, used)| (user, used.iter().copied().collect())).into());
 }
 
 #[test]
 fn pure_crates_reach_neither_runtime_nor_io() {
-    let selection: Vec<_> = PURE.into_iter().flat_map(|pure| ["--package", pure]).chain(["--edges=normal"]).collect();
+    let directories = crate_directories();
+    let cores = directories.iter().filter(|(_, directory)| directory.ends_with("core"));
+    // The core of workflows needs the messages of `callboard-proto`, whose gRPC services bring tonic along.
+    let cores = cores.map(|(name, _)| name.as_str()).filter(|name| *name != "callboard-workflow-core");
+    let pure: Vec<_> = cores.chain(PURE).collect();
+
+    let selection: Vec<_> = pure.iter().flat_map(|name| ["--package", name]).chain(["--edges=normal"]).collect();
     for package in compiled(&selection) {
         let name = package.split(' ').next().unwrap_or_default();
-        assert!(!IMPURE.contains(&name), "one of {PURE:?} reaches {name}: `cargo tree --invert {name}` shows how");
+        assert!(!IMPURE.contains(&name), "one of {pure:?} reaches {name}: `cargo tree --invert {name}` shows how");
     }
 }
 
@@ -436,5 +498,5 @@ fn every_mutant_fits_the_code_that_it_changes() {
         applied.expect("run git").status.success()
     };
     let misfits: Vec<_> = mutants.filter(|path| !fits(path)).collect();
-    assert!(misfits.is_empty(), "{misfits:?}");
+    assert!(misfits.is_empty(), "`.ci/carry-mutants` may repair these: {misfits:?}");
 }

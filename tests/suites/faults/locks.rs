@@ -3,12 +3,12 @@
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
-use callboard_engine::placement::bucket::StateBucket;
 use callboard_tests::cluster::Cluster;
 use callboard_tests::http::Answer;
 use callboard_tests::lan::skip;
 use callboard_tests::node::{Node, Setup};
 use callboard_tests::wait::{TIMEOUT, busy, eventually};
+use callboard_types::bucket::StateBucket;
 use serde_json::json;
 
 use crate::clock::{faked, library, set};

@@ -6,11 +6,11 @@ use std::fs::File;
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-use callboard_engine::placement::bucket::StateBucket;
 use callboard_tests::cluster::{Cluster, ids};
 use callboard_tests::http::request;
 use callboard_tests::wait::{TIMEOUT, eventually};
 use callboard_types::PartitionMap;
+use callboard_types::bucket::StateBucket;
 use futures_util::future::join_all;
 use serde_json::Value;
 

@@ -13,7 +13,7 @@ use async_trait::async_trait;
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use callboard_base::clock;
-use callboard_engine::cluster::view::{ClusterView, NodePresence};
+use callboard_cluster_core::view::{ClusterView, NodePresence};
 use callboard_machine::cut::{LeaderMark, cut_ends, has_all_keys};
 use callboard_machine::meta::{MetaState, StoredRole};
 use callboard_machine::partition::HoldScope;

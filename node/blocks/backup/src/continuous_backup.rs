@@ -18,9 +18,9 @@ use callboard_base::clock;
 use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 use callboard_base::tasks::Tasks;
 use callboard_config::BackupConfig;
-use callboard_engine::Instant;
 use callboard_network::questions::{NodeQuestion, NodeQuestions, QuestionHandlers};
 use callboard_types::{ClusterId, NodeId, Timestamp};
+use callboard_util::Instant;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
@@ -318,7 +318,7 @@ impl ContinuousBackup {
 }
 
 fn gap(since: Timestamp) -> Problem {
-    let since = callboard_engine::human::rfc3339(since);
+    let since = callboard_util::human::rfc3339(since);
     let what =
         format!("the continuous backup has a gap: no moment can be restored between {since} and the next full backup");
     Problem::new(

@@ -7,8 +7,8 @@
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use callboard_engine::placement::bucket::StateBucket;
 use callboard_machine::partition::{ReminderSpec, StateValue, StoredReminder};
+use callboard_types::bucket::StateBucket;
 use callboard_types::{ActorKey, FailurePolicy};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use callboard_engine::parse::duration::format_go;
-use callboard_engine::policy::resiliency::breaker::BreakerRefusal;
+use callboard_policy::resiliency::breaker::BreakerRefusal;
 use callboard_resources::executor::{AttemptOutcome, PolicyExecutor, RepeatableCall};
+use callboard_util::parse::duration::format_go;
 use futures_util::future::BoxFuture;
 
 use crate::call::{BindingFailure, BindingResult};

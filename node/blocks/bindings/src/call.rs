@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use bytes::Bytes;
-use callboard_engine::policy::resiliency::retry::FailureKind;
+use callboard_policy::resiliency::retry::FailureKind;
 use callboard_resources::executor::AttemptOutcome;
 use http::HeaderMap;
 

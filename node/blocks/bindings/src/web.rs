@@ -9,12 +9,12 @@ use std::collections::BTreeMap;
 
 use callboard_app::path::push_verbatim;
 use callboard_base::held::{HeldAnswer, HeldMemory};
-use callboard_engine::policy::path_readings;
-use callboard_engine::policy::resiliency::retry::FailureKind;
 use callboard_http::body;
 use callboard_http::body::Body;
 use callboard_http::trace_context::{BAGGAGE, TRACEPARENT, TRACESTATE};
 use callboard_invoke::ServiceInvoker;
+use callboard_policy::path_readings;
+use callboard_policy::resiliency::retry::FailureKind;
 use callboard_resources::{HttpBinding, is_truthy};
 use http::header::{ACCEPT, CONTENT_TYPE, HeaderName, HeaderValue};
 use http::{HeaderMap, Method, Request, StatusCode, Uri};

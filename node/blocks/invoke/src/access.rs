@@ -6,9 +6,9 @@
 //! A gRPC call that is passed on is checked by its path alone, never by its metadata. Callers may not use the callback
 //! service through which nodes invoke apps, because the method would be hidden in the message.
 
-use callboard_engine::policy::access::CalledOperation;
-use callboard_engine::policy::path_readings;
 use callboard_http::escaping::{PlusMeaning, percent_decode};
+use callboard_policy::access::CalledOperation;
+use callboard_policy::path_readings;
 
 use super::method;
 

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_app::{AppChannel, Error as AppError, STARTS_WITHIN};
-use callboard_engine::actor::actor_config::HostedTypes;
-use callboard_engine::policy::path_readings::{self, folded};
-use callboard_engine::policy::verb_readings::other_verbs;
+use callboard_dapr::actor_config::HostedTypes;
 use callboard_http::internal_headers;
+use callboard_policy::path_readings::{self, folded};
+use callboard_policy::verb_readings::other_verbs;
 use http::request::Parts;
 use http::{HeaderMap, Method, Uri};
 

@@ -18,13 +18,13 @@ use callboard_app::answer;
 use callboard_app::answer::AppAnswer;
 use callboard_base::descriptors::TO_SERVICES;
 use callboard_base::tasks::{TaskKind, Tasks};
-use callboard_engine::policy::path_readings;
 use callboard_http::body::Body;
 use callboard_http::client::forward_proxy::ForwardProxies;
 use callboard_http::client::http1::{Http1Pool, OPEN, PoolLimits, SendError};
 use callboard_http::client::net::{ServerAddress, TlsTarget};
 use callboard_http::client::tls;
 use callboard_http::tunnel;
+use callboard_policy::path_readings;
 use callboard_resources::HttpEndpoint;
 use http::header::{
     AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, HOST, HeaderValue, LOCATION, PROXY_AUTHORIZATION,

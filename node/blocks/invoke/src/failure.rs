@@ -2,11 +2,11 @@
 
 use callboard_app::Error as AppError;
 use callboard_base::held::BodyMemoryFull;
-use callboard_engine::policy::resiliency::retry::FailureKind;
 use callboard_http::body;
 use callboard_http::body::Body;
 use callboard_http::client::http1::SendError;
 use callboard_http::error::{ApiCode, ApiError};
+use callboard_policy::resiliency::retry::FailureKind;
 use callboard_resources::executor::{AttemptOutcome, CallFailure};
 use callboard_types::ErrorClass;
 use http::{Response, StatusCode};

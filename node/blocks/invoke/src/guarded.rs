@@ -13,13 +13,13 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use callboard_base::clock;
-use callboard_engine::policy::resiliency::breaker::BreakerRefusal;
-use callboard_engine::policy::resiliency::retry::{FailureKind, RetryPolicy};
-use callboard_engine::policy::resiliency::{DEFAULT_LOOKUP_RETRY, ResiliencyRule};
 use callboard_http::body::{Body, CollectPace, Error as BodyError};
 use callboard_http::error::ApiError;
 use callboard_http::grpc::{Code, GrpcStatus, frame};
 use callboard_http::internal_headers;
+use callboard_policy::resiliency::breaker::BreakerRefusal;
+use callboard_policy::resiliency::retry::{FailureKind, RetryPolicy};
+use callboard_policy::resiliency::{DEFAULT_LOOKUP_RETRY, ResiliencyRule};
 use callboard_resources::executor::{AttemptOutcome, CallFailure, CallTimeout, PolicyExecutor, RepeatableCall};
 use callboard_resources::{Resources, is_truthy};
 use http::header::HeaderName;

@@ -8,9 +8,9 @@
 
 use std::sync::Arc;
 
-use callboard_engine::policy::access::{CallerIdentity, DEFAULT_TRUST_DOMAIN};
 use callboard_network::mtls::SpiffeId;
 use callboard_network::peer::{self, RequestCaller};
+use callboard_policy::access::{CallerIdentity, DEFAULT_TRUST_DOMAIN};
 use http::header::{HeaderName, HeaderValue};
 use http::{HeaderMap, Request};
 

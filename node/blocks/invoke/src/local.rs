@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use callboard_app::{AppChannel, Error as AppError, RouteAccess};
 use callboard_config::Config;
-use callboard_engine::policy::access::{CalledOperation, CallerIdentity, DEFAULT_TRUST_DOMAIN};
-use callboard_engine::policy::verb_readings::{MAX_OTHER_VERBS, other_verbs};
 use callboard_http::body::{Body, Error as BodyError};
 use callboard_http::grpc::headers::write_trace;
 use callboard_http::internal_headers;
+use callboard_policy::access::{CalledOperation, CallerIdentity, DEFAULT_TRUST_DOMAIN};
+use callboard_policy::verb_readings::{MAX_OTHER_VERBS, other_verbs};
 use callboard_resources::middleware::{PipelineRun, through};
 use callboard_resources::{LiveResources, ResourcePart};
 use callboard_telemetry::stats::status_of;

@@ -10,8 +10,8 @@
 use std::fmt::Write;
 
 use callboard_app::path::{BadEscape, push_verbatim};
-use callboard_engine::policy::path_readings::decode_fully;
 use callboard_http::escaping::{PlusMeaning, UnescapeError, percent_decode};
+use callboard_policy::path_readings::decode_fully;
 
 /// The method of an app.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use callboard_config::metrics::MetricsSpec;
-use callboard_engine::policy::access::CallerIdentity;
+use callboard_policy::access::CallerIdentity;
 use callboard_telemetry::metrics::calls::{latencies, milliseconds};
 use callboard_telemetry::metrics::{BoundedLabel, LabelEvidence, Metrics};
 use http::StatusCode;

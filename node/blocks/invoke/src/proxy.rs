@@ -4,12 +4,12 @@
 //! decode the messages.
 
 use callboard_app::Error as AppError;
-use callboard_engine::policy::resiliency::DEFAULT_LOOKUP_RETRY;
-use callboard_engine::policy::resiliency::retry::{FailureKind, RetryPolicy};
 use callboard_http::body::Body;
 use callboard_http::client::http1::SendError;
 use callboard_http::grpc::{Code, GrpcStatus};
 use callboard_http::internal_headers;
+use callboard_policy::resiliency::DEFAULT_LOOKUP_RETRY;
+use callboard_policy::resiliency::retry::{FailureKind, RetryPolicy};
 use callboard_resources::ResourcePart;
 use callboard_resources::executor::{AttemptOutcome, CallFailure};
 use callboard_telemetry::stats::status_of;

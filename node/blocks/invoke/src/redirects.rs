@@ -1,6 +1,6 @@
 //! Removes the address of a callee from its redirects, for the ingress. Only the node that calls it knows that address.
 
-use callboard_engine::parse::location::{behind, is_absolute_path, on_same_host, path_at};
+use callboard_util::parse::location::{behind, is_absolute_path, on_same_host, path_at};
 use http::HeaderMap;
 use http::header::{HeaderValue, LOCATION};
 

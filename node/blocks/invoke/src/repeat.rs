@@ -1,9 +1,9 @@
 //! When a request that has failed at one instance of an app or a service is sent to another one.
 
 use bytes::Bytes;
-use callboard_engine::policy::resiliency::retry::RetryPolicy;
 use callboard_http::body::Body;
 use callboard_http::tunnel;
+use callboard_policy::resiliency::retry::RetryPolicy;
 use http::Request;
 use http::request::Parts;
 
@@ -70,7 +70,7 @@ impl RepeatableRequest {
 
 #[cfg(test)]
 mod tests {
-    use callboard_engine::policy::resiliency::DEFAULT_LOOKUP_RETRY;
+    use callboard_policy::resiliency::DEFAULT_LOOKUP_RETRY;
 
     use super::*;
 

@@ -11,8 +11,8 @@
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_engine::policy::resiliency::retry::{FailureKind, RetryAttempts, RetryPolicy};
 use callboard_http::error::ApiError;
+use callboard_policy::resiliency::retry::{FailureKind, RetryAttempts, RetryPolicy};
 use callboard_resources::executor::{AttemptOutcome, CallFailure};
 use tokio::sync::watch;
 

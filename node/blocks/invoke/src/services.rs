@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use callboard_base::clock;
 use callboard_config::RegistryScope;
-use callboard_engine::policy::resiliency::ejection::{CALLEE_EJECTION, OutlierDetector};
 use callboard_http::body::Body;
 use callboard_http::client::http1::SendError;
+use callboard_policy::resiliency::ejection::{CALLEE_EJECTION, OutlierDetector};
 use callboard_registry_core::Tenant;
 use callboard_registry_core::v4::callable::{CallableInstance, CallableService};
 use callboard_registry_server::ServiceRegistry;

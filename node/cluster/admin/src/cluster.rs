@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use callboard_engine::human;
+use callboard_util::human;
 use serde::{Deserialize, Serialize};
 
 use crate::body::LongOperation;

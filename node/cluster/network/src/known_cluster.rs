@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use callboard_engine::cluster::view::ClusterView;
-use callboard_engine::placement::PlacementTable;
+use callboard_cluster_core::placement::PlacementTable;
+use callboard_cluster_core::view::ClusterView;
 use callboard_machine::meta::MetaState;
 use callboard_types::NodeId;
 use tokio::sync::watch;

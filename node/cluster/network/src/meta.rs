@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_base::tasks::Tasks;
-use callboard_engine::cluster::seek::{self, NewsSource};
+use callboard_cluster_core::seek::{self, NewsSource};
 use callboard_machine::meta::{MetaCommand, MetaResponse, MetaState, NodeRecord, StoredRole};
 use callboard_proto::calls as wire;
 use callboard_raft::{Groups, MetaAt, MetaUpdate, ProposeError, Storable};

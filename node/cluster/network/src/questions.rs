@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_base::clock;
-use callboard_engine::cluster::view::{ClusterView, NodePresence};
+use callboard_cluster_core::view::{ClusterView, NodePresence};
 use callboard_machine::meta::MetaState;
 use callboard_types::{NodeId, Timestamp};
 use futures_util::future::BoxFuture;

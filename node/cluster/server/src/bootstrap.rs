@@ -1,4 +1,4 @@
-//! Lets nodes that start together make one cluster. The rules are in [`callboard_engine::cluster::bootstrap`].
+//! Lets nodes that start together make one cluster. The rules are in [`callboard_cluster_core::bootstrap`].
 //!
 //! A node writes its promise to disk before it tells another node. Each node asks all others that it knows, a few times a
 //! second, what they have promised, and answers the same question. It knows them by `--join`, by the folder of this machine's
@@ -13,8 +13,7 @@ use std::{fs, io};
 use anyhow::Context;
 use bytes::Bytes;
 use callboard_base::clock;
-use callboard_engine::Instant;
-use callboard_engine::cluster::bootstrap::{
+use callboard_cluster_core::bootstrap::{
     BootstrapDecision, BootstrapMessage, BootstrapPromise, BootstrapStep, MissingNodes,
 };
 use callboard_network::meta::MetaClient;
@@ -23,6 +22,7 @@ use callboard_os::discovery::LocalNodes;
 use callboard_os::small_files::{read_line, write_line};
 use callboard_proto::calls as wire;
 use callboard_types::{ClusterId, NodeId};
+use callboard_util::Instant;
 use futures_util::{StreamExt, stream};
 use tokio::sync::Mutex;
 

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use callboard_engine::cluster::clocks::{ClockVerdict, MeasuredOffset, judge};
-use callboard_engine::human;
+use callboard_cluster_core::clocks::{MeasuredOffset, judge};
 use callboard_machine::meta::MetaState;
 use callboard_types::NodeId;
+use callboard_util::human;
+use callboard_util::wall_clock::ClockVerdict;
 
 use crate::joined_node::JoinedNode;
 

@@ -1,4 +1,4 @@
-//! Compares this node's wall clock with the others'. [`callboard_engine::cluster::clocks`] decides which clock is off.
+//! Compares this node's wall clock with the others'. [`callboard_cluster_core::clocks`] decides which clock is off.
 //!
 //! A node whose clock is off hands over the groups that it leads, claims no partition, and ends its ownership where no other
 //! node takes a partition over. It logs an error, and owns partitions again as soon as its clock is right. The other nodes
@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use callboard_base::clock::{self, OwnClock};
 use callboard_base::problems::{Problem, ProblemKind};
-use callboard_engine::cluster::clocks::{ClockSetBack, ClockSetForward, DOUBT};
-use callboard_engine::human;
+use callboard_util::human;
+use callboard_util::wall_clock::{ClockSetBack, ClockSetForward, DOUBT};
 
 use crate::clock_offsets::{clocks_off, describe_offset};
 use crate::joined_node::JoinedNode;

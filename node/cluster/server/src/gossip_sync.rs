@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use callboard_base::clock;
 use callboard_base::tasks::TaskKind;
+use callboard_cluster_core::view::{ClusterView, ViewRole};
 use callboard_config::Config;
-use callboard_engine::cluster::view::{ClusterView, ViewRole};
 use callboard_machine::meta::{MetaState, StoredRole};
 use callboard_network::gossip::{self, GossipHandle, MAX_SEEDS};
 use callboard_network::known_cluster::{ClusterUpdates, KnownCluster};

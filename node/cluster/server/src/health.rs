@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use callboard_engine::cluster::view::{ClusterView, NodePresence};
+use callboard_cluster_core::view::{ClusterView, NodePresence};
 use callboard_machine::meta::{MetaState, PartitionRecord};
 use callboard_network::peer::LinkRoute;
 use callboard_raft::GroupStatus;

@@ -9,8 +9,8 @@
 use std::path::Path;
 use std::{fs, io};
 
-use callboard_engine::placement::bucket::StateBucket;
 use callboard_os::data_dir;
+use callboard_types::bucket::StateBucket;
 
 /// The file of the mark: the ids of the clusters, one per line.
 const IMPORTED: &str = "imported";

@@ -50,7 +50,7 @@
 //! ```
 //!
 //! **Forming a cluster:** one node makes it, the others join. Nodes that start together promise on disk to follow one
-//! of them (`node/engine/src/cluster/bootstrap.rs`).
+//! of them (`node/cluster/core/src/bootstrap.rs`).
 //!
 //! **Recovery** makes one replica the whole group, under a higher recovery generation: nodes refuse peers of a lower
 //! one.

@@ -9,8 +9,7 @@ use std::time::Duration;
 use callboard_base::clock::{self, OwnClock};
 use callboard_base::sockets::{BoundTcp, BoundUdp};
 use callboard_base::tasks::TaskKind;
-use callboard_engine::Instant;
-use callboard_engine::cluster::view::{NodePresence, ViewRole};
+use callboard_cluster_core::view::{NodePresence, ViewRole};
 use callboard_machine::meta::{NodeRecord, StoredRole};
 use callboard_network::gossip::{AnnouncedPhase, ClusterKeys, GossipHandle, MAX_SEEDS, MembershipConfig};
 use callboard_network::known_cluster::ClusterUpdates;
@@ -20,6 +19,7 @@ use callboard_os::disk_room::DiskRoom;
 use callboard_os::listeners::PeerListeners;
 use callboard_storage::StateDb;
 use callboard_types::NodeId;
+use callboard_util::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::address::AdvertisedAddress;

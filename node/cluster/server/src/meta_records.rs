@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 use callboard_base::clock;
+use callboard_cluster_core::placement::ring::RING_VERSION;
 use callboard_config::{Config, DataDir, NodeRole};
-use callboard_engine::placement::ring::RING_VERSION;
 use callboard_machine::meta::{ClusterSettings, MetaState, NodeRecord, OperatorSecret, StoredRole};
 use callboard_network::meta::MetaClient;
 use callboard_network::mtls::token;

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use callboard_base::clock;
 use callboard_base::problems::{Problem, ProblemKind};
-use callboard_engine::human;
-use callboard_engine::placement::bucket::StateBucket;
+use callboard_types::bucket::StateBucket;
 use callboard_types::{ActorKey, ShardKey};
+use callboard_util::human;
 
 use crate::joined_node::JoinedNode;
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use callboard_engine::actor::drain::DrainCause;
+use callboard_cluster_core::placement::DrainCause;
 use callboard_network::node_client::NodeClient;
 use callboard_raft::{ApplyObserver, ChangeError};
 use callboard_types::{Epoch, NodeId, PartitionId};

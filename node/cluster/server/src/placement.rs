@@ -24,16 +24,16 @@ mod splits;
 use std::sync::Arc;
 
 use callboard_base::tasks::TaskKind;
-use callboard_engine::cluster::view::ClusterView;
-use callboard_engine::placement::MoveLimits;
+use callboard_cluster_core::placement::MoveLimits;
+use callboard_cluster_core::view::ClusterView;
+use tokio::sync::watch;
+
+use crate::joined_node::JoinedNode;
 use driver::GroupDriver;
 use gossiped::GossipedNodes;
 pub use leadership::{GroupLeadership, is_heard};
 use planner::PlacementPlanner;
 pub use rows::table;
-use tokio::sync::watch;
-
-use crate::joined_node::JoinedNode;
 
 /// Starts the loops. `node_start` is the number of this start, as in the node's record.
 pub fn start(

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use callboard_cluster_core::placement::NodeStanding;
 use callboard_config::Config;
-use callboard_engine::Instant;
-use callboard_engine::placement::NodeStanding;
 use callboard_machine::meta::{
     ClusterSettings, MetaCommand, MetaState, NodeRecord, PartitionRecord, ReplicaPlacement, StoredRole,
 };
 use callboard_raft::{GroupStatus, ReplicaRole};
 use callboard_types::{GroupId, NodeId, PartitionId, ReplicaId};
+use callboard_util::Instant;
 
 use super::driver::{awaits_sound_copy, is_recent};
 use super::planner::remove_silent_nodes;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use callboard_base::tasks::ShutdownSignal;
-use callboard_engine::placement::holding::{self, PlacementRow, ReplicaAction};
+use callboard_cluster_core::placement::holding::{self, PlacementRow, ReplicaAction};
 use callboard_machine::meta::{
     ClusterSettings, MetaCommand, MetaResponse, MetaState, NodeRecord, PartitionRecord, ReplicaPlacement, StoredRole,
 };

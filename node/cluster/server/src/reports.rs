@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
-use callboard_engine::cluster::view::ClusterView;
+use callboard_cluster_core::view::ClusterView;
 use callboard_network::gossip::GossipHandle;
 use callboard_network::node_client::NodeClient;
 use callboard_network::peer::{LinkRoute, NodeLinks};

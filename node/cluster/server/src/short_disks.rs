@@ -16,12 +16,12 @@ use std::time::Duration;
 
 use callboard_base::clock;
 use callboard_base::tasks::TaskKind;
-use callboard_engine::Instant;
-use callboard_engine::cluster::view::ClusterView;
+use callboard_cluster_core::view::ClusterView;
 use callboard_network::gossip::GossipHandle;
 use callboard_os::disk_room::{DiskRoom, LimitedGroups, TopicPressure};
 use callboard_raft::{GroupStatus, RefusedData};
 use callboard_types::{GroupId, NodeId, ReplicaId};
+use callboard_util::Instant;
 use futures_util::future::join_all;
 
 use crate::health::{SLOW_SYNC, keeps_up};
@@ -203,7 +203,7 @@ fn next_leader(status: &GroupStatus, view: &ClusterView) -> Option<(GroupId, Nod
 mod tests {
     use std::collections::BTreeMap;
 
-    use callboard_engine::cluster::view::{NodePresence, NodeReport, ViewRole};
+    use callboard_cluster_core::view::{NodePresence, NodeReport, ViewRole};
     use callboard_raft::ReplicaRole;
     use callboard_types::PartitionId;
 

@@ -4,11 +4,11 @@ use std::sync::{Arc, OnceLock};
 
 use callboard_admin::apps::{AppComponentLine, AppSubscriptionLine};
 use callboard_config::{Config, WITHOUT_APP};
-use callboard_engine::human::shortened;
+use callboard_dapr::pubsub::subscription::TopicSubscription;
 use callboard_network::questions::{NodeQuestion, QuestionHandlers};
-use callboard_pubsub_core::subscription::TopicSubscription;
 use callboard_pubsub_server::subscriber::Subscriber;
 use callboard_resources::{LiveResources, Resources};
+use callboard_util::human::shortened;
 use serde::{Deserialize, Serialize};
 
 use crate::operations::metadata;

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use callboard_actors::GatheredRows;
 use callboard_actors::owner::reads::ScanPosition;
 use callboard_actors::protocol::scan::ListedRow;
-use callboard_engine::placement::bucket::{self, StateBucket};
+use callboard_types::bucket::{self, StateBucket};
 use callboard_types::{ActorKey, COMPANIONS_NAMESPACE, is_of_topics};
 
 /// What a filter decides about a row.

@@ -6,9 +6,9 @@
 //! Values of state and data of events stay text. So no limit applies to what is inside them.
 
 use callboard_base::held::HeldMemory;
-use callboard_engine::work::{LARGE_BODY, OverBudget, REQUEST_STEPS, WorkBudget, WorkMemory, take_json_string};
 use callboard_http::body::Body;
 use callboard_http::error::ApiError;
+use callboard_util::work::{LARGE_BODY, OverBudget, REQUEST_STEPS, WorkBudget, WorkMemory, take_json_string};
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
 

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use callboard_actors::PartitionOwners;
+use callboard_actors_core::mailbox::MailboxCounts;
 use callboard_admin::topics::{ConsumerGroupLine, TopicLine, TopicList};
 use callboard_base::clock;
 use callboard_base::problems::ProblemKind;
 use callboard_cluster::shared_store::SharedStore;
 use callboard_cluster::status::{ClusterSummary, group_name};
 use callboard_cluster::{ClusterMember, STORE};
-use callboard_engine::actor::mailbox::MailboxCounts;
 use callboard_network::gossip::GossipHandle;
 use callboard_network::mtls::{RenewalCounters, SecuredLinks};
 use callboard_network::peer::LinkCounts;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use callboard_engine::Instant;
-use callboard_engine::placement::bucket::PartitionBy;
 use callboard_types::ActorKey;
+use callboard_types::bucket::PartitionBy;
+use callboard_util::Instant;
 use parking_lot::Mutex;
 
 /// By the place of the bucket. Only stores of the resource files get here.

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use callboard_engine::parse::duration::parse_go_duration;
+use callboard_util::parse::duration::parse_go_duration;
 use clap::Parser;
 
 use crate::app::EchoProtocol;

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
-use callboard_engine::parse::duration::parse_go_duration;
 use callboard_os::app_process::{AppCommand, AppOutput};
 use callboard_os::env::ProcessEnv;
+use callboard_util::parse::duration::parse_go_duration;
 use clap::Parser;
 
 use crate::args::{BenchArgs, ReportOutput};

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use callboard_engine::placement::choice::hosts;
+use callboard_actors_core::hosts;
 use callboard_os::app_process;
 use callboard_os::app_process::{AppGroup, AppOutput};
 use callboard_os::discovery::{NodeRegistry, RunningNode, api_authority};

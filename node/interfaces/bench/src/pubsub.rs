@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
-use callboard_engine::parse::duration::parse_go_duration;
 use callboard_os::app_process::{AppCommand, AppOutput};
 use callboard_os::env::ProcessEnv;
+use callboard_util::parse::duration::parse_go_duration;
 use clap::Parser;
 use serde_json::{Value, json};
 

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use callboard_engine::parse::duration::parse_go_duration;
 use callboard_os::env::ProcessEnv;
+use callboard_util::parse::duration::parse_go_duration;
 use clap::Parser;
 
 use crate::args::{BenchArgs, ReportOutput};

@@ -8,9 +8,9 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use callboard_engine::parse::duration::parse_go_duration;
 use callboard_os::env::ProcessEnv;
 use callboard_proto::taskhub::{CreateInstanceRequest, GetInstanceRequest, WorkflowState};
+use callboard_util::parse::duration::parse_go_duration;
 use clap::Parser;
 use tokio::task::JoinSet;
 use tonic::{Code, Status};

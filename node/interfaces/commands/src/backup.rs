@@ -12,7 +12,7 @@ use callboard_admin::cluster::BackupAge;
 use callboard_admin::requests::GetStatus;
 use callboard_backup::driver::{self, DriverProgress};
 use callboard_backup::time_text;
-use callboard_engine::human;
+use callboard_util::human;
 use clap::Args;
 use futures_util::future::join_all;
 

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use callboard_backup::{
     BackupChoice, BackupKey, BackupStore, BackupSummary, BackupUrl, Error, KEY_VARIABLE, ListedBackup, time_text,
 };
-use callboard_engine::human::{counted, size};
 use callboard_os::env::ProcessEnv;
+use callboard_util::human::{counted, size};
 use clap::Args;
 use serde_json::{Value, json};
 

@@ -7,7 +7,7 @@ use callboard_admin::client::AdminClient;
 use callboard_admin::cluster::NodesAnswer;
 use callboard_admin::parameters::PageLimit;
 use callboard_admin::requests::{ListActivations, ListCalls, ListNodes};
-use callboard_engine::human;
+use callboard_util::human;
 use clap::Args;
 
 use crate::context::{ClientContext, OutputForm, ReportArgs};

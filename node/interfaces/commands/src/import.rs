@@ -27,21 +27,20 @@ use callboard_admin::client::AdminClient;
 use callboard_admin::requests::GetStatus;
 use callboard_base::clock;
 use callboard_base::tasks::ShutdownSignal;
-use callboard_engine::placement::bucket;
 use callboard_machine::partition::ActorOp;
 use callboard_os::signals;
 use callboard_raft::PartitionReader;
-use callboard_types::{ClusterId, PartitionId, PartitionMap, Timestamp};
+use callboard_types::{ClusterId, PartitionId, PartitionMap, Timestamp, bucket};
 use clap::Args;
-pub use foreign::importable_rows;
-use progress::{ImportProgress, RequestDigest};
-use rows::{ImportBatch, batches};
-use source::{ImportSource, StoreCopy};
 
 use crate::context::{ClientContext, NodeSelector};
 use crate::loader::{ImportClient, LoadMode, LoadTotals, RoundSize};
 use crate::progress_line::ProgressLine;
 use crate::store_layout::SourceLayout;
+pub use foreign::importable_rows;
+use progress::{ImportProgress, RequestDigest};
+use rows::{ImportBatch, batches};
+use source::{ImportSource, StoreCopy};
 
 mod foreign;
 mod progress;

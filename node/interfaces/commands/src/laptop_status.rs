@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use callboard_admin::cluster::{ListedNode, ListedNodeState, ListedProblem, StatusAnswer};
-use callboard_engine::human::counted;
+use callboard_util::human::counted;
 
 use crate::table::printable;
 

@@ -21,12 +21,11 @@ use callboard_admin::client::AdminClient;
 use callboard_admin::requests::{ImportActorType, RecordRestoreProgress, RestoreRegistryRows};
 use callboard_admin::restore::ImportedType;
 use callboard_backup::BackupRecord;
-use callboard_engine::placement::bucket;
-use callboard_engine::reminder::job;
+use callboard_dapr::reminder::job;
 use callboard_machine::partition::ActorOp;
 use callboard_machine::partition::topic::HEAD_KEY;
 use callboard_registry_core::restore::{append_row, is_stored_first};
-use callboard_types::{ActorKey, SHARDS_NAMESPACE, is_of_actor_keys};
+use callboard_types::{ActorKey, SHARDS_NAMESPACE, bucket, is_of_actor_keys};
 
 pub use self::client::{ImportClient, parsed};
 pub use self::reminders::remaining_reminder;

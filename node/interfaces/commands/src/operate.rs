@@ -14,7 +14,7 @@ use callboard_admin::cluster::{
 };
 use callboard_admin::parameters::WaitSeconds;
 use callboard_admin::requests::{DrainNode, GetStatus, LeaveCluster, ListNodes, ListPartitions};
-use callboard_engine::human;
+use callboard_util::human;
 use clap::Args;
 use http::StatusCode;
 

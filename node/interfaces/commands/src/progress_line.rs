@@ -6,7 +6,7 @@
 use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
 
-use callboard_engine::human;
+use callboard_util::human;
 
 /// The pause before the first line, and between two lines on a terminal.
 const ON_TERMINAL: Duration = Duration::from_secs(1);

@@ -19,13 +19,14 @@ use callboard_admin::requests::{AbandonRestore, BeginRestore, CompleteRestore, I
 use callboard_backup::{
     BackupChoice, BackupRecord, BackupStore, ClusterChoice, FoldedRows, RecordName, RestorePoint, time_text,
 };
-use callboard_engine::human::size;
-use callboard_engine::placement::bucket;
 use callboard_registry_core::restore::{half_done, is_mark};
 use callboard_registry_core::restore_mark::{
     OpenRestore, RestoreMark, RestorePhase, RestorePlan, RestoreRequest, RestoreTarget,
 };
-use callboard_types::{COMPANIONS_NAMESPACE, ShardKey, Timestamp, is_of_actor_keys, is_of_topics, target_namespace};
+use callboard_types::{
+    COMPANIONS_NAMESPACE, ShardKey, Timestamp, bucket, is_of_actor_keys, is_of_topics, target_namespace,
+};
+use callboard_util::human::size;
 use chrono::DateTime;
 use clap::Args;
 use parking_lot::Mutex;

@@ -7,8 +7,8 @@ use anyhow::anyhow;
 use callboard_admin::client::AdminClient;
 use callboard_admin::parameters::PageLimit;
 use callboard_admin::requests::ListStoreValues;
-use callboard_engine::placement::bucket::{BY_KEY_MARK, PartitionBy, RESERVED_STORES, StateBucket};
 use callboard_types::ActorKey;
+use callboard_types::bucket::{BY_KEY_MARK, PartitionBy, RESERVED_STORES, StateBucket};
 
 use crate::context::ClientContext;
 use crate::table::printable;

@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-use callboard_engine::human;
+use callboard_util::human;
 use serde::Serialize;
 use serde_json::Value;
 

@@ -13,7 +13,7 @@ use callboard_admin::cluster::{ListedNodeState, NodesAnswer};
 use callboard_admin::parameters::StatsSeconds;
 use callboard_admin::requests::{GetStats, ListCalls, ListNodes};
 use callboard_admin::stats::{CallFigures, ClusterStats};
-use callboard_engine::human;
+use callboard_util::human;
 use clap::Args;
 
 use crate::calls::{self, in_namespace};

@@ -14,7 +14,7 @@ use callboard_admin::requests::{
 use callboard_admin::topics::{
     ConsumerGroupLine, EventContent, EventLine, EventPage, SeekCounts, TopicChange, TopicLine,
 };
-use callboard_engine::human;
+use callboard_util::human;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 

@@ -11,7 +11,7 @@ use callboard_admin::requests::{
     ResumeWorkflow, RunWorkflow, SuspendWorkflow, TerminateWorkflow,
 };
 use callboard_admin::workflows::WorkflowDetails;
-use callboard_engine::human;
+use callboard_util::human;
 
 pub use self::args::WorkflowsCommand;
 use self::args::{

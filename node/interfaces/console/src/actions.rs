@@ -16,7 +16,7 @@ use callboard_admin::requests::{
 };
 use callboard_admin::topics::TopicChange;
 use callboard_admin::workflows::PurgedWorkflows;
-use callboard_engine::human;
+use callboard_util::human;
 use http::StatusCode;
 
 use crate::forms::{ConsoleAction, FormValues};

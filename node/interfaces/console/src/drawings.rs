@@ -5,7 +5,7 @@ mod call_map;
 use std::f64::consts::TAU;
 
 use askama::Template;
-use callboard_engine::human;
+use callboard_util::human;
 
 pub use self::call_map::{MapArrow, call_map};
 use crate::view::{Markup, markup};

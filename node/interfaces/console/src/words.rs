@@ -1,6 +1,6 @@
 //! Relative times, sentences and JSON as people read them.
 
-use callboard_engine::human;
+use callboard_util::human;
 use serde::de::IgnoredAny;
 
 /// Deeper JSON is not indented further, so that its text does not grow with the square of its depth.

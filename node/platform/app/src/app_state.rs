@@ -17,7 +17,7 @@
 
 use std::sync::Arc;
 
-use callboard_engine::actor::actor_config::HostedTypes;
+use callboard_dapr::actor_config::HostedTypes;
 
 use super::AppView;
 
@@ -222,7 +222,7 @@ impl AppState {
 
 #[cfg(test)]
 mod tests {
-    use callboard_engine::actor::actor_config::ActorTypeConfig;
+    use callboard_dapr::actor_config::ActorTypeConfig;
 
     use super::*;
 

@@ -3,7 +3,7 @@
 //! Source: Dapr's "Actors API reference", the part "Dapr calling to user service code".
 
 use bytes::Bytes;
-use callboard_engine::actor::mailbox::ReentrancyId;
+use callboard_types::ReentrancyId;
 use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use http::{HeaderMap, Request as HttpRequest, Uri};
 

@@ -14,8 +14,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_engine::policy::path_readings;
-use callboard_pubsub_core::subscription::{TopicSubscription, route_of_method};
+use callboard_dapr::pubsub::subscription::{TopicSubscription, route_of_method};
+use callboard_policy::path_readings;
 use callboard_resources::Resources;
 use parking_lot::Mutex;
 use tokio::sync::watch;

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use callboard_engine::actor::actor_config::HostedTypes;
+use callboard_dapr::actor_config::HostedTypes;
 
 /// What the cluster has decided about the types of an app.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -30,7 +30,7 @@ impl TypeGrants {
 
 #[cfg(test)]
 mod tests {
-    use callboard_engine::actor::actor_config::parse;
+    use callboard_dapr::actor_config::parse;
 
     use super::*;
 

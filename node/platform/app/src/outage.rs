@@ -5,8 +5,8 @@
 use std::time::Duration;
 
 use callboard_base::problems::{Problem, ProblemKind};
-use callboard_engine::Instant;
-use callboard_engine::actor::drain::MAX_DRAIN;
+use callboard_dapr::actor_config::MAX_DRAIN;
+use callboard_util::Instant;
 
 use crate::AppView;
 

@@ -127,7 +127,7 @@ fn is_plain(byte: u8) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use callboard_engine::parse::names::MAX_NAME;
+    use callboard_util::parse::names::MAX_NAME;
 
     use super::*;
 

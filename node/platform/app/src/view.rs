@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use callboard_engine::actor::actor_config::HostedTypes;
+use callboard_dapr::actor_config::HostedTypes;
 
 /// What the node knows of the app.
 #[derive(Debug, Clone, Default)]

@@ -5,9 +5,9 @@
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
-use callboard_engine::Instant;
-use callboard_engine::cluster::clocks::{ClockJumpDetector, ClockVerdict};
 use callboard_types::Timestamp;
+use callboard_util::Instant;
+use callboard_util::wall_clock::{ClockJumpDetector, ClockVerdict};
 use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::watch;

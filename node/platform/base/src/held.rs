@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use callboard_engine::work::OverBudget;
+use callboard_util::work::OverBudget;
 
 /// The usual limit is this part of the memory, and at most [`USUAL_LIMIT`].
 const USUAL_PART: u64 = 4;

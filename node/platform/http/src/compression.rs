@@ -3,7 +3,7 @@
 use std::io::Read;
 
 use bytes::Bytes;
-use callboard_engine::work::OverBudget;
+use callboard_util::work::OverBudget;
 use flate2::Compression;
 use flate2::read::{GzEncoder, MultiGzDecoder, ZlibDecoder};
 use http::HeaderMap;

@@ -11,7 +11,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use callboard_base::held::BodyMemoryFull;
-use callboard_engine::work::OverBudget;
+use callboard_util::work::OverBudget;
 use http::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER};
 use http::{Response, StatusCode};
 use serde::Serialize;

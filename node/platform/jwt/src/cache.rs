@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_engine::Instant;
+use callboard_util::Instant;
 use futures_util::lock::Mutex as AsyncMutex;
 use parking_lot::Mutex;
 

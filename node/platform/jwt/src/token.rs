@@ -6,7 +6,7 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
-use callboard_engine::work::parse_json;
+use callboard_util::work::parse_json;
 use ring::digest::SHA512_OUTPUT_LEN;
 use ring::hmac;
 use ring::rand::SystemRandom;
@@ -298,7 +298,7 @@ fn sign_with_pair(algorithm: &str, key: &str, message: &[u8]) -> Result<Vec<u8>,
 
 #[cfg(test)]
 mod tests {
-    use callboard_engine::work::RESERVED_MEMBER;
+    use callboard_util::work::RESERVED_MEMBER;
 
     use super::*;
 

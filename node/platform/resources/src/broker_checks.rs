@@ -5,8 +5,8 @@
 use std::sync::Arc;
 
 use callboard_base::problems::{Problem, ProblemKind};
-use callboard_pubsub_core::component::PubsubComponent;
-use callboard_pubsub_core::subscription::TopicSubscription;
+use callboard_dapr::pubsub::component::PubsubComponent;
+use callboard_dapr::pubsub::subscription::TopicSubscription;
 
 const REMOTE: &str = "names a broker on another host, but no event goes to that broker or comes from it";
 const ADVICE: &str = "if the built-in broker is meant, start with --built-in-broker, \

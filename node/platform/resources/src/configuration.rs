@@ -11,8 +11,8 @@
 use std::collections::BTreeMap;
 
 use callboard_config::metrics::MetricsSpec;
-use callboard_engine::policy::access::{AccessList, AccessSpec, DEFAULT_TRUST_DOMAIN};
-use callboard_engine::policy::workflow::WorkflowSettings;
+use callboard_policy::access::{AccessList, AccessSpec, DEFAULT_TRUST_DOMAIN};
+use callboard_policy::workflow::WorkflowSettings;
 use callboard_telemetry::traces::spec::TracingSpec;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;

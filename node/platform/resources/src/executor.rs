@@ -1,7 +1,7 @@
 //! Runs calls under the user's resiliency policies: asks a circuit breaker before each attempt, and retries failed
 //! attempts.
 //!
-//! The rules are pure code in [`callboard_engine::policy::resiliency`]. A [`PolicyExecutor`] applies one rule and keeps
+//! The rules are pure code in [`callboard_policy::resiliency`]. A [`PolicyExecutor`] applies one rule and keeps
 //! the state of its circuit breakers. It runs everything that is a [`RepeatableCall`]: invocations, proxied gRPC calls, and
 //! calls of actors. The call itself applies the time limit of an attempt ([`PolicyExecutor::within`]), because each
 //! kind of call ends at another point.
@@ -14,14 +14,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_engine::parse::duration::format_go;
-use callboard_engine::policy::resiliency::breaker::{
+use callboard_http::error::ApiError;
+use callboard_policy::resiliency::breaker::{
     BreakerPass, BreakerRefusal, BreakerSettings, BreakerState, CallEnd, CircuitBreaker,
 };
-use callboard_engine::policy::resiliency::retry::{FailureKind, RetryAttempts};
-use callboard_engine::policy::resiliency::{ComponentRules, ResiliencyPolicies, ResiliencyRule, TargetRules};
-use callboard_http::error::ApiError;
+use callboard_policy::resiliency::retry::{FailureKind, RetryAttempts};
+use callboard_policy::resiliency::{ComponentRules, ResiliencyPolicies, ResiliencyRule, TargetRules};
 use callboard_telemetry::metrics::computed_by;
+use callboard_util::parse::duration::format_go;
 use lru::LruCache;
 use parking_lot::Mutex;
 use prometheus::proto::MetricFamily;
@@ -245,7 +245,7 @@ impl PolicyExecutor {
         &self,
         part: &str,
         settings: &BreakerSettings,
-        ask: impl FnOnce(&mut CircuitBreaker, callboard_engine::Instant) -> T,
+        ask: impl FnOnce(&mut CircuitBreaker, callboard_util::Instant) -> T,
     ) -> T {
         let now = clock::monotonic();
         let mut breakers = self.breakers.lock();

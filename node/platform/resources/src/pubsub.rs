@@ -1,4 +1,4 @@
-//! Pub/sub components and Subscriptions. The crate `callboard-pubsub-core` decides what their settings mean.
+//! Pub/sub components and Subscriptions. [`callboard_dapr::pubsub`] decides what their settings mean.
 //!
 //! A Component of any type `pubsub.*` is a name for the built-in broker. If no file defines one, there is one with the
 //! name `pubsub`, as after `dapr init`. That one has no scopes. So it does not take the place of a component that is
@@ -6,10 +6,10 @@
 //!
 //! Sources: Dapr's reference pages "Component spec" and "Subscription spec".
 
-use callboard_engine::work::WorkBudget;
-use callboard_pubsub_core::component::{ComponentUser, PubsubComponent, SCOPE_SETTINGS, is_known_setting};
-use callboard_pubsub_core::server_identity::is_remote_broker;
-use callboard_pubsub_core::subscription::{SubscriptionKind, SubscriptionSpec, TopicSubscription};
+use callboard_dapr::pubsub::component::{ComponentUser, PubsubComponent, SCOPE_SETTINGS, is_known_setting};
+use callboard_dapr::pubsub::server_identity::is_remote_broker;
+use callboard_dapr::pubsub::subscription::{SubscriptionKind, SubscriptionSpec, TopicSubscription};
+use callboard_util::work::WorkBudget;
 
 use super::ResourceReader;
 use super::document::{ComponentSpec, ResourceDocument};

@@ -1,7 +1,7 @@
 //! Components that name the same server. Names of a broker share their topics; stores only get a warning.
 
-use callboard_engine::policy::fingerprint::fingerprint;
-use callboard_pubsub_core::server_identity::ServerIdentity;
+use callboard_dapr::pubsub::server_identity::ServerIdentity;
+use callboard_policy::fingerprint::fingerprint;
 
 use super::document::{ComponentSpec, EnvVars};
 use super::secrets::SecretStores;

@@ -11,8 +11,8 @@
 
 use std::sync::Arc;
 
-use callboard_engine::placement::bucket::{PartitionBy, RESERVED_STORES};
-use callboard_pubsub_core::server_identity::ServerIdentity;
+use callboard_dapr::pubsub::server_identity::ServerIdentity;
+use callboard_types::bucket::{PartitionBy, RESERVED_STORES};
 
 use super::ResourceReader;
 use super::document::{ComponentSpec, ResourceDocument, ResourceValue, is_truthy};

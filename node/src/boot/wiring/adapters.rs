@@ -6,7 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use callboard_actors::{Actors, PartitionOwners};
 use callboard_cluster::owners::LocalOwners;
-use callboard_engine::actor::drain::DrainCause;
+use callboard_cluster_core::placement::DrainCause;
 use callboard_network::node_client::NodeClient;
 use callboard_pubsub_server::group_claims::GroupOwners;
 use callboard_raft::{ApplyObserver, ChangeError};

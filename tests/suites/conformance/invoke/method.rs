@@ -197,7 +197,7 @@ async fn random_requests_come_back_as_they_were_in_both_forms() {
                 continue;
             };
             // Some servers read a name such as `%20..` as `..`. The path could then lead to a callback of the app.
-            if callboard_engine::policy::path_readings::climbs(expected) {
+            if callboard_policy::path_readings::climbs(expected) {
                 assert_eq!((answer.status, calls.len()), (403, 0), "{what}");
                 continue;
             }

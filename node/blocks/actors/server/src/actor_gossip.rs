@@ -8,14 +8,13 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_actors_core::hosts::{HostArrivals, HostSelector, LeadershipTimes};
 use callboard_app::AppView;
 use callboard_base::clock;
 use callboard_base::tasks::{TaskKind, Tasks};
-use callboard_engine::Instant;
-use callboard_engine::actor::actor_config::HostedTypes;
-use callboard_engine::cluster::restarting::RestartingSet;
-use callboard_engine::cluster::view::{ClusterView, NodePresence, NodeReport};
-use callboard_engine::placement::choice::hosts::{HostArrivals, HostSelector, LeadershipTimes};
+use callboard_cluster_core::restarting::RestartingSet;
+use callboard_cluster_core::view::{ClusterView, NodePresence, NodeReport};
+use callboard_dapr::actor_config::HostedTypes;
 use callboard_machine::meta::MetaState;
 use callboard_network::digest_cache::DigestCache;
 use callboard_network::gossip::{self, GossipHandle};
@@ -23,6 +22,7 @@ use callboard_network::known_cluster::{ClusterUpdates, KnownCluster};
 use callboard_network::node_client::NodeClient;
 use callboard_proto::calls as wire;
 use callboard_types::{Epoch, NodeId, PartitionId};
+use callboard_util::Instant;
 use tokio::sync::watch;
 
 use crate::owner::host_client::{HeardNodes, HostClient, HostDirectory, TypeHosts, TypeKey};

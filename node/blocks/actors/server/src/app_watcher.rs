@@ -1,7 +1,7 @@
 //! Ends activations in this node's app when the app's process ends, or when it stops hosting their type.
 
+use callboard_actors_core::activation::EndReason;
 use callboard_base::tasks::Tasks;
-use callboard_engine::actor::activation::EndReason;
 use callboard_types::{ActorKey, NodeId};
 
 use crate::host::ActorHost;

@@ -5,14 +5,14 @@
 //! did the first time. A write that a hand-over has overtaken is sent again under the activation's new token.
 //!
 //! A write gets that token only if it cannot come from a handler whose turn was cut off
-//! ([`callboard_engine::actor::handlers`]).
+//! ([`callboard_actors_core::handlers`]).
 
 use std::sync::Arc;
 
+use callboard_actors_core::fence::{WriteAnswer, WriteToken};
+use callboard_actors_core::handlers::{TurnContext, WriteOrigin, WriteTarget};
 use callboard_base::problems::{Problem, ProblemKind};
 use callboard_base::tasks::Tasks;
-use callboard_engine::actor::fence::{WriteAnswer, WriteToken};
-use callboard_engine::actor::handlers::{TurnContext, WriteOrigin, WriteTarget};
 use callboard_http::trace_context::SpanContext;
 use callboard_machine::partition::ActorOp;
 use callboard_types::{ActorKey, Timestamp};

@@ -2,7 +2,7 @@
 //!
 //! Each owner looks at its own calls once a second. It asks the other nodes only while one of its calls is stuck behind
 //! a turn. All nodes choose the same victim of a cycle, and only the owner of the victim logs the cycle and fails the
-//! call. The rules are pure code in `node/engine/src/actor/deadlock.rs`.
+//! call. The rules are pure code in `node/blocks/actors/core/src/deadlock.rs`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

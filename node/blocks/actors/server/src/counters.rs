@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use callboard_engine::actor::mailbox::TurnRefusal;
+use callboard_actors_core::mailbox::TurnRefusal;
 use callboard_telemetry::metrics::{Metrics, seconds};
 use http::Response;
 use prometheus::{HistogramVec, IntCounter, IntCounterVec, Opts};

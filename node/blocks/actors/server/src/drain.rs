@@ -4,13 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_actors_core::final_drain::{FinalDrain, NeededCalls};
+use callboard_actors_core::mailbox::MailboxCounts;
 use callboard_base::clock;
 use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
-use callboard_engine::Instant;
-use callboard_engine::actor::final_drain::{FinalDrain, NeededCalls};
-use callboard_engine::actor::mailbox::MailboxCounts;
 use callboard_network::questions::NodeQuestions;
 use callboard_types::{NodeId, PartitionMap};
+use callboard_util::Instant;
 
 use crate::host::ActorHost;
 use crate::live_calls::turns_at;

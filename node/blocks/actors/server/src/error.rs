@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-use callboard_engine::actor::handlers::OrphanWrite;
+use callboard_actors_core::handlers::OrphanWrite;
 use callboard_types::{ActorKey, ErrorClass};
 
 use crate::protocol::owner_error::Error as OwnerError;

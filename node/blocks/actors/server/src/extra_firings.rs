@@ -6,9 +6,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use callboard_actors_core::missed::FiringStep;
 use callboard_app::jobs;
-use callboard_engine::reminder::job;
-use callboard_engine::reminder::missed::FiringStep;
+use callboard_dapr::reminder::job;
 use callboard_types::ActorKey;
 use http::Response;
 

@@ -11,12 +11,12 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use callboard_base::clock;
-use callboard_engine::Instant;
 use callboard_machine::partition::DroppedFiring;
 use callboard_network::peer::PeerRefusal;
 use callboard_proto::calls as wire;
 use callboard_raft::StateRow;
 use callboard_types::{ActorKey, HashRange};
+use callboard_util::Instant;
 
 use crate::error::Error;
 use crate::protocol::owner_error::Error as OwnerError;

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_actors_core::handlers::ActorDigest;
 use callboard_base::clock;
 use callboard_base::problems::{Problem, ProblemKind};
 use callboard_base::tasks::Tasks;
-use callboard_engine::actor::handlers::ActorDigest;
-use callboard_engine::human;
 use callboard_types::ActorKey;
+use callboard_util::human;
 use parking_lot::Mutex;
 
 use crate::owner::host_catalog::HostCatalog;

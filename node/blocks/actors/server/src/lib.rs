@@ -7,7 +7,7 @@
 //! partition has one owner, and the app of an older activation cannot write; [`owner`] says why. What an app sees is in
 //! Dapr's "Actors API reference".
 //!
-//! The rules are pure code in `callboard_engine`. This crate gives them their locks, tasks and messages. A module uses
+//! The rules are pure code in `callboard-actors-core`. This crate gives them their locks, tasks and messages. A module uses
 //! only modules below it:
 //!
 //! ```text
@@ -53,7 +53,7 @@
 //! stops, the turn has nine tenths of its grace time.
 //!
 //! The next holder of a shared store starts only when the last one has ended, so it cannot inherit turns. There, calls
-//! wait until no turn runs, unless a turn may need them (`node/engine/src/actor/final_drain.rs`).
+//! wait until no turn runs, unless a turn may need them (`node/blocks/actors/core/src/final_drain.rs`).
 
 // The future of a request nests router, owner and log, which is deeper than the default allows.
 #![recursion_limit = "256"]

@@ -6,12 +6,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_actors_core::deadlock::{self, LiveCall, WaitCycle};
+use callboard_actors_core::mailbox::ActivationSummary;
 use callboard_base::clock;
-use callboard_engine::Instant;
-use callboard_engine::actor::deadlock::{self, LiveCall, WaitCycle};
-use callboard_engine::actor::mailbox::ActivationSummary;
 use callboard_network::questions::{NodeQuestion, NodeQuestions, QuestionHandlers};
 use callboard_types::{ActorKey, NodeId};
+use callboard_util::Instant;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_engine::Instant;
 use callboard_proto::calls as wire;
 use callboard_types::PartitionId;
+use callboard_util::Instant;
 
 use crate::protocol::owner_error::Error as OwnerError;
 use crate::router::{ActorRouter, RouteTarget};

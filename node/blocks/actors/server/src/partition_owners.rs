@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::tasks::{TaskKind, Tasks};
-use callboard_engine::actor::drain::DrainCause;
+use callboard_cluster_core::placement::DrainCause;
 use callboard_machine::partition::PartitionEffect;
 use callboard_network::node_client::NodeClient;
 use callboard_proto::calls as wire;

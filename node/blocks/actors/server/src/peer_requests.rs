@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use callboard_engine::Instant;
 use callboard_network::peer::{PeerFailure, PeerHandlers, PeerId};
 use callboard_proto::calls as wire;
 use callboard_types::{Epoch, PartitionId};
+use callboard_util::Instant;
 
 use crate::host::service::HostService;
 use crate::owner::host_client::HostClient;

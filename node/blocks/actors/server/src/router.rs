@@ -2,7 +2,7 @@
 //!
 //! [`ActorRouter::call_owner`] retries a request that certainly had no effect until its time is up. It never retries a
 //! request that may have had an effect, unless the request is idempotent or has an idempotency key. The rule itself is pure code in
-//! `node/engine/src/placement/router.rs`.
+//! `node/blocks/actors/core/src/router.rs`.
 //!
 //! The router looks up owners in the [`OwnerCache`], which may be out of date. A wrong entry does no harm: the node
 //! that was asked refuses, and names the owner that it knows of.
@@ -12,20 +12,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use callboard_actors_core::mailbox::TurnRefusal;
+use callboard_actors_core::router::{RetryDecision, RouteFailure, RouteLimits, RoutedCall};
 use callboard_app::{CallbackRefusal, Error as AppError};
 use callboard_base::clock;
 use callboard_base::held::HeldMemory;
 use callboard_base::tasks::Tasks;
 use callboard_config::NodeLimits;
-use callboard_engine::Instant;
-use callboard_engine::actor::mailbox::TurnRefusal;
-use callboard_engine::placement::router::{RetryDecision, RouteFailure, RouteLimits, RoutedCall};
 use callboard_machine::partition::ActorOp;
 use callboard_network::meta::MetaClient;
 use callboard_network::node_client::{LinkError, MAX_BODY, NodeClient};
 use callboard_network::peer::{PeerRefusal, PeerRequest};
 use callboard_proto::calls as wire;
 use callboard_types::{ActorKey, ClusterId, Epoch, HashRange, NodeId, PartitionId, PartitionMap};
+use callboard_util::Instant;
 use futures_util::future::join_all;
 use http::Response;
 use prost::Message;
@@ -569,8 +569,8 @@ fn has_foreign_shard(actor: &ActorKey, request: &ActorRequest, map: PartitionMap
 
 #[cfg(test)]
 mod tests {
+    use callboard_actors_core::handlers::WriteOrigin;
     use callboard_app::call::AppCall;
-    use callboard_engine::actor::handlers::WriteOrigin;
     use callboard_machine::partition::CommandRejection;
     use callboard_machine::partition::idempotency::IdempotencyKey;
     use callboard_types::{Activation, FencingToken, WriteNumber};

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use callboard_engine::actor::final_drain::NeededCalls;
+use callboard_actors_core::final_drain::NeededCalls;
 use parking_lot::Mutex;
 
 use crate::protocol::ActorTurn;

@@ -7,10 +7,10 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
-use callboard_engine::Instant;
-use callboard_engine::actor::drain::DrainCause;
+use callboard_cluster_core::placement::DrainCause;
 use callboard_os::checked;
 use callboard_proto::calls as wire;
+use callboard_util::Instant;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use prost::Message;
@@ -80,8 +80,8 @@ fn write_handover(path: &Path, handover: &StoreHandover) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use callboard_engine::actor::actor_config::ActorTypeConfig;
-    use callboard_engine::actor::fence::ExpiredHosts;
+    use callboard_actors_core::fence::ExpiredHosts;
+    use callboard_dapr::actor_config::ActorTypeConfig;
     use callboard_types::{Epoch, PartitionId};
 
     use super::*;

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_actors_core::mailbox::RequestKind;
+use callboard_actors_core::timer::TimerTick;
 use callboard_app::call::AppCall;
 use callboard_app::path;
 use callboard_base::clock;
 use callboard_base::tasks::{TaskKind, Tasks};
-use callboard_engine::actor::mailbox::RequestKind;
-use callboard_engine::reminder::timer::TimerTick;
 use callboard_telemetry::stats::status_of;
 use callboard_telemetry::traces::span::Span;
 use callboard_types::NodeId;

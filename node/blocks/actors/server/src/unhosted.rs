@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use callboard_base::problems::{Problem, ProblemKind};
-use callboard_engine::Instant;
-use callboard_engine::reminder::job;
+use callboard_dapr::reminder::job;
+use callboard_util::Instant;
 
 use crate::protocol::handover::TypeKey;
 

@@ -4,12 +4,12 @@
 //! the organization of the ingress, and OAuth tokens. All values that flows write into maps and caches count too,
 //! because flows keep tokens there. The values of apps, of kie and of bundles do not count, whatever they contain.
 
-use callboard_engine::placement::bucket::has_secret_values;
 use callboard_machine::meta::MetaState;
 use callboard_proto::calls::{CapturedCommand, CapturedWrite};
 use callboard_raft::{CapturedRow, RegistryRow};
 use callboard_registry_core::keys;
 use callboard_storage::Error;
+use callboard_types::bucket::has_secret_values;
 use callboard_types::{PartitionId, Timestamp};
 
 use crate::{BackupRecord, CommandChanges, RecordChange, RecordName};
@@ -85,12 +85,12 @@ fn change_of(row: CapturedRow) -> RecordChange {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use callboard_engine::placement::bucket::{CACHES_STORE, MAPS_STORE, OAUTH_STORE, namespace_of};
     use callboard_proto::calls::CapturedKind;
     use callboard_registry_core::keys::RegistryTable;
     use callboard_storage::codec::StoredValue;
     use callboard_storage::keyspace;
     use callboard_types::ActorKey;
+    use callboard_types::bucket::{CACHES_STORE, MAPS_STORE, OAUTH_STORE, namespace_of};
 
     use super::*;
 

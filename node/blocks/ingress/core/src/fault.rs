@@ -1,7 +1,7 @@
 //! Faults: what ends a flow, and the answer that the client gets if no fault rule makes another one.
 
-use callboard_engine::policy::path_readings::AmbiguousPath;
-use callboard_engine::work::OverBudget;
+use callboard_policy::path_readings::AmbiguousPath;
+use callboard_util::work::OverBudget;
 use http::StatusCode;
 use http::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
 use serde_json::json;

@@ -6,7 +6,7 @@ pub mod tokens;
 
 use std::time::Duration;
 
-use callboard_engine::policy::path_readings::AmbiguousPath;
+use callboard_policy::path_readings::AmbiguousPath;
 
 use crate::cache::{CacheEntryId, CacheStore};
 use crate::cipher_suites::ExcludedSuites;

@@ -3,7 +3,7 @@
 //! A target knows neither the host nor the base path that the client has used. So a `Location` with the target's own
 //! address, or with none, becomes a path of the route. It gets no host: the client knows best which one it has called.
 
-use callboard_engine::parse::location::{behind, is_absolute_path, on_same_host, path_at};
+use callboard_util::parse::location::{behind, is_absolute_path, on_same_host, path_at};
 use http::HeaderMap;
 use http::header::{HeaderValue, LOCATION};
 

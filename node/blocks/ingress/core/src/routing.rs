@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_engine::policy::path_readings::{self, AmbiguousPath};
+use callboard_policy::path_readings::{self, AmbiguousPath};
 
 use crate::bundle::{BundleFiles, ProblemList, XmlElement};
 use crate::concurrency::ConcurrencyCap;

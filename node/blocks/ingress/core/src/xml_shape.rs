@@ -4,7 +4,7 @@
 //! namespaces for each prefix, and may copy the name of a namespace into each element. So a few hundred packed bytes
 //! could take minutes, or gigabytes. This pass is linear, and builds no tree.
 
-use callboard_engine::work::{NODE_STEPS, OverBudget, WorkBudget, WorkMemory};
+use callboard_util::work::{NODE_STEPS, OverBudget, WorkBudget, WorkMemory};
 
 /// Elements, attributes, comments, CDATA sections and processing instructions.
 const MAX_NODES: u64 = 500_000;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_engine::Instant;
+use callboard_util::Instant;
 use parking_lot::Mutex;
 use prometheus::{IntCounter, IntCounterVec, Opts};
 

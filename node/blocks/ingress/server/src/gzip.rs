@@ -7,9 +7,9 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use callboard_base::tasks::Tasks;
-use callboard_engine::work::INLINE_BYTES;
 use callboard_http::body;
 use callboard_http::body::Body;
+use callboard_util::work::INLINE_BYTES;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use futures_util::stream::{BoxStream, StreamExt, try_unfold};

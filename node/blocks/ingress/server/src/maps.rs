@@ -8,12 +8,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use callboard_actors::Actors;
 use callboard_base::clock;
-use callboard_engine::Instant;
-use callboard_engine::placement::bucket::{MAPS_STORE, StateBucket};
 use callboard_ingress_core::organization::WrittenEntries;
 use callboard_ingress_core::outside::ScopedKey;
 use callboard_machine::partition::{ActorOp, check_actor, check_ops};
 use callboard_types::ActorKey;
+use callboard_types::bucket::{MAPS_STORE, StateBucket};
+use callboard_util::Instant;
 use moka::sync::Cache;
 
 /// How long another node's flows may see the former value.

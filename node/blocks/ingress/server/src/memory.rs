@@ -15,7 +15,7 @@ const CACHE_BYTES: u64 = 64 << 20;
 #[derive(Clone)]
 struct CachedValue {
     value: FlowValue,
-    stored_at: callboard_engine::Instant,
+    stored_at: callboard_util::Instant,
     time_to_live: Duration,
 }
 

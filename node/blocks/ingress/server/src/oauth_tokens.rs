@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use callboard_actors::Actors;
 use callboard_base::clock;
-use callboard_engine::Instant;
-use callboard_engine::placement::bucket::{OAUTH_STORE, StateBucket};
 use callboard_ingress_core::outside::tokens::{StoredToken, TokenFreshness, TokenStoreUnavailable, TokenWrite};
 use callboard_machine::partition::ActorOp;
+use callboard_types::bucket::{OAUTH_STORE, StateBucket};
 use callboard_types::{ActorKey, Timestamp};
+use callboard_util::Instant;
 use moka::sync::Cache;
 
 /// How long a revoked token may still be accepted.

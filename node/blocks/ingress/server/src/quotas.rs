@@ -7,8 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_engine::cluster::view::{ClusterView, NodePresence};
-use callboard_engine::instant::Instant;
+use callboard_cluster_core::view::{ClusterView, NodePresence};
 use callboard_ingress_core::outside::{QuotaAnswer, QuotaKind, QuotaRequest, ScopedKey};
 use callboard_ingress_core::quota::QuotaBook;
 use callboard_machine::meta::StoredRole;
@@ -17,6 +16,7 @@ use callboard_network::node_client::NodeClient;
 use callboard_network::peer::{PeerFailure, PeerHandlers};
 use callboard_proto::calls as wire;
 use callboard_types::NodeId;
+use callboard_util::Instant;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_64_with_seed;

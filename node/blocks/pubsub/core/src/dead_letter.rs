@@ -1,8 +1,7 @@
 //! The metadata that tells a subscriber where and why a dead letter has failed.
 
+use callboard_dapr::pubsub::envelope::EventMetadata;
 use callboard_machine::partition::topic::DeadLetterRecord;
-
-use crate::envelope::EventMetadata;
 
 /// The names of that metadata begin with this.
 const PREFIX: &str = "callboard-dead-letter-";

@@ -10,14 +10,14 @@ use std::fmt::Display;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use callboard_engine::parse::json::JsonFields;
-use callboard_engine::policy::resiliency::retry::FailureKind;
+use callboard_dapr::pubsub::envelope::{BINARY, CLOUD_EVENT, EventMetadata};
+use callboard_dapr::pubsub::subscription::TopicSubscription;
+use callboard_policy::resiliency::retry::FailureKind;
+use callboard_util::parse::json::JsonFields;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use crate::dead_letter;
-use crate::envelope::{BINARY, CLOUD_EVENT, EventMetadata};
-use crate::subscription::TopicSubscription;
 
 /// The `type` of a batch of events.
 pub const BULK_TYPE: &str = "com.dapr.event.sent.bulk";

@@ -15,7 +15,7 @@ use callboard_base::clock;
 use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 use callboard_machine::limits::MAX_GROUPS;
 use callboard_machine::partition::topic::GroupRecord;
-use callboard_pubsub_core::group_start::GroupSettings;
+use callboard_pubsub_core::registration::GroupSettings;
 use callboard_pubsub_core::shard::retention::GROUP_LIFE;
 use callboard_registry_core::names::{ClaimPreview, ClaimVerdict, NameClaim, OwnedKind, OwnedName, OwnedPeriod};
 use callboard_resources::LiveResources;

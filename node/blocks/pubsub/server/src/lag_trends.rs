@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use callboard_admin::topics::{ConsumerGroupLine, TopicLine};
 use callboard_base::problems::{Problem, ProblemKind};
-use callboard_engine::human::rfc3339;
 use callboard_types::Timestamp;
+use callboard_util::human::rfc3339;
 use parking_lot::Mutex;
 
 /// How long a lag is watched before it is judged.

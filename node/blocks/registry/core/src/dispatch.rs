@@ -2,8 +2,8 @@
 //!
 //! Only this module knows all APIs. Each API has its own table of routes, and its handlers know only [`Call`].
 
-use callboard_engine::work::{OverBudget, WorkBudget};
 use callboard_machine::limits::MAX_COMMAND_BYTES;
+use callboard_util::work::{OverBudget, WorkBudget};
 use http::StatusCode;
 use http::header::ALLOW;
 

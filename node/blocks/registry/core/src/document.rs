@@ -6,7 +6,7 @@
 use std::cell::{Cell, RefCell};
 use std::fmt;
 
-use callboard_engine::work::{JsonShape, NODE_STEPS, OverBudget, RESERVED_MEMBER, WorkBudget, WorkMemory};
+use callboard_util::work::{JsonShape, NODE_STEPS, OverBudget, RESERVED_MEMBER, WorkBudget, WorkMemory};
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 use serde_saphyr::options::DuplicateKeyPolicy;

@@ -8,8 +8,8 @@ use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use callboard_engine::work::{NODE_STEPS, WorkBudget, WorkMemory};
 use callboard_machine::registry::{RowCheck, RowWrite};
+use callboard_util::work::{NODE_STEPS, WorkBudget, WorkMemory};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use xxhash_rust::xxh3::xxh3_128_with_seed;

@@ -1,6 +1,6 @@
 //! The errors of the registry API: `{"errorCode":"400012","errorMessage":"...","detail":"..."}`.
 
-use callboard_engine::work::OverBudget;
+use callboard_util::work::OverBudget;
 use http::StatusCode;
 use serde::Serialize;
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use callboard_engine::work::WorkBudget;
 use callboard_machine::registry::{self, MemoryRows, RegistryCommand, RegistryResponse};
+use callboard_util::work::WorkBudget;
 
 use crate::accounts::create_root;
 use crate::accounts::guard::LoginGuard;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::tasks::Tasks;
+use callboard_cluster_core::seek;
 use callboard_config::AccountsConfig;
-use callboard_engine::cluster::seek;
 use callboard_machine::meta::PartitionRecord;
 use callboard_network::meta::MetaClient;
 use callboard_network::node_client::NodeClient;

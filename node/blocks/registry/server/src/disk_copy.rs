@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_base::clock;
-use callboard_engine::Instant;
 use callboard_os::disk_room::DiskRoom;
 use callboard_raft::{CopiedChange, RegistryCopy, RegistryRow, RegistryUpdate};
 use callboard_registry_core::RowChange;
 use callboard_registry_core::store::StoredRow;
 use callboard_storage::{Error, keyspace};
+use callboard_util::Instant;
 
 use crate::rows::LocalRows;
 

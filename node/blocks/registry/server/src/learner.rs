@@ -10,7 +10,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use callboard_base::clock;
 use callboard_base::compute::ComputePool;
-use callboard_engine::work::{REQUEST_STEPS, WorkBudget};
 use callboard_http::body::Body;
 use callboard_registry_core::contract::{
     ContractDocument, ContractQuestion, ContractSource, DocumentPlaces, LearnedContract, MAX_LEARNED,
@@ -18,6 +17,7 @@ use callboard_registry_core::contract::{
 use callboard_registry_core::draft::LargeRow;
 use callboard_registry_core::{RegistryAnswer, RegistryRequest, Verb};
 use callboard_types::NodeId;
+use callboard_util::work::{REQUEST_STEPS, WorkBudget};
 use futures_util::future::BoxFuture;
 use http::{Request, Response, StatusCode};
 use parking_lot::Mutex;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use callboard_engine::work::{OverBudget, WorkBudget};
 use callboard_registry_core::{RowChange, RowStore};
+use callboard_util::work::{OverBudget, WorkBudget};
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::watch;
 

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_base::tasks::Tasks;
-use callboard_engine::work::{OverBudget, REQUEST_STEPS, WorkBudget};
 use callboard_registry_core::accounts::ACCESS_TABLES;
 use callboard_registry_core::draft::{LargeRow, LargeRows};
 use callboard_registry_core::{
     Draft, Failure, Handled, LoginResult, RegistryRequest, RegistrySettings, RowStore, Transaction, complete, handle,
     over_budget,
 };
+use callboard_util::work::{OverBudget, REQUEST_STEPS, WorkBudget};
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::refusals::unavailable;

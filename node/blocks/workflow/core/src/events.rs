@@ -1,6 +1,6 @@
 //! Makes and reads the events of a history.
 
-use callboard_engine::policy::workflow::ACCESS_DENIED;
+use callboard_policy::workflow::ACCESS_DENIED;
 use callboard_proto::Timestamp as WireTime;
 use callboard_proto::taskhub::history_event::EventType;
 use callboard_proto::taskhub::timer_created_event::Origin;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use callboard_engine::policy::workflow::WorkflowRetention;
+use callboard_policy::workflow::WorkflowRetention;
 use callboard_proto::taskhub::workflow_action::WorkflowActionType as Action;
 use callboard_proto::taskhub::{self as wire, HistoryPropagationScope as Scope, OrchestrationStatus as Status};
 use callboard_types::Timestamp;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use callboard_engine::policy::workflow::WorkflowRetention;
+use callboard_policy::workflow::WorkflowRetention;
 use callboard_proto::taskhub::history_event::EventType;
 use callboard_proto::taskhub::workflow_action::WorkflowActionType as Action;
 use callboard_proto::taskhub::{self as wire, OrchestrationStatus as Status, WorkflowAction};

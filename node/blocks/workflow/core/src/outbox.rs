@@ -9,8 +9,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use callboard_engine::policy::workflow::WorkflowOperation;
 use callboard_machine::partition::ActorOp;
+use callboard_policy::workflow::WorkflowOperation;
 use callboard_types::Timestamp;
 use prost::Message;
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use callboard_engine::policy::workflow::WorkflowRetention;
+use callboard_policy::workflow::WorkflowRetention;
 use callboard_proto::taskhub::{
     EventRaisedEvent, ExecutionResumedEvent, ExecutionStartedEvent, ExecutionSuspendedEvent, ExecutionTerminatedEvent,
     HistoryEvent, OrchestrationStatus, PropagatedHistory, TaskFailureDetails,

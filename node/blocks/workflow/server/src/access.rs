@@ -6,10 +6,10 @@
 use std::sync::Arc;
 
 use callboard_config::Config;
-use callboard_engine::human::shortened;
-use callboard_engine::policy::workflow::{ACCESS_DENIED, WorkflowOperation};
 use callboard_network::questions::{NodeQuestion, NodeQuestions, QuestionHandlers};
+use callboard_policy::workflow::{ACCESS_DENIED, WorkflowOperation};
 use callboard_resources::LiveResources;
+use callboard_util::human::shortened;
 use callboard_workflow_core::keys::InstanceKey;
 use serde::{Deserialize, Serialize};
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use callboard_actors::Actors;
 use callboard_actors::owner::Error as OwnerError;
-use callboard_engine::policy::workflow::WorkflowOperation;
+use callboard_policy::workflow::WorkflowOperation;
 use callboard_proto::taskhub::{OrchestrationStatus, WorkflowState};
 use callboard_workflow_core::description::{InstanceDescription, WaitReason};
 use callboard_workflow_core::events::is_terminal;

@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_engine::Instant;
 use callboard_types::NodeId;
+use callboard_util::Instant;
 use parking_lot::RwLock;
 
 use super::{announce, scan};

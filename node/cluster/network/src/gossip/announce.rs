@@ -16,7 +16,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use callboard_engine::cluster::view::{ViewApp, ViewRole};
+use callboard_cluster_core::view::{ViewApp, ViewRole};
 use callboard_types::{ClusterId, Epoch, NodeId, PartitionId};
 use serde::{Deserialize, Serialize};
 

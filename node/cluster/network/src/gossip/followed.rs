@@ -9,9 +9,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use callboard_engine::Instant;
 use callboard_machine::limits::MAX_NODES;
 use callboard_types::NodeId;
+use callboard_util::Instant;
 
 use super::ViewRole;
 use super::gateways::FINDS_HOME_WITHIN;

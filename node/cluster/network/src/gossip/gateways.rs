@@ -14,9 +14,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_engine::Instant;
 use callboard_machine::limits::MAX_NODES;
 use callboard_types::NodeId;
+use callboard_util::Instant;
 use chitchat::NodeState;
 use serde::{Deserialize, Serialize};
 

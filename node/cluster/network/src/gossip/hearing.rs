@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use callboard_engine::Instant;
 use callboard_types::NodeId;
+use callboard_util::Instant;
 
 /// The prefix 100::/64, which no network routes (RFC 6666).
 const LINK_PREFIX: u128 = 0x0100 << 112;

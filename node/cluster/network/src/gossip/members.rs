@@ -18,9 +18,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_engine::Instant;
-use callboard_engine::cluster::view::{ClusterView, NodePresence, NodeReport};
+use callboard_cluster_core::view::{ClusterView, NodePresence, NodeReport};
 use callboard_types::{ClusterId, NodeId};
+use callboard_util::Instant;
 
 use super::announce::{AnnouncedPhase, MAX_PARTITIONS, NodeAnnouncement};
 

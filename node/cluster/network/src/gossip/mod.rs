@@ -52,34 +52,33 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use admitted::RegisteredNodes;
-pub use announce::{AnnouncedPhase, NodeAnnouncement};
 use callboard_base::clock;
 use callboard_base::sockets::BoundUdp;
 use callboard_base::tasks::{TaskKind, Tasks};
-use callboard_engine::cluster::view::ClusterView;
-pub use callboard_engine::cluster::view::{ViewApp, ViewRole};
+use callboard_cluster_core::view::ClusterView;
+pub use callboard_cluster_core::view::{ViewApp, ViewRole};
 use callboard_types::NodeId;
 use chitchat::transport::Transport;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use crate::node_client::NodeClient;
+use crate::peer::NodeLinks;
+use admitted::RegisteredNodes;
+pub use announce::{AnnouncedPhase, NodeAnnouncement};
 pub use config::MembershipConfig;
 use follower::{LinkedSources, MemberFollower};
 use gateways::HomeGateways;
 use hearing::UdpHearing;
 use members::MemberObserver;
 pub use members::{GossipMember, GossipMembers, MemberStanding};
-use parking_lot::Mutex;
 pub use seeds::MAX_SEEDS;
 use task::{GossipChannels, GossipClock, GossipTask};
-use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 pub use transport::GossipCounters;
 use transport::GossipSockets;
 pub use wire::ClusterKeys;
-
 pub use wire::names_cluster;
-
-use crate::node_client::NodeClient;
-use crate::peer::NodeLinks;
 
 /// Longest time that a leaving node spends on informing the others.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -20,9 +20,9 @@ use std::time::Duration;
 
 use callboard_base::clock;
 use callboard_base::tasks::Tasks;
-use callboard_engine::Instant;
-use callboard_engine::cluster::view::ClusterView;
+use callboard_cluster_core::view::ClusterView;
 use callboard_types::NodeId;
+use callboard_util::Instant;
 use chitchat::transport::Transport;
 use chitchat::{Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, spawn_chitchat};
 use rand::seq::IteratorRandom;
@@ -376,7 +376,7 @@ impl MembershipConfig {
     }
 }
 
-/// The runtime's clock as engine instants. It stops while the machine is suspended, and tests can pause it.
+/// The runtime's clock as the instants of pure code. It stops while the machine is suspended, and tests can pause it.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct GossipClock {
     origin: tokio::time::Instant,

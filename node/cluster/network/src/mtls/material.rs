@@ -3,9 +3,9 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use callboard_engine::human;
 use callboard_machine::meta::ClusterSecret;
 use callboard_types::Timestamp;
+use callboard_util::human;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, TrustAnchor, UnixTime};
 use tokio_rustls::rustls::sign::CertifiedKey;

@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_engine::Instant;
 use callboard_proto::peer::TunnelPacket;
 use callboard_types::NodeId;
+use callboard_util::Instant;
 
 /// A link works if a packet has arrived on it within this time: three rounds.
 const WORKS_FOR: Duration = Duration::from_millis(1_200);

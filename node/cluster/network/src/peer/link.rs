@@ -13,10 +13,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_base::clock;
-use callboard_engine::Instant;
 use callboard_proto::peer::frame::Content;
 use callboard_proto::peer::{Frame, Frames, Kind, Ping, TunnelPacket, TunnelStep};
 use callboard_types::Timestamp;
+use callboard_util::Instant;
 use futures_util::Stream;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;

@@ -11,8 +11,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use callboard_engine::Instant;
 use callboard_types::Timestamp;
+use callboard_util::Instant;
 
 /// Round trips that are kept.
 const SAMPLES: usize = 8;

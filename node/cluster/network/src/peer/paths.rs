@@ -11,8 +11,8 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use callboard_engine::Instant;
 use callboard_types::NodeId;
+use callboard_util::Instant;
 
 /// Most nodes of a path, with both ends. It crosses any connected cluster of five nodes.
 const LONGEST_PATH: usize = 5;

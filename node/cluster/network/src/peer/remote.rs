@@ -16,12 +16,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use callboard_base::clock;
 use callboard_base::sockets::TcpStream;
-use callboard_base::tasks;
-use callboard_engine::Instant;
+use callboard_base::{clock, tasks};
 use callboard_proto::peer::{Kind, Reason};
 use callboard_types::{ErrorClass, NodeId};
+use callboard_util::Instant;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;

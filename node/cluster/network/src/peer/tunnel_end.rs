@@ -10,8 +10,8 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
-use callboard_engine::Instant;
 use callboard_proto::peer::{TunnelPacket, TunnelStep};
+use callboard_util::Instant;
 use tokio::io::ReadBuf;
 
 use super::carriers::PacketCarriers;

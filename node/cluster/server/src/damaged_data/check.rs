@@ -8,15 +8,15 @@ use std::time::Duration;
 use callboard_base::clock;
 use callboard_base::problems::{NodeProblems, ProblemKind};
 use callboard_base::tasks::{ShutdownSignal, Tasks};
+use callboard_cluster_core::view::{ClusterView, NodePresence};
 use callboard_config::{Config, DataDir};
-use callboard_engine::Instant;
-use callboard_engine::cluster::view::{ClusterView, NodePresence};
 use callboard_machine::meta::StoredRole;
 use callboard_network::meta::MetaClient;
 use callboard_os::small_files::write_line;
 use callboard_raft::Groups;
 use callboard_storage::StateDb;
 use callboard_types::NodeId;
+use callboard_util::Instant;
 use futures_util::future::join_all;
 use tokio::sync::watch;
 

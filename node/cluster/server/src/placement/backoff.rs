@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use callboard_engine::Instant;
 use callboard_types::{GroupId, NodeId};
+use callboard_util::Instant;
 
 /// The wait after the first attempt. It doubles with each further one, up to the longest.
 const FIRST_WAIT: Duration = Duration::from_secs(1);

@@ -1,6 +1,6 @@
 //! Moves each group that this node leads towards its row of the placement table, one step at a time.
 //!
-//! [`callboard_engine::placement::step`] chooses the step. When the group is where its row says, the leader commits that the
+//! [`callboard_cluster_core::placement::step`] chooses the step. When the group is where its row says, the leader commits that the
 //! row is settled.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use callboard_base::clock;
 use callboard_base::tasks::TaskKind;
-use callboard_engine::placement::{
+use callboard_cluster_core::placement::{
     CatchUpLimits, LivenessConfig, LivenessTracker, MoveLimits, PlacementStep, StepDecision, step,
 };
 use callboard_machine::meta::{MetaCommand, MetaState, PartitionRecord};

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use callboard_base::clock;
-use callboard_engine::cluster::view::{ClusterView, NodePresence, NodeReport};
-use callboard_engine::placement::LivenessTracker;
+use callboard_cluster_core::placement::LivenessTracker;
+use callboard_cluster_core::view::{ClusterView, NodePresence, NodeReport};
 use callboard_machine::meta::MetaState;
 use callboard_types::NodeId;
 use tokio::sync::watch;

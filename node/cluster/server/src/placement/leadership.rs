@@ -8,13 +8,12 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use callboard_engine::Instant;
-use callboard_engine::actor::drain::DrainCause;
-use callboard_engine::cluster::view::{ClusterView, NodePresence};
-use callboard_engine::placement::MoveLimits;
+use callboard_cluster_core::placement::{DrainCause, MoveLimits};
+use callboard_cluster_core::view::{ClusterView, NodePresence};
 use callboard_proto::calls as wire;
 use callboard_raft::{ChangeError, GroupStatus};
 use callboard_types::{GroupId, HashRange, NodeId, ReplicaId};
+use callboard_util::Instant;
 use tokio::sync::watch;
 
 use super::changes::wait_for_change;

@@ -6,8 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_engine::cluster::voters;
-use callboard_engine::placement::{LivenessConfig, LivenessTracker, MoveLimits, NodeStanding, PlacementNode, propose};
+use callboard_cluster_core::placement::{
+    LivenessConfig, LivenessTracker, MoveLimits, NodeStanding, PlacementNode, propose,
+};
+use callboard_cluster_core::voters;
 use callboard_machine::meta::{MetaCommand, MetaState, PartitionRecord, ReplicaPlacement, StoredRole};
 use callboard_raft::GroupStatus;
 use callboard_types::{GroupId, NodeId};

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_engine::placement::{NodeStanding, PlacementNode};
+use callboard_cluster_core::placement::{NodeStanding, PlacementNode};
 use callboard_machine::meta::{MetaCommand, MetaState, PartitionRecord, ReplicaPlacement};
 use callboard_types::{GroupId, NodeId, PartitionId, ReplicaId};
 

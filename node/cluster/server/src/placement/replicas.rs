@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use callboard_engine::placement::holding::{self, PlacementRow, ReplicaAction};
+use callboard_cluster_core::placement::holding::{self, PlacementRow, ReplicaAction};
 use callboard_raft::HoldError;
 use callboard_types::GroupId;
 

@@ -1,8 +1,8 @@
-//! Converts the placement table and the groups to the engine's types, and its answers to rows of the table.
+//! Converts the placement table and the groups to the types of the core, and its answers to rows of the table.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use callboard_engine::placement::{
+use callboard_cluster_core::placement::{
     NodeStanding, ObservedGroup, PlacementNode, PlacementTable, Replica, TargetRow, VotingRole,
 };
 use callboard_machine::meta::{MetaState, NodeRecord, PartitionRecord, ReplicaPlacement, StoredRole};
@@ -25,14 +25,14 @@ pub(super) fn members(state: &MetaState, standing: impl Fn(NodeId) -> NodeStandi
     state.nodes.iter().map(member).collect()
 }
 
-/// The committed table, in the types of the engine.
+/// The committed table, in the types of the core.
 pub fn table(state: &MetaState) -> PlacementTable {
     let count = state.settings.as_ref().map_or(0, |_| state.partition_map().count());
     let row = |number| state.partitions.get(&PartitionId(number)).filter(|row| !row.replicas.is_empty()).map(wanted);
     PlacementTable { rows: (0..count).map(row).collect() }
 }
 
-/// A row in the types of the engine.
+/// A row in the types of the core.
 pub(super) fn wanted(row: &PartitionRecord) -> TargetRow {
     let replica = |placed: &ReplicaPlacement| Replica {
         node: placed.node,

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use callboard_base::clock;
 use callboard_base::problems::{Problem, ProblemKind};
-use callboard_engine::Instant;
 use callboard_machine::meta::{MetaCommand, MetaResponse, MetaState};
 use callboard_raft::GroupStatus;
 use callboard_types::{GroupId, NodeId};
+use callboard_util::Instant;
 
 use super::changes::wait_for_change;
 use crate::joined_node::JoinedNode;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_engine::cluster::view::ClusterView;
+use callboard_cluster_core::view::ClusterView;
 use callboard_network::meta::MetaClient;
 use callboard_network::node_client::{LinkError, NodeClient};
 use callboard_network::peer::NodeLinks;

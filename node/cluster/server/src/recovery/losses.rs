@@ -1,10 +1,10 @@
 //! What a cluster has lost, computed from the reports of the nodes that are left. Pure: this asks no node.
 //!
-//! [`callboard_engine::cluster::recovery`] decides the fate of each group.
+//! [`callboard_cluster_core::recovery`] decides the fate of each group.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use callboard_engine::cluster::recovery::{GroupFate, ReplicaCopy, decide};
+use callboard_cluster_core::recovery::{GroupFate, ReplicaCopy, decide};
 use callboard_machine::meta::{MetaState, StoredRole};
 use callboard_proto::calls as wire;
 use callboard_types::{GroupId, HashRange, NodeId, PartitionId, ReplicaId};

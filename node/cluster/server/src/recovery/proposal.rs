@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use callboard_base::clock;
 use callboard_base::tasks::ShutdownSignal;
-use callboard_engine::Instant;
 use callboard_network::peer::{PeerFailure, PeerHandlers, PeerId};
 use callboard_proto::calls as wire;
+use callboard_util::Instant;
 use tokio::sync::Mutex;
 
 use super::error::Error;

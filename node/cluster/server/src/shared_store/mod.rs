@@ -34,13 +34,11 @@ use std::time::Duration;
 use callboard_base::clock;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_config::{AccountsConfig, Config, NodeRole, RegistryConfig};
-use callboard_engine::Instant;
 use callboard_os::discovery::{LocalEntry, LocalRegistration, this_place};
 use callboard_os::{data_dir, port_holder};
 use callboard_types::NodeId;
-use other_machines::OtherMachines;
+use callboard_util::Instant;
 use parking_lot::Mutex;
-pub use store_node::{StoreNode, StoreParts, StoreWiring};
 use tokio::sync::watch;
 
 use crate::departure;
@@ -48,6 +46,8 @@ use crate::join::{JoinMode, OtherCluster};
 use crate::joined_node::JoinedNode;
 use crate::shared_folder::{SHARED_STORE, SharedStoreFolder, TakenStore, better_holder, is_open};
 use crate::transport::SameProcess;
+use other_machines::OtherMachines;
+pub use store_node::{StoreNode, StoreParts, StoreWiring};
 
 /// How often a process looks whether the store is free.
 const LOOK_AGAIN: Duration = Duration::from_millis(50);

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_engine::Instant;
 use callboard_machine::meta::MetaState;
 use callboard_os::discovery::LocalNodes;
 use callboard_types::NodeId;
+use callboard_util::Instant;
 
 use crate::member::ClusterMember;
 use crate::shared_folder::is_loopback;

@@ -10,10 +10,10 @@ use async_trait::async_trait;
 use callboard_base::clock;
 use callboard_base::tasks::{ShutdownSignal, Tasks};
 use callboard_config::{Config, PortChoice, PortConfig};
-use callboard_engine::Instant;
 use callboard_os::discovery::LocalRegistration;
 use callboard_os::listeners;
 use callboard_os::listeners::PeerListeners;
+use callboard_util::Instant;
 
 use crate::join::JoinMode;
 use crate::local_node::{LocalSetup, ProcessContext};

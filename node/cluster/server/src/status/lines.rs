@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_engine::cluster::view::{ClusterView, NodePresence, NodeReport, ViewApp};
+use callboard_cluster_core::view::{ClusterView, NodePresence, NodeReport, ViewApp};
 use callboard_machine::meta::{MetaState, NodeRecord, PartitionRecord, StoredRole};
 use callboard_network::questions::distinct_name;
 use callboard_raft::{ReplicaRole, TransferProgress};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use callboard_base::problems::{Problem, ProblemKind};
-use callboard_engine::cluster::view::{ClusterView, ViewRole as SeenRole};
+use callboard_cluster_core::view::{ClusterView, ViewRole as SeenRole};
 use callboard_machine::meta::{ClusterSettings, MetaState, ReplicaPlacement};
 use callboard_network::peer::LinkRoute;
 use callboard_types::PartitionId;

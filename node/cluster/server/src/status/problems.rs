@@ -5,12 +5,12 @@
 use std::collections::BTreeSet;
 
 use callboard_base::problems::{Problem, ProblemKind};
-use callboard_engine::cluster::view::NodePresence;
-use callboard_engine::human;
+use callboard_cluster_core::view::NodePresence;
 use callboard_machine::meta::StoredRole;
 use callboard_network::peer::LinkRoute;
 use callboard_raft::RestartCause;
 use callboard_types::{GroupId, HashRange, NodeId, PartitionId, PartitionMap};
+use callboard_util::human;
 
 use super::lines::{ClusterSummary, ClusterSurvey, NodeState, group_name};
 use crate::clock_offsets::describe_offset;

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use callboard_base::clock;
 use callboard_base::problems::ProblemKind;
-use callboard_engine::Instant;
-use callboard_engine::cluster::view::ClusterView;
+use callboard_cluster_core::view::ClusterView;
 use callboard_machine::meta::{MetaState, StoredRole};
 use callboard_network::questions::NodeQuestions;
 use callboard_raft::Groups;
 use callboard_types::NodeId;
+use callboard_util::Instant;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use tokio::sync::watch;

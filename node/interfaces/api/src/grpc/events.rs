@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use callboard_app::ChannelLimits;
 use callboard_base::tasks::TaskKind;
-use callboard_engine::actor::actor_config::{self, HostedTypes};
-use callboard_engine::parse::duration::format_go;
+use callboard_dapr::actor_config::{self, HostedTypes};
 use callboard_http::body::Body;
 use callboard_http::grpc::frame::GrpcMessages;
 use callboard_http::grpc::{Code, GrpcStatus};
@@ -20,6 +19,7 @@ use callboard_proto::dapr::runtime::{
     SubscribeActorEventsRequestInitialAlpha1 as Initial, SubscribeActorEventsResponseAlpha1 as ToApp,
     SubscribeActorEventsResponseInitialAlpha1 as Welcome,
 };
+use callboard_util::parse::duration::format_go;
 use futures_util::StreamExt;
 use http::Response;
 use serde_json::{Map, Value, json};
@@ -124,7 +124,7 @@ fn settings(
 
 #[cfg(test)]
 mod tests {
-    use callboard_engine::actor::actor_config::ActorTypeConfig;
+    use callboard_dapr::actor_config::ActorTypeConfig;
     use callboard_proto::dapr::runtime::ActorEntityConfig;
 
     use super::*;

@@ -1,7 +1,7 @@
 //! Jobs over gRPC.
 
 use callboard_app::jobs;
-use callboard_engine::reminder::job::JobRequest;
+use callboard_dapr::reminder::job::JobRequest;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_proto::dapr::common::job_failure_policy::Policy;
 use callboard_proto::dapr::common::{JobFailurePolicy, JobFailurePolicyConstant, JobFailurePolicyDrop};

@@ -50,7 +50,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use callboard_base::clock;
-use callboard_engine::work::LARGE_BODY;
 use callboard_http::body::Body;
 use callboard_http::error::{ApiCode, text};
 use callboard_http::grpc::headers::{is_grpc, read_trace};
@@ -62,14 +61,11 @@ use callboard_invoke::ServiceInvoker;
 use callboard_resources::api::ApiProtocol;
 use callboard_telemetry::traces::export;
 use callboard_telemetry::traces::span::Span;
+use callboard_util::work::LARGE_BODY;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::request::Parts;
 use http::{HeaderMap, Request, Response, StatusCode};
 use hyper::body::Incoming;
-use invoke::CalledService;
-use method::{CalledMethod, DaprMethod, TaskHubMethod};
-use record::CalledRpc;
-use reflection::ReflectionService;
 
 use super::admission::{RequestAdmission, overloaded};
 use super::context::{NodeContext, NodePhase};
@@ -81,6 +77,10 @@ use super::operations::{self, ShutdownKind};
 use super::rights::{AccessDenied, RouteRight};
 use super::span_tags::tag_headers;
 use crate::metrics::Label;
+use invoke::CalledService;
+use method::{CalledMethod, DaprMethod, TaskHubMethod};
+use record::CalledRpc;
+use reflection::ReflectionService;
 
 /// The gRPC API of a node; clones share it.
 #[derive(Clone)]

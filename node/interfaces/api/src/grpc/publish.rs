@@ -1,11 +1,11 @@
 //! Publishing over gRPC. A bulk publish has the status OK also if entries have failed: its answer lists them.
 
+use callboard_dapr::pubsub::bulk::PublishEntry;
+use callboard_dapr::pubsub::envelope::EventMetadata;
 use callboard_http::error::ApiError;
 use callboard_proto::dapr::runtime::{
     BulkPublishRequest, BulkPublishResponse, BulkPublishResponseFailedEntry, PublishEventRequest,
 };
-use callboard_pubsub_core::bulk::PublishEntry;
-use callboard_pubsub_core::envelope::EventMetadata;
 use callboard_telemetry::traces::span::Span;
 use http::request::Parts;
 

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use callboard_base::clock;
-use callboard_engine::Instant;
 use callboard_http::error::ApiCode;
 use callboard_http::grpc::{Code, status};
 use callboard_http::observed::ReadFrame;
 use callboard_telemetry::traces::span::Span;
+use callboard_util::Instant;
 use http::Uri;
 
 use crate::admission::ApiLog;

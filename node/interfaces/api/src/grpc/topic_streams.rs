@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use callboard_base::compute::ComputePool;
 use callboard_base::tasks::TaskKind;
-use callboard_engine::work::{REQUEST_STEPS, WorkBudget};
+use callboard_dapr::pubsub::subscription::{SubscriptionKind, SubscriptionSpec, TopicSubscription};
 use callboard_http::body::Body;
 use callboard_http::grpc::frame::GrpcMessages;
 use callboard_http::grpc::{Code, GrpcStatus};
@@ -16,8 +16,8 @@ use callboard_proto::dapr::runtime::{
     SubscribeTopicEventsRequestAlpha1 as FromApp, SubscribeTopicEventsRequestInitialAlpha1 as Initial,
     SubscribeTopicEventsResponseAlpha1 as ToApp, SubscribeTopicEventsResponseInitialAlpha1 as Welcome,
 };
-use callboard_pubsub_core::subscription::{SubscriptionKind, SubscriptionSpec, TopicSubscription};
 use callboard_pubsub_server::subscriber::{self, StreamingSubscription};
+use callboard_util::work::{REQUEST_STEPS, WorkBudget};
 use futures_util::{FutureExt, StreamExt};
 use http::Response;
 use tokio::sync::oneshot;

@@ -7,17 +7,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use callboard_actors::WriteSource;
-use callboard_engine::parse::json;
-use callboard_engine::policy::path_readings;
-use callboard_engine::reminder::ReminderRequest;
-use callboard_engine::reminder::timer::TimerRequest;
+use callboard_actors_core::timer::TimerRequest;
+use callboard_dapr::reminder::ReminderRequest;
 use callboard_http::body;
 use callboard_http::body::Body;
 use callboard_http::error::{ApiError, no_content};
 use callboard_ingress_server::ActorCaller;
 use callboard_invoke::identity::INGRESS_APP;
 use callboard_invoke::{CallShares, method};
+use callboard_policy::path_readings;
 use callboard_types::ActorKey;
+use callboard_util::parse::json;
 use http::{Request, Response};
 
 use super::route::ActorRoute;

@@ -1,11 +1,11 @@
 //! Jobs over HTTP.
 
 use callboard_app::jobs;
-use callboard_engine::reminder::job::JobBody;
-use callboard_engine::reminder::policy_json;
-use callboard_engine::work::{INLINE_BYTES, OverBudget};
+use callboard_dapr::reminder::job::JobBody;
+use callboard_dapr::reminder::policy_json;
 use callboard_http::body::Body;
 use callboard_http::error::{ApiCode, ApiError, json as json_answer, no_content};
+use callboard_util::work::{INLINE_BYTES, OverBudget};
 use http::Response;
 use serde_json::Value;
 

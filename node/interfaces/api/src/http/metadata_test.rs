@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use callboard_app::AppView;
 use callboard_config::{AppConfig, Config, HealthCheck};
-use callboard_engine::actor::actor_config;
+use callboard_dapr::actor_config;
 use callboard_resources::Resources;
 use serde_json::{Value, json};
 

@@ -1,9 +1,9 @@
 //! Publishing over HTTP. The metadata of a request is in its query, as `metadata.<name>=`.
 
+use callboard_dapr::pubsub::bulk;
+use callboard_dapr::pubsub::envelope::EventMetadata;
 use callboard_http::body::Body;
 use callboard_http::error::{ApiCode, ApiError, json as json_answer, no_content};
-use callboard_pubsub_core::bulk;
-use callboard_pubsub_core::envelope::EventMetadata;
 use http::header::CONTENT_TYPE;
 use http::{Request, Response};
 use serde_json::json;

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use callboard_engine::parse::json;
-use callboard_engine::work::LARGE_BODY;
 use callboard_http::body::Body;
 use callboard_http::error::{ApiCode, ApiError, json as json_answer, no_content};
 use callboard_proto::dapr::common::{Etag, StateItem};
+use callboard_util::parse::json;
+use callboard_util::work::LARGE_BODY;
 use http::header::{ETAG, HeaderValue, IF_MATCH};
 use http::{HeaderMap, Request, Response};
 use serde::Serialize;

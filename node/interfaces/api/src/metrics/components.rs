@@ -2,9 +2,9 @@
 
 use callboard_base::clock;
 use callboard_config::metrics::MetricsSpec;
-use callboard_engine::Instant;
 use callboard_telemetry::metrics::Metrics;
 use callboard_telemetry::metrics::calls::{latencies, milliseconds, register_counts};
+use callboard_util::Instant;
 use prometheus::HistogramVec;
 
 /// What a component stores.

@@ -6,12 +6,12 @@
 
 use std::time::Duration;
 
-use callboard_engine::policy::fingerprint::fingerprint;
+use callboard_dapr::pubsub::envelope::EventMetadata;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_http::internal_headers::IDEMPOTENCY_KEY;
 use callboard_http::rare_headers::RareHeaders;
 use callboard_machine::partition::idempotency::{IdempotencyKey, KeyRefusal};
-use callboard_pubsub_core::envelope::EventMetadata;
+use callboard_policy::fingerprint::fingerprint;
 use http::header::{AUTHORIZATION, COOKIE};
 use http::{HeaderMap, HeaderName, HeaderValue};
 

@@ -6,15 +6,15 @@ use callboard_actors::protocol::scan::ReminderRow;
 use callboard_actors::{Error, WriteSource};
 use callboard_app::jobs;
 use callboard_base::clock;
-use callboard_engine::parse::names;
-use callboard_engine::reminder::ReminderRequest;
-use callboard_engine::reminder::job::{self, JobRequest, JobSchedule};
+use callboard_dapr::reminder::ReminderRequest;
+use callboard_dapr::reminder::job::{self, JobRequest, JobSchedule};
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_http::grpc::Code as GrpcCode;
 use callboard_http::grpc::detail::ErrorDetail;
 use callboard_machine::partition::{CommandRejection, StoredReminder};
 use callboard_proto::Any;
 use callboard_types::ActorKey;
+use callboard_util::parse::names;
 use http::StatusCode;
 
 use super::actors::errors::common;

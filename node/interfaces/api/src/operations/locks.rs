@@ -12,12 +12,12 @@ use bytes::Bytes;
 use callboard_actors::Error;
 use callboard_actors::owner::Error as OwnerError;
 use callboard_base::clock;
-use callboard_engine::placement::bucket::LOCK_BUCKET;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_machine::partition::{ActorOp, CommandRejection};
 use callboard_proto::dapr::runtime::unlock_response::Status;
 use callboard_proto::dapr::runtime::{TryLockRequest, UnlockRequest};
 use callboard_types::ActorKey;
+use callboard_types::bucket::LOCK_BUCKET;
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 use super::actors::errors::common;

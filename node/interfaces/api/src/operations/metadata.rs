@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use callboard_app::AppView;
 use callboard_config::{AppConfig, Config, DAPR_VERSION};
-use callboard_engine::parse::duration::format_go;
+use callboard_dapr::pubsub::envelope::EventMetadata;
+use callboard_dapr::pubsub::subscription::TopicSubscription;
 use callboard_http::error::{ApiCode, ApiError};
-use callboard_pubsub_core::envelope::EventMetadata;
-use callboard_pubsub_core::subscription::TopicSubscription;
 use callboard_resources::{Resources, StateComponent};
+use callboard_util::parse::duration::format_go;
 use parking_lot::RwLock;
 use serde::Serialize;
 

@@ -4,8 +4,8 @@ use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use callboard_engine::parse::duration::parse_go_duration;
-use callboard_engine::parse::quantity;
+use callboard_util::parse::duration::parse_go_duration;
+use callboard_util::parse::quantity;
 use clap::Parser;
 
 use super::row::ScalingRow;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use callboard_engine::placement::LivenessConfig;
-use callboard_engine::placement::choice::hosts;
+use callboard_actors_core::hosts;
+use callboard_cluster_core::placement::LivenessConfig;
 use callboard_os::env::ProcessEnv;
 use clap::Parser;
 use serde_json::Value;

@@ -7,7 +7,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
-use callboard_engine::human;
+use callboard_util::human;
 
 use super::args::ScalingBenchArgs;
 use super::cluster::{NodeDuty, RelayedCluster, RelayedNode, closed_loop, run_without_errors, send_once};

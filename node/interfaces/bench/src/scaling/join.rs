@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use callboard_engine::human;
+use callboard_util::human;
 use serde_json::{Value, json};
 
 use super::args::ScalingBenchArgs;

@@ -2,7 +2,7 @@
 //!
 //! The chart has no background, and its colours are of middle brightness. So it is readable on light and dark pages.
 
-use callboard_engine::human;
+use callboard_util::human;
 
 use super::results::{BenchFigure, TableResults};
 use super::row::BenchRow;

@@ -1,6 +1,6 @@
 //! Writes the results as a table in Markdown. Its columns are aligned, so that it is also readable in a terminal.
 
-use callboard_engine::human;
+use callboard_util::human;
 
 use super::results::BenchFigure::{self, CoreShare, Errors, H, Megabytes, Micros, OfNginx, P50, P99, Rate, Switches};
 use super::results::TableResults;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use callboard_engine::human;
 use callboard_os::env::ProcessEnv;
+use callboard_util::human;
 
 use super::args::TableBenchArgs;
 use super::results::{BenchFigure, RunFigures, TableResults};

@@ -24,21 +24,21 @@ use callboard_admin::requests::GetStatus;
 use callboard_backup::BackupRecord;
 use callboard_base::clock;
 use callboard_cluster::import_mark;
-use callboard_engine::placement::bucket::{BY_KEY_MARK, BY_KEY_VALUE, PartitionBy};
 use callboard_machine::partition::StateValue;
 use callboard_types::Timestamp;
+use callboard_types::bucket::{BY_KEY_MARK, BY_KEY_VALUE, PartitionBy};
 use clap::Args;
-use dapr_keys::{DaprKeyOptions, DaprKeys, short};
-use line::ImportLine;
-use redis_scan::RedisSource;
 use ring::digest::{self, SHA256};
-use survey::ImportSurvey;
 
 use crate::context::ClientContext;
 use crate::loader::{LoadMode, LoadTotals, RowLoader};
 use crate::local_tokens;
 use crate::progress_line::ProgressLine;
 use crate::store_layout::SourceLayout;
+use dapr_keys::{DaprKeyOptions, DaprKeys, short};
+use line::ImportLine;
+use redis_scan::RedisSource;
+use survey::ImportSurvey;
 
 mod dapr_keys;
 mod history;

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use callboard_engine::placement::bucket::StateBucket;
-use callboard_engine::reminder::schedule::Schedule;
+use callboard_dapr::reminder::schedule::Schedule;
 use callboard_machine::limits::MAX_COMMAND_BYTES;
 use callboard_machine::partition::{ReminderSpec, StateValue, StoredReminder};
 use callboard_types::FailurePolicy;
+use callboard_types::bucket::StateBucket;
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Turns a stored reminder into the request that lets another cluster go on with it.
 
 use callboard_backup::rfc3339_micros;
-use callboard_engine::reminder::job;
+use callboard_dapr::reminder::job;
 use callboard_machine::partition::{ActorOp, ReminderSpec, StoredReminder};
 use callboard_types::ActorKey;
 

@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 
 use callboard_actors::protocol::load::LoadedActor;
-use callboard_engine::placement::bucket;
 use callboard_machine::limits::{MAX_COMMAND_BYTES, MAX_OPS};
 use callboard_machine::partition::{ActorOp, check_op};
-use callboard_types::ActorKey;
+use callboard_types::{ActorKey, bucket};
 
 /// Keys of a state store need not be in one commit, and smaller requests put less load on the cluster.
 const BUCKET_BYTES: usize = 1 << 20;

@@ -4,8 +4,7 @@ use std::fmt::{self, Display};
 use std::io::{self, Write};
 
 use callboard_actors::protocol::{ImportCounts, ImportedRows};
-use callboard_engine::placement::bucket;
-use callboard_types::ActorKey;
+use callboard_types::{ActorKey, bucket};
 
 use crate::table;
 

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 
 use callboard_admin::workflows::{WorkflowDetails, WorkflowEventLine, WorkflowLine, WorkflowPhase};
 use callboard_base::clock;
-use callboard_engine::human;
+use callboard_util::human;
 use chrono::DateTime;
 use serde_json::{Value, json};
 

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use callboard_engine::human::shortened;
+use callboard_util::human::shortened;
 
 use super::SvgDrawing;
 use crate::view::{Markup, Tone, markup};

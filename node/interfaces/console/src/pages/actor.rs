@@ -8,7 +8,7 @@ use callboard_admin::requests::{
     CallActor, DeleteActor, DeleteActorValue, GetActivation, GetActor, ListTurns, SetActorValue,
 };
 use callboard_admin::stats::LastTurns;
-use callboard_engine::human;
+use callboard_util::human;
 use futures_util::future::join3;
 
 use super::calls::cycle_badge;

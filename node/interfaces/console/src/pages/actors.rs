@@ -8,8 +8,8 @@ use callboard_admin::data::StoredActorPage;
 use callboard_admin::parameters::PageLimit;
 use callboard_admin::requests::{GetStats, ListActivations, ListActors, ListNodes};
 use callboard_admin::stats::ClusterStats;
-use callboard_engine::human;
-use callboard_engine::reminder::job;
+use callboard_dapr::reminder::job;
+use callboard_util::human;
 use futures_util::future::join4;
 
 use super::parts::{CELL_TEXT, actor_link, row_key, shown, silence, unusual};

@@ -4,7 +4,7 @@ use callboard_admin::apps::{AppComponentLine, AppDetails, StoreValueLine, StoreV
 use callboard_admin::client::AdminClient;
 use callboard_admin::requests::{GetApp, GetStats, ListStoreValues};
 use callboard_admin::stats::ClusterStats;
-use callboard_engine::human;
+use callboard_util::human;
 use futures_util::future::join;
 use http::StatusCode;
 

@@ -7,7 +7,7 @@ use callboard_admin::client::AdminClient;
 use callboard_admin::cluster::{ListedNode, NodesAnswer};
 use callboard_admin::requests::{GetStats, ListApps, ListNodes};
 use callboard_admin::stats::{CallEdge, ClusterStats};
-use callboard_engine::human;
+use callboard_util::human;
 use futures_util::future::join3;
 
 use super::parts::{app_url, row_key, shown, silence, type_url, unusual};

@@ -3,7 +3,7 @@
 use callboard_admin::calls::{CallCycle, CallSummary, CycleCertainty, DeliveryLine, RunningCalls, RunningTurn};
 use callboard_admin::client::AdminClient;
 use callboard_admin::requests::ListCalls;
-use callboard_engine::human;
+use callboard_util::human;
 
 use super::parts::{CELL_TEXT, actor_link, app_url, row_key, shown, silence, unusual};
 use crate::view::{ConsolePage, DataTable, Markup, Tone, badge, dash, inline, link, notice, panel, plain};

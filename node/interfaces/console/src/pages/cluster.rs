@@ -9,7 +9,7 @@ use callboard_admin::cluster::{
 };
 use callboard_admin::parameters::{NodeParameter, WaitSeconds};
 use callboard_admin::requests::{DrainNode, ListMoves, ListNodes, ListPartitions};
-use callboard_engine::human::{self, counted};
+use callboard_util::human::{self, counted};
 use futures_util::future::join3;
 
 use super::parts::{CELL_TEXT, shown};

@@ -6,7 +6,7 @@ use callboard_admin::requests::{
     DeleteKieValue, DeleteSetting, GetKieHistory, GetSettingHistory, ListKieValues, ListSettingStores, ListSettings,
     SetKieValue, SetSetting,
 };
-use callboard_engine::human;
+use callboard_util::human;
 use futures_util::future::{join, join3};
 use http::StatusCode;
 

@@ -8,7 +8,7 @@ use callboard_admin::requests::{GetStats, GetStatus, ListCalls, ListNodes};
 use callboard_admin::stats::{CallFigures, ClusterStats};
 use callboard_base::clock;
 use callboard_base::problems::ProblemKind;
-use callboard_engine::human::{self, counted};
+use callboard_util::human::{self, counted};
 use futures_util::future::join4;
 
 use super::cluster::{NodeColours, app_cell, state_badge};

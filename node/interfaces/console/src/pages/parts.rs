@@ -1,7 +1,7 @@
 //! The small parts that many pages have.
 
 use callboard_admin::parameters::PageLimit;
-use callboard_engine::human;
+use callboard_util::human;
 
 use crate::view::{Markup, Tone, link, notice, plain};
 use crate::visit::{ApiRefusal, ApiResult, url};

@@ -3,7 +3,7 @@
 use callboard_admin::client::AdminClient;
 use callboard_admin::cluster::{ProxiesAnswer, ProxyTraceAnswer, ProxyTraceVariable};
 use callboard_admin::requests::{ListProxies, TraceProxy};
-use callboard_engine::human;
+use callboard_util::human;
 
 use super::parts::{row_key, shown};
 use crate::drawings::bar;

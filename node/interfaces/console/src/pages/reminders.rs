@@ -3,7 +3,7 @@
 use callboard_admin::client::AdminClient;
 use callboard_admin::data::{DroppedPage, ScheduleLine, StoredActor};
 use callboard_admin::requests::{DeleteReminders, FireReminders, ListDroppedFirings, ListFirings, ListJobs};
-use callboard_engine::human;
+use callboard_util::human;
 
 use super::parts::{CELL_TEXT, PAGE_ROWS, actor_link, row_key, shown, unusual};
 use crate::forms::non_empty;

@@ -4,7 +4,7 @@ use callboard_admin::client::AdminClient;
 use callboard_admin::cluster::{InstancesAnswer, MethodsAnswer, RegisteredService, ServiceLabel, ServicesAnswer};
 use callboard_admin::parameters::PageLimit;
 use callboard_admin::requests::{ListInstances, ListMethods, ListServices};
-use callboard_engine::human;
+use callboard_util::human;
 use futures_util::future::join3;
 
 use super::parts::{CELL_TEXT, PAGE_ROWS, row_key, shown};

@@ -6,7 +6,7 @@ use callboard_admin::requests::{
     SendBackLetters,
 };
 use callboard_admin::topics::{ConsumerGroupLine, EventContent, EventLine, EventPage, TopicLine};
-use callboard_engine::human;
+use callboard_util::human;
 
 use super::parts::{CELL_TEXT, PAGE_ROWS, row_key, shown, unusual};
 use crate::forms::non_empty;

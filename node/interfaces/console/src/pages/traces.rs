@@ -7,7 +7,7 @@ use callboard_admin::cluster::{ListedNodeRole, NodesAnswer};
 use callboard_admin::parameters::NotableKind;
 use callboard_admin::requests::{GetTrace, ListNodes, ListTraces};
 use callboard_admin::stats::{NotableCalls, Waterfall, WaterfallStep};
-use callboard_engine::human;
+use callboard_util::human;
 use futures_util::future::join;
 use http::StatusCode;
 

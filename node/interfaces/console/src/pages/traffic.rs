@@ -2,7 +2,7 @@
 
 use callboard_admin::stats::{CallFigures, ClusterStats, MethodStats, OTHER_NAMES, StatsPoint};
 use callboard_base::clock;
-use callboard_engine::human;
+use callboard_util::human;
 
 use super::parts::{row_key, type_url, unusual};
 use crate::drawings::chart;

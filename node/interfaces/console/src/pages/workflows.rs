@@ -7,7 +7,7 @@ use callboard_admin::requests::{
     SuspendWorkflow, TerminateWorkflow,
 };
 use callboard_admin::workflows::{WorkflowDetails, WorkflowLine, WorkflowPage, WorkflowPhase};
-use callboard_engine::human;
+use callboard_util::human;
 use http::StatusCode;
 
 use super::parts::{CELL_TEXT, PAGE_ROWS, row_key, shown, unusual};

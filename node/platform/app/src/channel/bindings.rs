@@ -8,9 +8,9 @@
 use std::sync::Weak;
 
 use bytes::Bytes;
-use callboard_engine::policy::resiliency::retry::FailureKind;
 use callboard_http::client::http1::OPEN;
 use callboard_http::grpc::Code;
+use callboard_policy::resiliency::retry::FailureKind;
 use callboard_proto::dapr::runtime::{BindingEventRequest, BindingEventResponse, ListInputBindingsResponse};
 use callboard_telemetry::stats::DeliveryKind;
 use callboard_types::ErrorClass;

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_engine::Instant;
 use callboard_http::body::Body;
 use callboard_http::grpc::{Code, status};
 use callboard_http::observed::ReadFrame;
 use callboard_telemetry::metrics::calls::HttpCall;
 use callboard_telemetry::traces::span::Span;
+use callboard_util::Instant;
 use http::{Method, Request, Response, StatusCode, Uri};
 
 use super::AppChannelInner;

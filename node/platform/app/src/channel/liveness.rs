@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use callboard_base::clock;
 use callboard_base::problems::{Problem, ProblemKind};
-use callboard_engine::Instant;
 use callboard_http::client::http1::{OPEN, SendError};
+use callboard_util::Instant;
 use http::Method;
 
 use super::supervise::{WATCH_EVERY, request};

@@ -15,13 +15,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use answer::AppAnswer;
-use bindings::TickReceiver;
 use bytes::Bytes;
 use callboard_base::clock;
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_config::{AppConfig, HealthCheck};
-use callboard_engine::Instant;
 use callboard_http::body::Body;
 use callboard_http::client::http1::{OPEN, SendError, WriteGate};
 use callboard_http::client::net::DialError;
@@ -30,14 +27,12 @@ use callboard_http::{internal_headers, tunnel};
 use callboard_resources::middleware::{PipelineRun, through};
 use callboard_resources::{LiveResources, ResourcePart};
 use callboard_telemetry::stats::CallStats;
-use counted::SentRequest;
-use events::ActorEventStreams;
+use callboard_util::Instant;
 use futures_util::{FutureExt, TryFutureExt};
 use http::header::{HOST, HeaderName, HeaderValue};
 use http::{HeaderMap, Request, Response};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
-use transport::AppTransport;
 
 use super::app_state::{AppEvent, AppNews, AppState, ObservationPlan};
 use super::callback_routes::{CallbackRefusal, CallbackRoutes};
@@ -48,6 +43,11 @@ use super::shares::{AppShares, user_of_callback, user_of_invocation};
 use super::view::AppView;
 use super::{call, callback_routes};
 use crate::metrics::AppCalls;
+use answer::AppAnswer;
+use bindings::TickReceiver;
+use counted::SentRequest;
+use events::ActorEventStreams;
+use transport::AppTransport;
 
 /// The header with the API token in requests to the node, and with the app token in requests to the app.
 pub const API_TOKEN: HeaderName = HeaderName::from_static("dapr-api-token");

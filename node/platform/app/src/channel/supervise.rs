@@ -12,11 +12,11 @@ use callboard_base::clock;
 use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
 use callboard_base::tasks::Tasks;
 use callboard_config::AppConfig;
-use callboard_engine::Instant;
-use callboard_engine::actor::actor_config::{self, HostedTypes};
+use callboard_dapr::actor_config::{self, HostedTypes};
 use callboard_http::body::Body;
 use callboard_http::client::http1::{OPEN, SendError};
 use callboard_http::client::net::DialError;
+use callboard_util::Instant;
 use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use http::{Method, Request, StatusCode};
 

@@ -11,7 +11,7 @@ use std::io::{self, BufWriter, ErrorKind, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::process::ExitCode;
 
-use callboard_engine::work::{OverBudget, WorkBudget, WorkMemory};
+use callboard_util::work::{OverBudget, WorkBudget, WorkMemory};
 use parking_lot::Mutex;
 
 use super::child::{self, CHECK_EVERY, ComputeChild};

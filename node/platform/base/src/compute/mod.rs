@@ -18,7 +18,7 @@ use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use callboard_engine::work::{OverBudget, WorkBudget, WorkHost};
+use callboard_util::work::{OverBudget, WorkBudget, WorkHost};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle, Runtime};

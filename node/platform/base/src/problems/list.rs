@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_engine::Instant;
 use callboard_types::Timestamp;
+use callboard_util::Instant;
 use parking_lot::Mutex;
 
 use super::{Problem, ProblemKind};

@@ -24,7 +24,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use callboard_base::clock;
 use callboard_base::shares::{FairPermit, FairShares};
-use callboard_engine::Instant;
+use callboard_util::Instant;
 use http::header::{HeaderValue, TRANSFER_ENCODING};
 use http::{Method, Request, Response};
 use http_body::Body as _;

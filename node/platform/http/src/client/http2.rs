@@ -20,7 +20,7 @@ use bytes::{Bytes, BytesMut};
 use callboard_base::clock;
 use callboard_base::sockets::TcpStream;
 use callboard_base::tasks::{TaskKind, Tasks};
-use callboard_engine::Instant;
+use callboard_util::Instant;
 use futures_util::future::BoxFuture;
 use http::{Request, Response, Uri, uri};
 use http_body::{Body as _, Frame, SizeHint};

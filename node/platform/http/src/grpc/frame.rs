@@ -8,8 +8,8 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use callboard_base::compute::ComputePool;
 use callboard_base::held::HeldMemory;
-use callboard_engine::work::{INLINE_BYTES, LARGE_BODY, OverBudget};
 use callboard_proto::count_fields;
+use callboard_util::work::{INLINE_BYTES, LARGE_BODY, OverBudget};
 use prost::{Message, Name};
 
 use super::{Code, GrpcStatus};

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
-use callboard_engine::Instant;
+use callboard_util::Instant;
 use futures_util::task::AtomicWaker;
 
 use super::ServerLimits;

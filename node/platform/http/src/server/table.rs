@@ -23,7 +23,7 @@ use std::time::Duration;
 use callboard_base::clock;
 use callboard_base::descriptors::MOST_CONNECTIONS;
 use callboard_base::shares::{SHARE, client_network};
-use callboard_engine::Instant;
+use callboard_util::Instant;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;

@@ -10,8 +10,6 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_engine::Instant;
-use callboard_engine::work::parse_json;
 use callboard_http::body::Body;
 use callboard_http::client::forward_proxy::ForwardProxies;
 use callboard_http::client::http1::{Http1Pool, HttpExchange, OPEN, PoolLimits};
@@ -19,6 +17,8 @@ use callboard_http::client::net::{ServerAddress, TlsTarget};
 use callboard_http::client::tls;
 use callboard_jwt::KeyCache;
 use callboard_jwt::keys::{WebKey, key_set};
+use callboard_util::Instant;
+use callboard_util::work::parse_json;
 use http::header::{HOST, LOCATION, PROXY_AUTHORIZATION, USER_AGENT};
 use http::{Request, Response, StatusCode, Uri};
 use serde_json::Value;

@@ -8,9 +8,9 @@
 use std::hash::{BuildHasher, RandomState};
 use std::net::{IpAddr, Ipv6Addr};
 
-use callboard_engine::Instant;
-use callboard_engine::policy::path_readings::decode_fully;
 use callboard_http::escaping::clean;
+use callboard_policy::path_readings::decode_fully;
+use callboard_util::Instant;
 use http::HeaderMap;
 use http::header::{HeaderName, HeaderValue};
 use lru::LruCache;

@@ -10,10 +10,10 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::time::Duration;
 
-use callboard_engine::parse::duration::parse_go_duration;
-use callboard_engine::policy::resiliency::breaker::BreakerSettings;
-use callboard_engine::policy::resiliency::retry::{RetryMatcher, RetryPause, RetryPolicy};
-use callboard_engine::policy::resiliency::spec::{BreakerScope, ResiliencyResource, TargetPolicies};
+use callboard_policy::resiliency::breaker::BreakerSettings;
+use callboard_policy::resiliency::retry::{RetryMatcher, RetryPause, RetryPolicy};
+use callboard_policy::resiliency::spec::{BreakerScope, ResiliencyResource, TargetPolicies};
+use callboard_util::parse::duration::parse_go_duration;
 use serde::Deserialize;
 
 /// Dapr's default pause between constant attempts, and its default longest pause between exponential ones.

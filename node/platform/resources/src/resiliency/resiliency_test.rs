@@ -1,7 +1,7 @@
 //! Resources as users write them, and which policies then apply to which target.
 
-use callboard_engine::policy::resiliency::retry::FailureKind;
-use callboard_engine::policy::resiliency::{DEFAULT_LOOKUP_RETRY, ResiliencyPolicies, ResiliencyRule};
+use callboard_policy::resiliency::retry::FailureKind;
+use callboard_policy::resiliency::{DEFAULT_LOOKUP_RETRY, ResiliencyPolicies, ResiliencyRule};
 use serde_json::json;
 
 use super::*;

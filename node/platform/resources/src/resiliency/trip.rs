@@ -10,7 +10,7 @@
 
 use std::sync::{Arc, LazyLock};
 
-use callboard_engine::policy::resiliency::breaker::{BreakerCounts, TripCondition};
+use callboard_policy::resiliency::breaker::{BreakerCounts, TripCondition};
 use cel::common::ast::operators::{
     ADD, CONDITIONAL, DIVIDE, EQUALS, GREATER, GREATER_EQUALS, LESS, LESS_EQUALS, LOGICAL_AND, LOGICAL_NOT, LOGICAL_OR,
     MODULO, MULTIPLY, NEGATE, NOT_EQUALS, SUBSTRACT,

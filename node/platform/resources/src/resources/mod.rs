@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use callboard_engine::policy::resiliency::{ResiliencyPolicies, spec};
-use callboard_pubsub_core::component::PubsubComponent;
-use callboard_pubsub_core::subscription::TopicSubscription;
+use callboard_dapr::pubsub::component::PubsubComponent;
+use callboard_dapr::pubsub::subscription::TopicSubscription;
+use callboard_policy::resiliency::{ResiliencyPolicies, spec};
 
 use super::binding::{BINDING_TYPES, BindingComponent};
 use super::configuration::Configuration;

@@ -1,6 +1,6 @@
 //! Changes of resource files. The tests read the files again themselves, so that they need not wait.
 
-use callboard_engine::policy::access::{CalledOperation, CallerIdentity};
+use callboard_policy::access::{CalledOperation, CallerIdentity};
 use tempfile::TempDir;
 
 use super::*;

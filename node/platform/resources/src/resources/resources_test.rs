@@ -1,8 +1,8 @@
 //! Tests of resource files: which resources are read, skipped, reported or refused.
 
 use callboard_config::secrets::{SecretsConfig, SecretsStandIn};
-use callboard_engine::policy::access::CalledOperation;
 use callboard_os::own_files::OwnFiles;
+use callboard_policy::access::CalledOperation;
 
 use super::*;
 use crate::api;
@@ -488,7 +488,7 @@ fn files_mean_the_same_with_a_blank_field_and_without_it() {
 
 #[test]
 fn a_store_with_a_mistake_in_partition_by_is_not_used() {
-    use callboard_engine::placement::bucket::PartitionBy::{Key, Prefix};
+    use callboard_types::bucket::PartitionBy::{Key, Prefix};
     for (setting, expected) in [
         ("{name: partitionBy, value: Key}", Some(Key)),
         ("{name: partitionby, value: prefix}", Some(Prefix)),

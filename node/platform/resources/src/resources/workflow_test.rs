@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use callboard_engine::policy::workflow::WorkflowOperation::{Activity, Get, Purge, Schedule};
-use callboard_engine::policy::workflow::{InvocationLimits, WorkflowRetention};
+use callboard_policy::workflow::WorkflowOperation::{Activity, Get, Purge, Schedule};
+use callboard_policy::workflow::{InvocationLimits, WorkflowRetention};
 
 use super::safety_test::{read, read_files};
 use super::*;

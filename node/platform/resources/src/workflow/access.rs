@@ -3,7 +3,7 @@
 //! Without a policy, all apps of the namespace may do everything. With policies, they may do only what a rule of one
 //! of them allows. The app itself may always do everything.
 
-use callboard_engine::policy::workflow::WorkflowOperation;
+use callboard_policy::workflow::WorkflowOperation;
 use regex::Regex;
 use serde::Deserialize;
 use serde::de::IgnoredAny;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use callboard_engine::parse::duration::parse_go_duration;
-use callboard_engine::policy::workflow::{InvocationLimits, WorkflowRetention, WorkflowSettings};
+use callboard_policy::workflow::{InvocationLimits, WorkflowRetention, WorkflowSettings};
+use callboard_util::parse::duration::parse_go_duration;
 use serde::Deserialize;
 
 #[derive(Default, Deserialize)]

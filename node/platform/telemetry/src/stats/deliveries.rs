@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use callboard_engine::Instant;
+use callboard_util::Instant;
 
 use super::counts::{DeliveryKind, OTHER, SLOT_SECONDS, SLOTS, key_of};
 use super::text::ShortText;

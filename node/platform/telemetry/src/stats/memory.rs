@@ -6,8 +6,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_engine::Instant;
 use callboard_types::{ActorKey, Timestamp};
+use callboard_util::Instant;
 use parking_lot::{Mutex, MutexGuard};
 use prometheus::proto::{Bucket, Histogram, MetricFamily, MetricType};
 use tokio::sync::Notify;

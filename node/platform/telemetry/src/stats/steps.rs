@@ -10,7 +10,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use callboard_engine::Instant;
+use callboard_util::Instant;
 use serde::{Deserialize, Serialize};
 
 use super::counts::DeliveryKind;

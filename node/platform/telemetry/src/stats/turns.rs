@@ -5,9 +5,8 @@
 
 use std::time::Duration;
 
-use callboard_engine::Instant;
+use callboard_util::Instant;
 use http::StatusCode;
-
 use smallvec::SmallVec;
 
 use super::steps::StepContext;

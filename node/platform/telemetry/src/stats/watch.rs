@@ -6,9 +6,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_engine::Instant;
 use callboard_http::trace_context::{SpanContext, TRACEPARENT};
 use callboard_types::ActorKey;
+use callboard_util::Instant;
 use http::{HeaderMap, Response, StatusCode};
 
 use super::counts::{CalleeKind, DeliveryKind, OTHER, SeriesName, key_of};

@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use callboard_engine::parse::duration::parse_go_duration;
+use callboard_util::parse::duration::parse_go_duration;
 use http::header::{HeaderName, HeaderValue};
 use http::{HeaderMap, Uri};
 use percent_encoding::percent_decode_str;

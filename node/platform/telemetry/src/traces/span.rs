@@ -9,9 +9,9 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_engine::Instant;
 use callboard_http::trace_context::{SpanContext, TRACEPARENT, TRACESTATE, TraceContext};
 use callboard_types::Timestamp;
+use callboard_util::Instant;
 use http::{HeaderMap, StatusCode};
 
 use super::export;

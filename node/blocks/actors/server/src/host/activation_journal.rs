@@ -20,7 +20,7 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use callboard_engine::actor::fence::{ActivationFence, FenceLimits};
+use callboard_actors_core::fence::{ActivationFence, FenceLimits};
 use callboard_os::checked;
 use callboard_types::ActorKey;
 use parking_lot::Mutex;

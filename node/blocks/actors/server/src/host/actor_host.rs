@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use callboard_actors_core::fence::{
+    ADOPTED_WITHIN, CarriedRead, SealReport, SessionId, TokenRenewal, WriteAnswer, WriteToken,
+};
+use callboard_actors_core::lease_wait::OwnershipChange;
 use callboard_app::{AppChannel, AppView, Error as AppError};
 use callboard_base::clock;
 use callboard_base::tasks::{TaskKind, Tasks};
-use callboard_engine::actor::actor_config::{ActorTypeConfig, HostedTypes};
-use callboard_engine::actor::fence::{
-    ADOPTED_WITHIN, CarriedRead, SealReport, SessionId, TokenRenewal, WriteAnswer, WriteToken,
-};
-use callboard_engine::actor::lease_wait::OwnershipChange;
+use callboard_dapr::actor_config::{ActorTypeConfig, HostedTypes};
 use callboard_os::memory_room::MemoryRoom;
 use callboard_proto::Any;
 use callboard_telemetry::stats::CallStats;
@@ -178,7 +178,7 @@ impl ActorHost {
         self.table().fence.has_turn(actor)
     }
 
-    /// See [`ActivationFence::is_in_turn`](callboard_engine::actor::fence::ActivationFence::is_in_turn).
+    /// See [`ActivationFence::is_in_turn`](callboard_actors_core::fence::ActivationFence::is_in_turn).
     pub(crate) fn is_in_turn(&self, actor: &ActorKey) -> bool {
         self.table().fence.is_in_turn(actor)
     }
@@ -266,7 +266,7 @@ impl ActorHost {
         self.table().fence.mark_lapsed(session, partition)
     }
 
-    /// See [`ActivationFence::needs_leases`](callboard_engine::actor::fence::ActivationFence::needs_leases).
+    /// See [`ActivationFence::needs_leases`](callboard_actors_core::fence::ActivationFence::needs_leases).
     pub(crate) fn needs_leases(&self, session: SessionId) -> bool {
         self.table().fence.needs_leases(session)
     }

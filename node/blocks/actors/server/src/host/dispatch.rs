@@ -8,23 +8,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use callboard_actors_core::carried_state::CarriedState;
+use callboard_actors_core::fence::{
+    DeleteAnswer, DispatchHeader, DispatchVerdict, RemovalProgress, SessionId, TurnPass,
+};
+use callboard_actors_core::handlers::TurnContext;
 use callboard_app::Error as AppError;
 use callboard_app::call::{AppCall, OCCURRENCE, REENTRANCY_ID};
 use callboard_base::clock;
-use callboard_engine::Instant;
-use callboard_engine::actor::carried_state::CarriedState;
-use callboard_engine::actor::fence::{
-    DeleteAnswer, DispatchHeader, DispatchVerdict, RemovalProgress, SessionId, TurnPass,
-};
-use callboard_engine::actor::handlers::TurnContext;
-use callboard_engine::actor::mailbox::ReentrancyId;
 use callboard_http::internal_headers;
 use callboard_http::rare_headers::RareHeaders;
 use callboard_http::trace_context::SpanContext;
 use callboard_telemetry::stats::{AppWatch, CallStats, method_of, status_of};
 use callboard_telemetry::traces::span;
 use callboard_telemetry::traces::span::Span;
-use callboard_types::{ActorKey, FencingToken};
+use callboard_types::{ActorKey, FencingToken, ReentrancyId};
+use callboard_util::Instant;
 use http::Response;
 
 use super::actor_host::{ActorHost, report_failure, silent_or_gone};

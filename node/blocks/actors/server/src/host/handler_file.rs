@@ -1,7 +1,7 @@
 //! A file that lists the handlers that run in the app. The node's next process reads it, to know its orphans.
 //!
 //! The file is an array of records of 64 bytes, each with a checksum: a header, and then one record for each slot of
-//! the [`HandlerTable`](callboard_engine::actor::handlers::HandlerTable). A turn overwrites one record before its
+//! the [`HandlerTable`](callboard_actors_core::handlers::HandlerTable). A turn overwrites one record before its
 //! request and after its answer. So the file needs no more room on a full disk, and threads need no common lock.
 //!
 //! The file is not synced: the kernel keeps it when the process ends. After a restart of the machine it may be old, so
@@ -20,9 +20,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::{Buf, BufMut};
+use callboard_actors_core::deadlock::TurnMark;
+use callboard_actors_core::handlers::{ActorDigest, AppHandler, HandlerState, TurnContext};
 use callboard_base::clock;
-use callboard_engine::actor::deadlock::TurnMark;
-use callboard_engine::actor::handlers::{ActorDigest, AppHandler, HandlerState, TurnContext};
 use callboard_os::checked;
 
 const VERSION: u8 = 1;

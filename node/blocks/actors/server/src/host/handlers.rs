@@ -7,13 +7,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use callboard_actors_core::deadlock::TurnMark;
+use callboard_actors_core::handlers::{
+    ActorDigest, AppHandler, AppMoment, HandlerState, HandlerTable, OrphanWrite, TurnContext, WriteOrigin, WriteTarget,
+};
 use callboard_app::call::REENTRANCY_ID;
 use callboard_app::{AppChannel, AppView, Error as AppError};
 use callboard_base::clock;
-use callboard_engine::actor::deadlock::TurnMark;
-use callboard_engine::actor::handlers::{
-    ActorDigest, AppHandler, AppMoment, HandlerState, HandlerTable, OrphanWrite, TurnContext, WriteOrigin, WriteTarget,
-};
 use callboard_http::rare_headers::RareHeaders;
 use callboard_http::trace_context::SpanContext;
 use callboard_types::ActorKey;

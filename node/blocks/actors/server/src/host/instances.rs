@@ -8,12 +8,12 @@ use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_actors_core::fence::{ActivationFence, DispatchHeader, DispatchVerdict, RemovalProgress};
 use callboard_app::events::streams::ServedTypes;
 use callboard_app::{AppChannel, AppView};
 use callboard_base::clock;
-use callboard_engine::Instant;
-use callboard_engine::actor::fence::{ActivationFence, DispatchHeader, DispatchVerdict, RemovalProgress};
 use callboard_types::{ActorKey, PartitionId};
+use callboard_util::Instant;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 

@@ -3,9 +3,9 @@
 use std::io;
 use std::path::Path;
 
+use callboard_actors_core::fence::{ActivationFence, FenceLimits};
+use callboard_actors_core::handlers::{ActorDigest, AppHandler, HandlerState, TurnContext};
 use callboard_config::AppConfig;
-use callboard_engine::actor::fence::{ActivationFence, FenceLimits};
-use callboard_engine::actor::handlers::{ActorDigest, AppHandler, HandlerState, TurnContext};
 use callboard_os::app_dir::FolderAge;
 use callboard_os::port_holder;
 

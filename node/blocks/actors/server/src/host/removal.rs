@@ -14,11 +14,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use callboard_actors_core::fence::{CloseVerdict, DeleteAnswer, InstanceRemoval};
 use callboard_app::{Error as AppError, path};
 use callboard_base::clock;
 use callboard_base::shares::PermitShares;
 use callboard_base::tasks::{TaskKind, Tasks};
-use callboard_engine::actor::fence::{CloseVerdict, DeleteAnswer, InstanceRemoval};
 use callboard_http::trace_context::{SpanContext, mark_turn};
 use callboard_telemetry::traces::repeated::RepeatedLine;
 use callboard_types::{ActorKey, FencingToken};

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use callboard_actors_core::fence::{DeleteAnswer, SessionId, TokenRenewal};
 use callboard_base::clock;
-use callboard_engine::actor::fence::{DeleteAnswer, SessionId, TokenRenewal};
 use callboard_network::peer::{PeerFailure, PeerId};
 use callboard_proto::{Any, calls as wire};
 use callboard_types::{ClusterId, NodeId};
@@ -143,8 +143,7 @@ impl HostService {
 
     /// The actor types of the app with their configuration. The list is empty while the app hosts none.
     pub fn hosted(&self) -> wire::Hosted {
-        let hosted =
-            self.host.hosted().unwrap_or_else(|| Arc::new(callboard_engine::actor::actor_config::HostedTypes::none()));
+        let hosted = self.host.hosted().unwrap_or_else(|| Arc::new(callboard_dapr::actor_config::HostedTypes::none()));
         convert::encode_hosted(&hosted)
     }
 }

@@ -10,20 +10,20 @@
 //!
 //! A request of another node's owner may reach the app only while the lease is valid; `HostSessions::permits` checks
 //! that right before the first byte. When a lease expires, the fence marks the activations of that owner as doubtful.
-//! The rule itself is in [`OwnerLeases`] (`node/engine/src/actor/fence/session.rs`). As in Gray and Cheriton,
+//! The rule itself is in [`OwnerLeases`] (`node/blocks/actors/core/src/fence/session.rs`). As in Gray and Cheriton,
 //! "Leases", 1989, the holder counts a lease from before it was granted, so that it ends there first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_actors_core::fence::{DispatchPermit, OwnerLeases, SessionConfig, SessionId};
 use callboard_base::clock;
 use callboard_base::tasks::{TaskKind, Tasks};
-use callboard_engine::Instant;
-use callboard_engine::actor::fence::{DispatchPermit, OwnerLeases, SessionConfig, SessionId};
 use callboard_network::node_client::NodeClient;
 use callboard_proto::calls as wire;
 use callboard_types::{NodeId, PartitionId};
+use callboard_util::Instant;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};

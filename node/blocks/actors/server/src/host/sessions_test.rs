@@ -1,9 +1,9 @@
 //! When a host pings an owner.
 
 use bytes::Bytes;
+use callboard_actors_core::fence::FenceLimits;
 use callboard_app::metrics::AppCalls;
 use callboard_app::{AppChannel, ChannelLimits};
-use callboard_engine::actor::fence::FenceLimits;
 use callboard_network::node_client::LinkError;
 use callboard_network::peer::Kind;
 use callboard_os::app_dir::FolderAge;

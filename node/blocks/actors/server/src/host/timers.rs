@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_actors_core::timer::{Error, TimerRequest, TimerTable, TimerTick};
 use callboard_base::clock;
-use callboard_engine::reminder::timer::{Error, TimerRequest, TimerTable, TimerTick};
 use callboard_types::{ActorKey, Timestamp};
 use parking_lot::Mutex;
 use tokio::sync::Notify;

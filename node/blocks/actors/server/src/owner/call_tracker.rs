@@ -8,13 +8,13 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_actors_core::deadlock::{LiveCall, LiveCallId};
+use callboard_actors_core::mailbox::{TurnId, TurnKind, TurnStart};
 use callboard_base::clock;
-use callboard_engine::Instant;
-use callboard_engine::actor::deadlock::{LiveCall, LiveCallId};
-use callboard_engine::actor::mailbox::{ReentrancyId, TurnId, TurnKind, TurnStart};
 use callboard_http::trace_context;
 use callboard_http::trace_context::SpanContext;
-use callboard_types::{ActorKey, NodeId, Timestamp};
+use callboard_types::{ActorKey, NodeId, ReentrancyId, Timestamp};
+use callboard_util::Instant;
 use http::HeaderMap;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_actors_core::fence::SessionConfig;
 use callboard_base::clock::OwnClock;
 use callboard_base::shares::PermitShares;
 use callboard_base::tasks::Tasks;
 use callboard_config::{NodeLimits, ReadMode};
-use callboard_engine::actor::fence::SessionConfig;
 use callboard_os::disk_room::DiskRoom;
 use callboard_raft::MetaHandle;
 use callboard_types::{ClusterId, NodeId, PartitionId};

@@ -7,13 +7,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_actors_core::activation::EndReason;
+use callboard_actors_core::final_drain::FinalDrain;
+use callboard_actors_core::mailbox::{CallId, DrainProgress};
 use callboard_base::clock;
 use callboard_base::tasks::{TaskKind, Tasks};
-use callboard_engine::Instant;
-use callboard_engine::actor::activation::EndReason;
-use callboard_engine::actor::drain::DrainCause;
-use callboard_engine::actor::final_drain::FinalDrain;
-use callboard_engine::actor::mailbox::{CallId, DrainProgress};
+use callboard_cluster_core::placement::DrainCause;
+use callboard_util::Instant;
 use futures_util::future::select_all;
 use tokio_util::sync::CancellationToken;
 

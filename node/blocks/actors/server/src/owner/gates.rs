@@ -2,16 +2,16 @@
 //!
 //! A gate exists from the first turn of its activation until the activation begins to end. An activation of another
 //! type has one from a turn that has an event or a key until its next ordinary turn. The rules are pure code in
-//! [`callboard_engine::actor::output_gate`]; this module gives them a lock, and lets tasks wait for a change.
+//! [`callboard_actors_core::output_gate`]; this module gives them a lock, and lets tasks wait for a change.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use callboard_actors_core::handlers::WriteOrigin;
+use callboard_actors_core::output_gate::{CommitNumber, GateLimits, OutputGate};
 use callboard_base::held::HeldMemory;
 use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
-use callboard_engine::actor::handlers::WriteOrigin;
-use callboard_engine::actor::output_gate::{CommitNumber, GateLimits, OutputGate};
 use callboard_machine::limits::{MAX_COMMAND_BYTES, MAX_OPS};
 use callboard_machine::partition::idempotency::KeyOp;
 use callboard_machine::partition::topic::TopicOp;

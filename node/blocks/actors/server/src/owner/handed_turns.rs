@@ -15,11 +15,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_actors_core::mailbox::TurnEnd;
 use callboard_base::clock;
-use callboard_engine::Instant;
-use callboard_engine::actor::drain::MAX_DRAIN;
-use callboard_engine::actor::mailbox::TurnEnd;
+use callboard_dapr::actor_config::MAX_DRAIN;
 use callboard_types::{Activation, ActorKey};
+use callboard_util::Instant;
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 

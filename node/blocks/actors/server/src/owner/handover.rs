@@ -10,13 +10,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_actors_core::mailbox::{ActivationStatus, RunningEntry, TurnKind};
 use callboard_base::clock;
-use callboard_engine::Instant;
-use callboard_engine::actor::mailbox::{ActivationStatus, RunningEntry, TurnKind};
 use callboard_machine::partition;
 use callboard_network::node_client::MAX_BODY;
 use callboard_raft::OwnerLease;
 use callboard_types::NodeId;
+use callboard_util::Instant;
 
 use super::context::OwnerContext;
 use super::handed_turns::HandedTurns;

@@ -1,9 +1,9 @@
 //! Turns that run during a hand-over. The node follows itself, so the test sees both owners.
 
+use callboard_actors_core::fence::WriteToken;
+use callboard_actors_core::handlers::WriteOrigin;
 use callboard_base::clock;
-use callboard_engine::actor::drain::DrainCause;
-use callboard_engine::actor::fence::WriteToken;
-use callboard_engine::actor::handlers::WriteOrigin;
+use callboard_cluster_core::placement::DrainCause;
 use callboard_machine::partition::ActorOp;
 use callboard_types::FencingToken;
 

@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use callboard_actors_core::carried_state::CarriedState;
+use callboard_actors_core::fence::{DeleteAnswer, SealReport, TokenRenewal};
 use callboard_app::Error as AppError;
 use callboard_base::clock;
-use callboard_engine::actor::actor_config::ActorTypeConfig;
-use callboard_engine::actor::carried_state::CarriedState;
-use callboard_engine::actor::fence::{DeleteAnswer, SealReport, TokenRenewal};
-use callboard_engine::cluster::view::ClusterView;
+use callboard_cluster_core::view::ClusterView;
+use callboard_dapr::actor_config::ActorTypeConfig;
 use callboard_network::node_client::{LinkError, MAX_BODY, NodeClient};
 use callboard_proto::{Any, calls as wire};
 use callboard_raft::MetaHandle;

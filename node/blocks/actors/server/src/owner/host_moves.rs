@@ -11,12 +11,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_actors_core::activation::EndReason;
+use callboard_actors_core::drain::host_drain_time;
+use callboard_actors_core::hosts::REBALANCE;
 use callboard_base::clock;
 use callboard_base::tasks::{TaskKind, Tasks};
-use callboard_engine::actor::activation::EndReason;
-use callboard_engine::actor::drain::host_drain_time;
-use callboard_engine::cluster::view::NodePresence;
-use callboard_engine::placement::choice::hosts::REBALANCE;
+use callboard_cluster_core::view::NodePresence;
 use callboard_types::{Activation, ActorKey, NodeId};
 
 use super::context::OwnerContext;

@@ -10,14 +10,13 @@
 use std::fmt::Debug;
 use std::sync::Arc;
 
+use callboard_actors_core::mailbox::RequestKind;
 use callboard_base::clock;
-use callboard_engine::Instant;
-use callboard_engine::actor::mailbox::RequestKind;
-use callboard_engine::placement::bucket;
 use callboard_machine::partition::idempotency::{KeyOp, USAGE_KEY};
 use callboard_machine::partition::{self, ActorOp, CommandRejection};
 use callboard_raft::PartitionReader;
-use callboard_types::{ActorKey, Timestamp, keys_place};
+use callboard_types::{ActorKey, Timestamp, bucket, keys_place};
+use callboard_util::Instant;
 
 use super::reads::OwnerReads;
 use super::services::EpochServices;

@@ -13,10 +13,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_actors_core::fence::TokenRenewal;
+use callboard_actors_core::mailbox::{DeactivationTurn, InheritedEntry, TurnEnd, TurnId, TurnStart};
 use callboard_base::clock;
 use callboard_base::tasks::{TaskKind, Tasks};
-use callboard_engine::actor::fence::TokenRenewal;
-use callboard_engine::actor::mailbox::{DeactivationTurn, InheritedEntry, TurnEnd, TurnId, TurnStart};
 use callboard_network::node_client::LinkError;
 use callboard_proto::calls as wire;
 use callboard_raft::OwnerLease;

@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use callboard_base::clock;
 use callboard_base::problems::{NodeProblems, Problem, ProblemKind};
-use callboard_engine::reminder::job;
+use callboard_dapr::reminder::job;
 use callboard_machine::limits::MAX_DROP_DATA_BYTES;
 use callboard_machine::partition::topic::TopicRow;
 use callboard_machine::partition::{ActorOp, IntentId};

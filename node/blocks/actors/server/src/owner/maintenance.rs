@@ -7,15 +7,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_actors_core::due::{DueEntry, DueKey, IndexScan, ReminderFiring, ReminderId};
+use callboard_actors_core::mailbox::DeactivationTurn;
 use callboard_base::clock::{self, OwnClock};
 use callboard_base::shares::PermitShares;
 use callboard_base::tasks::{TaskKind, Tasks};
-use callboard_engine::Instant;
-use callboard_engine::actor::mailbox::DeactivationTurn;
-use callboard_engine::reminder::due::{DueEntry, DueKey, IndexScan, ReminderFiring, ReminderId};
 use callboard_machine::partition::PartitionEffect;
 use callboard_raft::{DueCursor, OwnerLease, PartitionReplica};
 use callboard_types::Timestamp;
+use callboard_util::Instant;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::context::OwnerContext;

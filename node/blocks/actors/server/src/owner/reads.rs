@@ -9,9 +9,9 @@
 
 use std::time::Duration;
 
+use callboard_actors_core::carried_state::{MAX_CARRIED_BYTES, MAX_CARRIED_KEYS};
 use callboard_base::clock;
 use callboard_config::ReadMode;
-use callboard_engine::actor::carried_state::{MAX_CARRIED_BYTES, MAX_CARRIED_KEYS};
 use callboard_machine::partition::{CommandRejection, PartitionCommand, PartitionResponse, StateValue, StoredReminder};
 use callboard_raft::{
     ActorQuery, ActorRow, OwnerLease, PartitionReader, PartitionReplica, ProposeError, RowLimit, StateRow,

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use callboard_actors_core::due::{DueEntry, DueKey, ReminderFiring, ReminderId};
 use callboard_base::clock;
-use callboard_engine::actor::drain::DrainCause;
-use callboard_engine::reminder::due::{DueEntry, DueKey, ReminderFiring, ReminderId};
+use callboard_cluster_core::placement::DrainCause;
 use callboard_machine::partition::{ActorOp, HoldScope, PartitionEffect, ReminderSpec, RestoreHold, StoredReminder};
 use callboard_types::{FailurePolicy, Timestamp};
 use futures_util::future::{Either, select};

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use callboard_base::clock;
 use callboard_base::shares::PermitShares;
-use callboard_engine::Instant;
 use callboard_http::server::OpenCounter;
+use callboard_util::Instant;
 use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 

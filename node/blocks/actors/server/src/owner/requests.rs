@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_engine::reminder::{ReminderPlan, StoredSchedule};
+use callboard_dapr::reminder::{ReminderPlan, StoredSchedule};
 use callboard_machine::partition::{ActorOp, CommandRejection, ReminderSpec};
 use callboard_types::{ActorKey, HashRange, NodeId, SHARDS_NAMESPACE, Timestamp};
 

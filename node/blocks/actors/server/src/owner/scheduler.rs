@@ -13,15 +13,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use callboard_actors_core::activation::EndReason;
+use callboard_actors_core::deadlock::LiveCallId;
+use callboard_actors_core::mailbox::{
+    CallId, DeactivationTurn, MailboxEffect, TurnAdmission, TurnEnd, TurnId, TurnKind, TurnRefusal, TurnStart,
+};
 use callboard_base::clock;
 use callboard_base::shares::PermitShares;
 use callboard_base::tasks::{TaskKind, Tasks};
-use callboard_engine::actor::activation::EndReason;
-use callboard_engine::actor::actor_config::ActorTypeConfig;
-use callboard_engine::actor::deadlock::LiveCallId;
-use callboard_engine::actor::mailbox::{
-    CallId, DeactivationTurn, MailboxEffect, TurnAdmission, TurnEnd, TurnId, TurnKind, TurnRefusal, TurnStart,
-};
+use callboard_dapr::actor_config::ActorTypeConfig;
 use callboard_types::{Activation, ActorKey, FencingToken, NodeId, PartitionId};
 use futures_util::future::join_all;
 use http::Response;
@@ -36,10 +36,9 @@ use super::host_client::{CloseOutcome, HostClient};
 use super::table::{HandoverPhase, OwnerTable, TurnGrant};
 use crate::cancel_set::CancelSet;
 use crate::host::OngoingTurns;
-use crate::protocol::ActorTurn;
-use crate::protocol::CrowdedHost;
 use crate::protocol::host_error::Error as HostError;
 use crate::protocol::owner_error::Error;
+use crate::protocol::{ActorTurn, CrowdedHost};
 
 /// How many slots of the mailbox table are checked under one lock.
 pub(super) const SLOTS_PER_LOCK: usize = 512;

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
+use callboard_actors_core::due::ReminderId;
 use callboard_base::clock;
-use callboard_engine::actor::drain::DrainCause;
-use callboard_engine::reminder::due::ReminderId;
+use callboard_cluster_core::placement::DrainCause;
 use callboard_machine::partition::{ActorOp, PartitionEffect};
 use callboard_types::{ActorKey, HashRange, PartitionId, companion_place};
 use futures_util::future::BoxFuture;

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use callboard_engine::Instant;
-use callboard_engine::actor::fence::HostLeases;
-use callboard_engine::actor::mailbox::ActivationSummary;
+use callboard_actors_core::fence::HostLeases;
+use callboard_actors_core::mailbox::ActivationSummary;
 use callboard_raft::{OwnerLease, PartitionReplica};
 use callboard_types::{ActorKey, Epoch, PartitionId};
+use callboard_util::Instant;
 
 use super::context::OwnerContext;
 use super::drain::{NextOwner, OwnerDrain};

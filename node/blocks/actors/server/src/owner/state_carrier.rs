@@ -1,6 +1,6 @@
 //! Reads the state of a small actor for a turn whose host is on another node.
 //!
-//! [`callboard_engine::actor::carried_state`] says why the host may answer reads from these rows. A turn without rows
+//! [`callboard_actors_core::carried_state`] says why the host may answer reads from these rows. A turn without rows
 //! is always correct, so no error leaves this module.
 
 use std::collections::BTreeMap;
@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use callboard_actors_core::carried_state::{CarriedState, CarriedValue, CarryPlan, MAX_CARRIED_KEYS};
+use callboard_actors_core::mailbox::TurnStart;
 use callboard_base::clock;
 use callboard_config::ReadMode;
-use callboard_engine::actor::carried_state::{CarriedState, CarriedValue, CarryPlan, MAX_CARRIED_KEYS};
-use callboard_engine::actor::mailbox::TurnStart;
 use callboard_machine::partition::{ActorOp, StateValue};
 use callboard_types::{ActorKey, NodeId};
 use http::Response;

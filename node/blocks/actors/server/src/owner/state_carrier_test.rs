@@ -1,16 +1,16 @@
 //! Which rows the owner sends with a turn.
 
+use callboard_actors_core::carried_state::{MAX_CARRIED_BYTES, MAX_CARRIED_KEYS};
+use callboard_actors_core::handlers::WriteOrigin;
+use callboard_actors_core::mailbox::{TurnEnd, TurnStart};
 use callboard_app::call::AppCall;
 use callboard_app::path;
 use callboard_base::clock;
 use callboard_config::ReadMode;
-use callboard_engine::Instant;
-use callboard_engine::actor::actor_config::{ActorTypeConfig, ReentrancyConfig};
-use callboard_engine::actor::carried_state::{MAX_CARRIED_BYTES, MAX_CARRIED_KEYS};
-use callboard_engine::actor::handlers::WriteOrigin;
-use callboard_engine::actor::mailbox::{TurnEnd, TurnStart};
+use callboard_dapr::actor_config::{ActorTypeConfig, ReentrancyConfig};
 use callboard_machine::partition::ActorOp;
 use callboard_types::{NodeId, Timestamp};
+use callboard_util::Instant;
 
 use super::OwnerContext;
 use super::gates::GateScope;

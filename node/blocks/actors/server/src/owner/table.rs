@@ -7,16 +7,16 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use callboard_base::clock;
-use callboard_engine::Instant;
-use callboard_engine::actor::actor_config::ActorTypeConfig;
-use callboard_engine::actor::fence::HostLeases;
-use callboard_engine::actor::mailbox::{
-    self, CallId, EpochToken, MailboxLimits, MailboxTypeConfig as MailboxConfig, Mailboxes, ReentrancyId,
-    TurnAdmission, TurnId, TurnRefusal, TurnRequest, TurnStart,
+use callboard_actors_core::due::{self, DueTable, ReminderFiring, ReminderId};
+use callboard_actors_core::fence::HostLeases;
+use callboard_actors_core::mailbox::{
+    self, CallId, EpochToken, MailboxLimits, MailboxTypeConfig as MailboxConfig, Mailboxes, TurnAdmission, TurnId,
+    TurnRefusal, TurnRequest, TurnStart,
 };
-use callboard_engine::reminder::due::{self, DueTable, ReminderFiring, ReminderId};
-use callboard_types::{ActorKey, Epoch, NodeId, PartitionId, Timestamp};
+use callboard_base::clock;
+use callboard_dapr::actor_config::ActorTypeConfig;
+use callboard_types::{ActorKey, Epoch, NodeId, PartitionId, ReentrancyId, Timestamp};
+use callboard_util::Instant;
 use tokio::sync::oneshot;
 
 use super::context::OwnerContext;

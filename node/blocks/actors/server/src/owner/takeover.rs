@@ -12,13 +12,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_base::clock;
-use callboard_base::tasks::TaskKind;
-use callboard_engine::actor::drain::failover_drain_time;
-use callboard_engine::actor::fence::{
+use callboard_actors_core::drain::failover_drain_time;
+use callboard_actors_core::fence::{
     ADOPTED_WITHIN, ExpiredHosts, HostLeases, SealReport, SealedActivation, TokenRenewal,
 };
-use callboard_engine::actor::lease_wait::{self, OwnershipChange};
+use callboard_actors_core::lease_wait::{self, OwnershipChange};
+use callboard_base::clock;
+use callboard_base::tasks::TaskKind;
 use callboard_raft::{OwnerLease, PartitionReplica};
 use callboard_types::{ActorKey, NodeId};
 use futures_util::future::join_all;

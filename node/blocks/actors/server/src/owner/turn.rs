@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use callboard_actors_core::mailbox::{CallId, RequestKind, TurnEnd, TurnKind, TurnRefusal, TurnStart};
 use callboard_app::Error as AppError;
 use callboard_app::call::AppCall;
 use callboard_base::clock;
@@ -19,14 +20,13 @@ use callboard_base::held::HeldMemory;
 use callboard_base::problems::{Problem, ProblemKind};
 use callboard_base::shares::{FairPermit, FairShares};
 use callboard_base::tasks::{TaskKind, Tasks};
-use callboard_engine::Instant;
-use callboard_engine::actor::actor_config::ActorTypeConfig;
-use callboard_engine::actor::mailbox::{CallId, RequestKind, TurnEnd, TurnKind, TurnRefusal, TurnStart};
+use callboard_dapr::actor_config::ActorTypeConfig;
 use callboard_machine::partition::CommandRejection;
 use callboard_machine::partition::idempotency::KeyRefusal;
 use callboard_raft::OwnerLease;
 use callboard_resources::executor::CallTimeout;
 use callboard_types::{ActorKey, NodeId};
+use callboard_util::Instant;
 use http::{HeaderMap, Response, Uri};
 use tokio::sync::oneshot;
 

@@ -13,21 +13,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use callboard_actors_core::activation::EndReason;
+use callboard_actors_core::handlers::WriteOrigin;
+use callboard_actors_core::mailbox::{RequestKind, TurnEnd, TurnRefusal, TurnStart};
+use callboard_actors_core::output_gate::{CommitFate, CommitNumber, GateBatch, GateRefusal, HeldWrite};
 use callboard_app::Error as AppError;
 use callboard_base::clock;
 use callboard_base::held::HeldMemory;
 use callboard_base::tasks::{TaskKind, Tasks};
-use callboard_engine::Instant;
-use callboard_engine::actor::activation::EndReason;
-use callboard_engine::actor::handlers::WriteOrigin;
-use callboard_engine::actor::mailbox::{RequestKind, TurnEnd, TurnRefusal, TurnStart};
-use callboard_engine::actor::output_gate::{CommitFate, CommitNumber, GateBatch, GateRefusal, HeldWrite};
 use callboard_machine::limits::{MAX_COMMAND_BYTES, MAX_OPS};
 use callboard_machine::partition::topic::TopicOp;
 use callboard_machine::partition::{self, ActorOp, CommandRejection};
 use callboard_raft::OwnerLease;
 use callboard_resources::executor::CallTimeout;
 use callboard_types::{ActorKey, FencingToken, HashRange, NodeId, WriteNumber};
+use callboard_util::Instant;
 use futures_util::FutureExt;
 use http::{HeaderName, Response};
 

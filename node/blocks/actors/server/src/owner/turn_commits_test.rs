@@ -1,10 +1,10 @@
 //! Commits at the end of a turn: what a turn sees, when its answer leaves, and what a failure leaves behind.
 
 use bytes::Bytes;
+use callboard_actors_core::handlers::WriteOrigin;
 use callboard_app::call::AppCall;
 use callboard_app::{Error as AppError, path};
 use callboard_base::clock;
-use callboard_engine::actor::handlers::WriteOrigin;
 use callboard_machine::partition::{ActorOp, CommandRejection, IntentId, ReminderSpec, StateValue};
 use callboard_types::{Activation, Epoch, FailurePolicy, NodeId, Timestamp};
 

@@ -1,8 +1,8 @@
 //! Turns that handle an event, and events that a turn publishes.
 
+use callboard_actors_core::handlers::WriteOrigin;
 use callboard_base::clock;
 use callboard_base::problems::ProblemKind;
-use callboard_engine::actor::handlers::WriteOrigin;
 use callboard_machine::partition::topic::{BacklogLimit, BacklogOverflow, EventRecord, TopicOp, TopicRejection};
 use callboard_machine::partition::{ActorOp, CommandRejection};
 use callboard_types::{ShardKey, TopicKey};

@@ -5,13 +5,13 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use callboard_actors_core::mailbox::{CallId, RequestKind, TurnStart};
 use callboard_base::clock;
-use callboard_engine::Instant;
-use callboard_engine::actor::mailbox::{CallId, RequestKind, TurnStart};
 use callboard_http::trace_context::SpanContext;
 use callboard_telemetry::stats::{CallStats, MailboxWatch};
 use callboard_telemetry::traces::span::{self, Span};
 use callboard_types::NodeId;
+use callboard_util::Instant;
 use http::{HeaderMap, Response};
 
 use super::call_tracker::{CallTracker, TrackedCall};

@@ -8,10 +8,10 @@ use bytes::Bytes;
 use callboard_app::Error as AppError;
 use callboard_app::call::AppCall;
 use callboard_base::clock;
-use callboard_engine::Instant;
-use callboard_engine::cluster::view::{ClusterView, NodePresence, NodeReport, ViewRole};
+use callboard_cluster_core::view::{ClusterView, NodePresence, NodeReport, ViewRole};
 use callboard_os::checked;
 use callboard_types::{Activation, NodeId};
+use callboard_util::Instant;
 use http::HeaderMap;
 
 use super::host_client::{HeardNodes, HostDirectory};

@@ -4,10 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_actors_core::mailbox::{TurnEnd, WriteOutcome};
 use callboard_base::clock;
 use callboard_base::tasks::Tasks;
-use callboard_engine::actor::mailbox::{TurnEnd, WriteOutcome};
-use callboard_engine::cluster::clocks::{DOUBT, LogClockLead};
+use callboard_cluster_core::clocks::LogClockLead;
 use callboard_machine::partition::topic::TopicOp;
 use callboard_machine::partition::{
     self, ActorCommand, ActorOp, BatchCommand, PartitionCommand, PartitionResponse, RestoreHold,
@@ -15,6 +15,7 @@ use callboard_machine::partition::{
 use callboard_os::disk_room::{DiskRoom, TopicPressure};
 use callboard_raft::{OwnerLease, PartitionReplica, ProposeError};
 use callboard_types::{Activation, ActorKey, FencingToken, GroupId, ShardKey, Timestamp};
+use callboard_util::wall_clock::DOUBT;
 use tokio::sync::Notify;
 
 use super::context::OwnerContext;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use callboard_actors_core::handlers::WriteOrigin;
 use callboard_base::clock;
-use callboard_engine::actor::handlers::WriteOrigin;
 use callboard_machine::partition::ActorOp;
 use callboard_types::{Activation, Epoch, FencingToken, WriteNumber};
 

@@ -4,17 +4,17 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use callboard_actors_core::deadlock::TurnMark;
+use callboard_actors_core::final_drain::{NeededCalls, PendingCall};
+use callboard_actors_core::mailbox::RequestKind;
 use callboard_app::call::AppCall;
 use callboard_base::clock;
 use callboard_base::held::HeldMemory;
-use callboard_engine::Instant;
-use callboard_engine::actor::deadlock::TurnMark;
-use callboard_engine::actor::final_drain::{NeededCalls, PendingCall};
-use callboard_engine::actor::mailbox::{ReentrancyId, RequestKind};
 use callboard_http::trace_context::SpanContext;
 use callboard_machine::partition::ActorOp;
 use callboard_machine::partition::idempotency::IdempotencyKey;
-use callboard_types::{ActorKey, NodeId, ShardKey};
+use callboard_types::{ActorKey, NodeId, ReentrancyId, ShardKey};
+use callboard_util::Instant;
 
 /// How long a call waits for its turn. Shorter than the time-outs of the SDKs, so that their clients get the reason.
 pub(crate) const TURN_WAIT: Duration = Duration::from_secs(55);

@@ -7,23 +7,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use callboard_actors_core::carried_state::{CarriedState, CarriedValue};
+use callboard_actors_core::fence::{SealReport, SealedActivation, SealedTurn};
+use callboard_actors_core::handlers::WriteOrigin;
+use callboard_actors_core::lease_wait::OwnershipChange;
+use callboard_actors_core::mailbox::RequestKind;
 use callboard_app::call::AppCall;
 use callboard_base::clock;
-use callboard_engine::Instant;
-use callboard_engine::actor::actor_config::{ActorTypeConfig, HostedTypes, ReentrancyConfig};
-use callboard_engine::actor::carried_state::{CarriedState, CarriedValue};
-use callboard_engine::actor::fence::{SealReport, SealedActivation, SealedTurn};
-use callboard_engine::actor::handlers::WriteOrigin;
-use callboard_engine::actor::lease_wait::OwnershipChange;
-use callboard_engine::actor::mailbox::{ReentrancyId, RequestKind};
+use callboard_dapr::actor_config::{ActorTypeConfig, HostedTypes, ReentrancyConfig};
 use callboard_machine::partition::idempotency::IdempotencyKey;
 use callboard_machine::partition::{ActorCommand, ActorOp, StateValue, StoredReminder};
 use callboard_proto::calls as wire;
 use callboard_raft::Storable;
 use callboard_types::{
-    Activation, ActorKey, AncestorEpoch, ClusterId, Epoch, FencingToken, HashRange, NodeId, PartitionId, Timestamp,
-    TopicKey, WriteNumber,
+    Activation, ActorKey, AncestorEpoch, ClusterId, Epoch, FencingToken, HashRange, NodeId, PartitionId, ReentrancyId,
+    Timestamp, TopicKey, WriteNumber,
 };
+use callboard_util::Instant;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, Uri};
 
 use super::handover::EpochSeal;

@@ -2,8 +2,8 @@
 //! others.
 
 use bytes::Bytes;
-use callboard_engine::actor::fence::ExpiredHosts;
-use callboard_engine::actor::mailbox::{ActivationStatus, TurnEnd, TurnKind};
+use callboard_actors_core::fence::ExpiredHosts;
+use callboard_actors_core::mailbox::{ActivationStatus, TurnEnd, TurnKind};
 use callboard_machine::partition::{ActorCommand, ActorOp};
 use callboard_proto::calls as wire;
 use callboard_proto::calls::{handed_turn, turn_outcome};
@@ -184,7 +184,7 @@ pub(crate) fn decode_outcome(actor: &ActorKey, outcome: &wire::TurnOutcome) -> R
 
 #[cfg(test)]
 mod tests {
-    use callboard_engine::actor::handlers::WriteOrigin;
+    use callboard_actors_core::handlers::WriteOrigin;
     use callboard_types::FencingToken;
 
     use super::*;

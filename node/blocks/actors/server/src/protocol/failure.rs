@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
+use callboard_actors_core::mailbox::TurnRefusal;
 use callboard_app::{CallbackRefusal, Error as AppError};
-use callboard_engine::actor::mailbox::TurnRefusal;
 use callboard_machine::partition::CommandRejection;
 use callboard_machine::partition::idempotency::KeyRefusal;
 use callboard_machine::partition::topic::TopicRejection;

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, HashMap};
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use callboard_engine::actor::actor_config::ActorTypeConfig;
-use callboard_engine::actor::deadlock::LiveCall;
-use callboard_engine::actor::fence::ExpiredHosts;
-use callboard_engine::actor::handlers::WriteOrigin;
-use callboard_engine::actor::lease_wait::OwnershipChange;
-use callboard_engine::actor::mailbox::{ActivationStatus, ReentrancyId, TurnEnd, TurnKind};
+use callboard_actors_core::deadlock::LiveCall;
+use callboard_actors_core::fence::ExpiredHosts;
+use callboard_actors_core::handlers::WriteOrigin;
+use callboard_actors_core::lease_wait::OwnershipChange;
+use callboard_actors_core::mailbox::{ActivationStatus, TurnEnd, TurnKind};
+use callboard_dapr::actor_config::ActorTypeConfig;
 use callboard_machine::partition::ActorOp;
-use callboard_types::{ActorKey, AncestorEpoch, Epoch, FencingToken, NodeId, PartitionId, Timestamp};
+use callboard_types::{ActorKey, AncestorEpoch, Epoch, FencingToken, NodeId, PartitionId, ReentrancyId, Timestamp};
 
 /// Namespace and actor type.
 pub type TypeKey = (Arc<str>, Arc<str>);

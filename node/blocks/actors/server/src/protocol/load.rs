@@ -1,11 +1,10 @@
 //! Rows of many actors in one request: from a command to a node, and from there to the owner of each partition.
 
 use bytes::Bytes;
-use callboard_engine::placement::bucket;
 use callboard_machine::partition::{ActorCommand, ActorOp, RestoreHold};
 use callboard_proto::calls as wire;
 use callboard_raft::Storable;
-use callboard_types::{ActorKey, HashRange, PartitionId, Timestamp};
+use callboard_types::{ActorKey, HashRange, PartitionId, Timestamp, bucket};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 

@@ -23,11 +23,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use callboard_actors_core::handlers::WriteOrigin;
 use callboard_base::clock;
-use callboard_engine::Instant;
-use callboard_engine::actor::handlers::WriteOrigin;
 use callboard_machine::partition::{ActorOp, StateValue, StoredReminder};
 use callboard_types::{FencingToken, HashRange, NodeId, Timestamp, WriteNumber};
+use callboard_util::Instant;
 use http::Response;
 use serde::{Deserialize, Serialize};
 

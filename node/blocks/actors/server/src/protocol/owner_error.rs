@@ -4,8 +4,8 @@ use std::borrow::Cow;
 use std::fmt::Debug;
 use std::time::Duration;
 
+use callboard_actors_core::mailbox::TurnRefusal;
 use callboard_app::{CallbackRefusal, Error as AppError};
-use callboard_engine::actor::mailbox::TurnRefusal;
 use callboard_machine::limits::LimitExceeded;
 use callboard_machine::partition::CommandRejection;
 use callboard_raft::NotOwner;

@@ -2,7 +2,7 @@
 //!
 //! Documents with a DTD are refused, since a DTD can define entities that grow without limit or read other files.
 
-use callboard_engine::work::{NODE_STEPS, WorkBudget, WorkMemory};
+use callboard_util::work::{NODE_STEPS, WorkBudget, WorkMemory};
 use uppsala::{Document, NodeId, NodeKind, Parser};
 
 use crate::xml_shape::{MAX_DEPTH, XmlShape};

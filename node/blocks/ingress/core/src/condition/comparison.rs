@@ -1,7 +1,7 @@
 //! One comparison of a condition, in all readings of the request.
 
-use callboard_engine::policy::path_readings::folded;
-use callboard_engine::work::{INLINE_BYTES, OverBudget, WorkBudget};
+use callboard_policy::path_readings::folded;
+use callboard_util::work::{INLINE_BYTES, OverBudget, WorkBudget};
 
 use super::readings::{RequestName, RequestReadings};
 use super::{CompareOperator, ConditionOperand, UndecidedCondition, ValueMatcher};

@@ -1,6 +1,6 @@
 //! Patterns of conditions. A value must match as a whole.
 
-use callboard_engine::work::{OverBudget, WorkBudget};
+use callboard_util::work::{OverBudget, WorkBudget};
 
 use super::CompareOperator;
 use crate::extract::java_regex::JavaRegex;

@@ -9,15 +9,15 @@ mod matcher;
 mod parse;
 mod readings;
 
-use callboard_engine::policy::path_readings::AmbiguousPath;
-use callboard_engine::work::OverBudget;
+use callboard_policy::path_readings::AmbiguousPath;
+use callboard_util::work::OverBudget;
+
+use crate::fault::FlowFault;
+use crate::variable::{FlowState, FlowValue, VariableId};
 use comparison::ValueComparison;
 pub(crate) use matcher::ValueMatcher;
 pub use parse::{ConditionPrecedence, ParsedCondition, parse};
 pub(crate) use readings::{RequestName, RequestReadings};
-
-use crate::fault::FlowFault;
-use crate::variable::{FlowState, FlowValue, VariableId};
 
 /// Why a condition is neither true nor false. The request fails, because either guess could skip a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

@@ -12,7 +12,7 @@
 
 use std::ops::{BitAnd, BitOr, Not};
 
-use callboard_engine::policy::verb_readings::MAX_OTHER_VERBS;
+use callboard_policy::verb_readings::MAX_OTHER_VERBS;
 
 use crate::variable::part::MessagePart;
 use crate::variable::{FlowState, VariableId};

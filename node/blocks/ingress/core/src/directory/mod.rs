@@ -8,8 +8,8 @@ mod variables;
 
 use std::collections::{BTreeMap, HashMap};
 
-use callboard_engine::policy::path_readings::{self, AmbiguousPath};
-use callboard_engine::policy::verb_readings::MAX_OTHER_VERBS;
+use callboard_policy::path_readings::{self, AmbiguousPath};
+use callboard_policy::verb_readings::MAX_OTHER_VERBS;
 use sha2::{Digest, Sha256};
 
 use crate::entity::{

@@ -1,6 +1,6 @@
 //! Why a document or a query gives no result.
 
-use callboard_engine::work::OverBudget;
+use callboard_util::work::OverBudget;
 
 /// A parser or an evaluator has failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -1,6 +1,6 @@
 //! The side of the child process: runs an [`IsolatedEvaluation`].
 
-use callboard_engine::work::WorkBudget;
+use callboard_util::work::WorkBudget;
 
 use super::error::DocumentError;
 use super::isolated::{FOUND, INVALID, IsolatedEvaluation, OVER_BUDGET};

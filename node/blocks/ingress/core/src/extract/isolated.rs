@@ -3,7 +3,7 @@
 //! The node runs them in a child process, which it kills when the budget of the request ends. So each one is a value
 //! that can be sent. Queries whose cost is known in advance do not come here.
 
-use callboard_engine::work::{OverBudget, WorkBudget};
+use callboard_util::work::{OverBudget, WorkBudget};
 use serde::{Deserialize, Serialize};
 
 use super::error::DocumentError;

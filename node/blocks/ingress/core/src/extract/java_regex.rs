@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use callboard_engine::work::{INLINE_BYTES, OverBudget, WorkBudget};
+use callboard_util::work::{INLINE_BYTES, OverBudget, WorkBudget};
 use parking_lot::Mutex;
 
 use super::isolated::IsolatedEvaluation;

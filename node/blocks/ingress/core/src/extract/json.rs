@@ -1,6 +1,6 @@
 //! JSONPath (RFC 9535), also in the spellings that bundles use: `$.a.b`, `$.[0].lat`, `list[*].x`.
 
-use callboard_engine::work::{OverBudget, WorkBudget, WorkMemory};
+use callboard_util::work::{OverBudget, WorkBudget, WorkMemory};
 use serde_json::Value;
 use serde_json_path::JsonPath;
 

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use callboard_engine::work::{INLINE_BYTES, OverBudget, WorkBudget, WorkMemory};
+use callboard_util::work::{INLINE_BYTES, OverBudget, WorkBudget, WorkMemory};
 
 /// In bytes. It is a little more than the highest limit that a bundle can set for bodies.
 const LARGEST: u64 = 32 << 20;

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, LazyLock};
 
-use callboard_engine::work::{WorkBudget, WorkMemory};
+use callboard_util::work::{WorkBudget, WorkMemory};
 use regex::Regex;
 use uppsala::{Document, Parser, XPathEvaluator, XPathValue};
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use callboard_engine::work::WorkBudget;
+use callboard_util::work::WorkBudget;
 use parking_lot::Mutex;
 use uppsala::xslt::ParameterValue;
 use uppsala::{Document, NodeId, Stylesheet, XSLT_NAMESPACE};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_engine::policy::path_readings::folded;
+use callboard_policy::path_readings::folded;
 
 use super::faults::FaultRules;
 use super::segment::FlowSegment;

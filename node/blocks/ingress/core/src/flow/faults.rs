@@ -1,6 +1,6 @@
 //! Fault rules: they may change the answer that the client gets after a fault.
 
-use callboard_engine::work::REQUEST_STEPS;
+use callboard_util::work::REQUEST_STEPS;
 use http::StatusCode;
 use http::header::{HeaderValue, RETRY_AFTER};
 

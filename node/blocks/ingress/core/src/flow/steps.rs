@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use callboard_engine::work::OverBudget;
+use callboard_util::work::OverBudget;
 use futures_util::future::join_all;
 use http::StatusCode;
 

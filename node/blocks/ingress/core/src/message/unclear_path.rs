@@ -3,7 +3,7 @@
 //! Policies copy the path and cut it into pieces. So a value counts as a part of the path if its text shows that, and
 //! not by the name of its variable.
 
-use callboard_engine::policy::path_readings::{self, AmbiguousPath};
+use callboard_policy::path_readings::{self, AmbiguousPath};
 
 /// In small letters, because a policy may have changed the case.
 #[derive(Debug, Clone)]

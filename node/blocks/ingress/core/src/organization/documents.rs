@@ -1,7 +1,7 @@
 //! Entities as the vendor writes them. Its XML has the fields of its JSON with a capital first letter, and each list is
 //! an element around its items.
 
-use callboard_engine::work::parse_json;
+use callboard_util::work::parse_json;
 use serde_json::{Map, Value, json};
 
 use crate::bundle::XmlElement;

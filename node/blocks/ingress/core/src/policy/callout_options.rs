@@ -1,6 +1,6 @@
 //! Options that the environment adds to a callout: retries, a cache, a cap and a circuit breaker.
 //!
-//! The backoff, the retry budget and the breaker are those of [`callboard_engine::policy::resiliency`]. This module says
+//! The backoff, the retry budget and the breaker are those of [`callboard_policy::resiliency`]. This module says
 //! which answers of a callout count as failures.
 
 use std::collections::HashMap;
@@ -8,13 +8,13 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_engine::Instant;
-use callboard_engine::policy::resiliency::breaker::{
+use callboard_policy::resiliency::breaker::{
     BreakerPass, BreakerRefusal, BreakerSettings, BreakerState, CallEnd, CircuitBreaker, TripCondition,
 };
-use callboard_engine::policy::resiliency::retry::{
+use callboard_policy::resiliency::retry::{
     FailureKind, RetryAttempts, RetryBudget, RetryMatcher, RetryPause, RetryPolicy,
 };
+use callboard_util::Instant;
 use chrono::DateTime;
 use futures_util::future::select;
 use futures_util::lock::Mutex as AsyncMutex;

@@ -1,6 +1,6 @@
 //! `JSONToXML` and `XMLToJSON`.
 
-use callboard_engine::work::{OverBudget, WorkBudget};
+use callboard_util::work::{OverBudget, WorkBudget};
 use indexmap::IndexMap;
 use serde_json::{Map, Value};
 

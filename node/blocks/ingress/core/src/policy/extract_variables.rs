@@ -1,6 +1,6 @@
 //! `ExtractVariables`: takes values out of a message or a text.
 
-use callboard_engine::policy::path_readings::{self, AmbiguousPath};
+use callboard_policy::path_readings::{self, AmbiguousPath};
 use http::header::HeaderName;
 
 use crate::bundle::XmlElement;

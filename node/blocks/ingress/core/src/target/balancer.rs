@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use callboard_engine::Instant;
-use callboard_engine::policy::resiliency::ejection::{EjectionPolicy, OutlierDetector};
+use callboard_policy::resiliency::ejection::{EjectionPolicy, OutlierDetector};
+use callboard_util::Instant;
 use parking_lot::Mutex;
 
 use crate::outside::TlsChoice;

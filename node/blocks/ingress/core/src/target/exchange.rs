@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use callboard_engine::policy::path_readings::{self, AmbiguousPath};
+use callboard_policy::path_readings::{self, AmbiguousPath};
 use http::header::{ACCEPT_ENCODING, EXPECT, HOST, HeaderValue};
 
 use super::authentication::CallAuthentication;

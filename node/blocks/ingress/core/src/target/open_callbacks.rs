@@ -1,6 +1,6 @@
 //! The callbacks of an app that a route or a connection opens by name. The node of the app refuses all others.
 
-use callboard_engine::policy::path_readings;
+use callboard_policy::path_readings;
 
 use crate::message::HttpMessage;
 

@@ -2,7 +2,7 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use callboard_engine::work::{OverBudget, WorkBudget, WorkMemory};
+use callboard_util::work::{OverBudget, WorkBudget, WorkMemory};
 use hmac::{Hmac, Mac};
 use md5::Md5;
 use sha1::Sha1;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::task::Poll;
 
-use callboard_engine::work::{OverBudget, REQUEST_STEPS, WorkBudget, WorkHost};
+use callboard_util::work::{OverBudget, REQUEST_STEPS, WorkBudget, WorkHost};
 
 /// Whether work gets a thread.
 #[derive(Debug, Clone, Copy)]

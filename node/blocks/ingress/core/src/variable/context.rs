@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use callboard_engine::Instant;
+use callboard_util::Instant;
 use chrono::{DateTime, Datelike, Timelike, Utc};
 use http::HeaderMap;
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
-use callboard_engine::work::{INLINE_BYTES, INLINE_STEPS, OverBudget, WorkBudget, WorkMemory};
+use callboard_util::work::{INLINE_BYTES, INLINE_STEPS, OverBudget, WorkBudget, WorkMemory};
 use parking_lot::Mutex;
 
 use super::accesses::{RecordedAccesses, VariableAccess};

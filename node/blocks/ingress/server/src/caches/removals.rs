@@ -6,8 +6,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use callboard_engine::Instant;
 use callboard_ingress_core::cache::{CacheEntryId, CacheRemoval};
+use callboard_util::Instant;
 
 const MAX_REMOVALS: usize = 2_048;
 const EVERYTHING: CacheRemoval = CacheRemoval::WithChildren(CacheEntryId::ROOT);

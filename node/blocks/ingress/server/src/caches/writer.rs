@@ -12,12 +12,12 @@ use std::time::Duration;
 use callboard_actors::owner::OwnedEpoch;
 use callboard_actors::{Actors, Error};
 use callboard_base::clock;
-use callboard_engine::Instant;
 use callboard_ingress_core::cache::{
     CacheCharge, CacheEntryId, CacheError, CacheLedger, CacheRemoval, CacheRow, CacheWrite,
 };
 use callboard_machine::partition::ActorOp;
 use callboard_types::{ActorKey, Timestamp};
+use callboard_util::Instant;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use callboard_base::held::HeldMemory;
-use callboard_engine::work::{OverBudget, REQUEST_STEPS};
 use callboard_http::body::Body;
 use callboard_http::compression::DecodeError;
 use callboard_http::{body, compression};
@@ -12,6 +11,7 @@ use callboard_ingress_core::fault::FlowFault;
 use callboard_ingress_core::message::{HttpMessage, MessageContent};
 use callboard_ingress_core::outside::CallError;
 use callboard_ingress_core::routing::RoutedEndpoint;
+use callboard_util::work::{OverBudget, REQUEST_STEPS};
 use http::header::CONTENT_ENCODING;
 use http::{HeaderMap, StatusCode};
 

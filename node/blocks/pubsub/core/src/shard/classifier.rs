@@ -3,14 +3,14 @@
 //! This runs the group's expression for the id of the actor, which can take long. So it is apart from the window, has no
 //! state that changes, and may run on any thread.
 
-use callboard_engine::work::{OverBudget, WorkBudget};
+use callboard_dapr::pubsub::expression::{EVENT_STEPS, EventExpression, EventScope};
+use callboard_dapr::pubsub::received::ReceivedEvent;
 use callboard_machine::partition::topic::{GroupProgress, StoredEvent};
 use callboard_types::TopicKey;
+use callboard_util::work::{OverBudget, WorkBudget};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::directory::SubscriberOffer;
-use crate::expression::{EVENT_STEPS, EventExpression, EventScope};
-use crate::received::ReceivedEvent;
 
 /// The lane of events that all wait for each other.
 const COMMON_LANE: u64 = 0;

@@ -5,11 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use callboard_dapr::pubsub::broker_rules::{BindingKey, ROUTING_KEY};
 use callboard_types::{NodeId, TopicKey, covers};
 use serde::{Deserialize, Serialize};
 
-use crate::broker_rules::{BindingKey, ROUTING_KEY};
-use crate::group_start::GroupSettings;
+use crate::registration::GroupSettings;
 
 /// The most binding keys that a group keeps of its former instances. Each event is compared with them.
 const MAX_KEPT_BINDINGS: usize = 1_024;

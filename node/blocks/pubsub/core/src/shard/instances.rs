@@ -11,9 +11,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_engine::Instant;
-use callboard_engine::policy::resiliency::ejection::{CALLEE_EJECTION, OutlierDetector};
+use callboard_policy::resiliency::ejection::{CALLEE_EJECTION, OutlierDetector};
 use callboard_types::NodeId;
+use callboard_util::Instant;
 
 use super::directory::{GroupOffers, SubscriberOffer};
 use super::outcome::DeliveryOutcome;

@@ -5,10 +5,9 @@
 
 use std::time::Duration;
 
-use callboard_engine::policy::resiliency::retry::{FailureKind, RetryPolicy};
+use callboard_dapr::pubsub::envelope::OutgoingEvent;
+use callboard_policy::resiliency::retry::{FailureKind, RetryPolicy};
 use callboard_types::ShardKey;
-
-use crate::envelope::OutgoingEvent;
 
 /// Without a policy: the pause after the first failed attempt. It doubles with each further one.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);

@@ -1,12 +1,11 @@
 //! The shard of a published event, and the operation that appends it.
 
+use callboard_dapr::pubsub::component::BrokerSettings;
+use callboard_dapr::pubsub::envelope::OutgoingEvent;
 use callboard_machine::partition::ActorOp;
 use callboard_machine::partition::topic::{BacklogLimit, BacklogOverflow, EventRecord, TopicOp};
 use callboard_types::{ShardKey, Timestamp, TopicKey};
 use xxhash_rust::xxh3::xxh3_64;
-
-use crate::component::BrokerSettings;
-use crate::envelope::OutgoingEvent;
 
 /// The number of shards over which the keys of a topic are spread. It does not depend on the partitions, so a key stays
 /// in its shard after a restore. This number and the hash are part of the disk format.

@@ -27,17 +27,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_engine::Instant;
-use callboard_engine::policy::resiliency::ejection::OutlierDetector;
+use callboard_dapr::pubsub::component::BrokerSettings;
 use callboard_machine::partition::topic::{BacklogLimit, FailedAttempts, TopicOp};
+use callboard_policy::resiliency::ejection::OutlierDetector;
 use callboard_types::{NodeId, Timestamp};
+use callboard_util::Instant;
 
 use super::classifier::{ClassifiedEvents, EventClass, EventClassifier};
 use super::directory::{GroupOffers, SubscriberOffer, keep_active};
 use super::instances::{GroupInstances, NextAttempt};
 use super::outcome::DeliveryOutcome;
 use super::publish::backlog_limit;
-use crate::component::BrokerSettings;
 
 /// The most open events of one group in one shard. The same number limits the outcomes that wait for the log.
 pub const MAX_OPEN: usize = 4_096;

@@ -3,13 +3,13 @@
 use std::task::Poll;
 use std::time::Duration;
 
-use callboard_engine::work::{OverBudget, WorkBudget, WorkHost};
+use callboard_dapr::pubsub::expression::EventExpression;
 use callboard_machine::partition::topic::{EventRecord, FailedAttempts, GroupProgress, StoredEvent};
 use callboard_types::TopicKey;
+use callboard_util::work::{OverBudget, WorkBudget, WorkHost};
 use proptest::prelude::*;
 
 use super::*;
-use crate::expression::EventExpression;
 
 const SECOND: Duration = Duration::from_secs(1);
 

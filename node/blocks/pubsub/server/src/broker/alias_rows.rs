@@ -9,9 +9,9 @@ use callboard_actors::Error;
 use callboard_actors::owner::Error as OwnerError;
 use callboard_admin::topics::{TopicLine, TopicList};
 use callboard_base::clock;
+use callboard_dapr::pubsub::aliases::{AliasTable, UsedNames};
+use callboard_dapr::pubsub::component::PubsubComponent;
 use callboard_machine::partition::{ActorOp, CommandRejection};
-use callboard_pubsub_core::aliases::{AliasTable, UsedNames};
-use callboard_pubsub_core::component::PubsubComponent;
 use callboard_types::{ActorKey, ShardKey};
 use futures_util::FutureExt;
 

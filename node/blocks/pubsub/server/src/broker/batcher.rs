@@ -16,10 +16,10 @@ use callboard_actors::owner::Error as OwnerError;
 use callboard_actors::{Actors, Error};
 use callboard_base::clock;
 use callboard_base::tasks::Tasks;
-use callboard_engine::Instant;
 use callboard_machine::partition::ActorOp;
 use callboard_machine::partition::topic::{BacklogLimit, EventRecord, TopicOp};
 use callboard_types::{ErrorClass, ShardKey};
+use callboard_util::Instant;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 

@@ -2,11 +2,11 @@
 
 use callboard_actors::owner::Error as OwnerError;
 use callboard_admin::topics::EventLine;
-use callboard_engine::human::rfc3339;
 use callboard_machine::partition::topic::{DelayedId, DelayedRecord, EventRecord, TopicOp};
 use callboard_raft::PartitionReader;
 use callboard_storage::Error as StoreError;
 use callboard_types::{ShardKey, Timestamp};
+use callboard_util::human::rfc3339;
 use serde::{Deserialize, Serialize};
 
 use super::shard_log::ShardLog;

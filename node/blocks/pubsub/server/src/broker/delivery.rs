@@ -4,11 +4,11 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use callboard_base::shares::PermitShares;
+use callboard_dapr::pubsub::envelope::OutgoingEvent;
 use callboard_network::node_client::NodeClient;
 use callboard_network::peer::{PeerFailure, PeerHandlers};
 use callboard_proto::calls as wire;
 use callboard_proto::calls::event_outcome::Kind;
-use callboard_pubsub_core::envelope::OutgoingEvent;
 use callboard_pubsub_core::shard::outcome::{DeliveredEvent, DeliveryOutcome, DeliveryRequest};
 use callboard_types::{NodeId, Timestamp, TopicKey};
 use futures_util::future::BoxFuture;

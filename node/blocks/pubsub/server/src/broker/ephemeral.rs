@@ -10,10 +10,10 @@ use std::time::Duration;
 use callboard_actors::Error;
 use callboard_actors::owner::OwnedEpoch;
 use callboard_base::clock;
-use callboard_engine::Instant;
 use callboard_machine::partition::topic::{NodeRun, TopicOp};
 use callboard_pubsub_core::shard::directory::SubscriberOffer;
 use callboard_types::TopicKey;
+use callboard_util::Instant;
 use futures_util::future::join_all;
 
 use super::context::BrokerContext;

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use callboard_admin::topics::{ConsumerGroupLine, TopicLine, TopicList};
 use callboard_base::problems::{Problem, ProblemKind};
-use callboard_engine::human::rfc3339;
 use callboard_machine::partition::topic::{GroupRecord, ShardProgress};
 use callboard_pubsub_core::shard::directory::SubscriberDirectory;
 use callboard_raft::PartitionReader;
 use callboard_types::{ShardKey, Timestamp, TopicKey};
+use callboard_util::human::rfc3339;
 
 /// A group without a subscriber is a problem when an event has waited this long.
 const ABSENT_AFTER_SECS: i64 = 3_600;

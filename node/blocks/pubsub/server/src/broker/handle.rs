@@ -9,14 +9,14 @@ use callboard_admin::topics::{EventContent, EventPage, SeekCounts, TopicChange, 
 use callboard_base::clock;
 use callboard_base::problems::Problem;
 use callboard_base::tasks::Tasks;
-use callboard_engine::cluster::view::ClusterView;
+use callboard_cluster_core::view::ClusterView;
+use callboard_dapr::pubsub::component::BrokerSettings;
+use callboard_dapr::pubsub::envelope::OutgoingEvent;
 use callboard_machine::partition::idempotency::IdempotencyKey;
 use callboard_machine::partition::topic::{EventRecord, GroupRecord, NodeRun, TopicOp};
 use callboard_network::node_client::NodeClient;
 use callboard_network::peer::PeerHandlers;
-use callboard_pubsub_core::component::BrokerSettings;
-use callboard_pubsub_core::envelope::OutgoingEvent;
-use callboard_pubsub_core::group_start::GroupSettings;
+use callboard_pubsub_core::registration::GroupSettings;
 use callboard_pubsub_core::shard::directory::{SubscriberDirectory, SubscriberOffer};
 use callboard_pubsub_core::shard::publish::{backlog_limit, record_of, shard_of};
 use callboard_types::{NodeId, TopicKey};

@@ -4,8 +4,8 @@ use std::ops::Range;
 
 use callboard_actors::owner::Error;
 use callboard_admin::topics::{DeadLetterLine, EventLine};
-use callboard_engine::human::rfc3339;
 use callboard_machine::partition::topic::{DeadLetterRecord, StoredOrigin, TopicOp};
+use callboard_util::human::rfc3339;
 
 use super::shard_log::ShardLog;
 

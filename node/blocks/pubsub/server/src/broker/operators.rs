@@ -9,12 +9,12 @@ use callboard_actors::Error;
 use callboard_actors::owner::{Error as OwnerError, OwnedEpoch};
 use callboard_actors::protocol::ServiceRequest;
 use callboard_admin::topics::{EventContent, EventLine, EventPage, SeekCounts, TopicChange, TopicLine, TopicList};
-use callboard_engine::human::rfc3339;
 use callboard_machine::partition::topic::{EventRecord, ParkedRecord, StoredEvent, TopicOp};
 use callboard_pubsub_core::shard::publish::SHARDS;
 use callboard_raft::PartitionReader;
 use callboard_storage::Error as StoreError;
 use callboard_types::{HashRange, MAX_PARTITIONS, PartitionId, ShardKey, TopicKey, covers};
+use callboard_util::human::rfc3339;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

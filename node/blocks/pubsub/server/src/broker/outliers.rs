@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
-use callboard_engine::policy::resiliency::ejection::OutlierDetector;
+use callboard_policy::resiliency::ejection::OutlierDetector;
 use callboard_types::{NodeId, TopicKey};
 use parking_lot::Mutex;
 

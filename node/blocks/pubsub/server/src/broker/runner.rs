@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use callboard_actors::owner::RunningJob;
 use callboard_base::clock;
-use callboard_engine::Instant;
 use callboard_machine::partition::topic::{ShardHead, TopicOp};
 use callboard_pubsub_core::shard::classifier::{ClassifiedEvents, EventClassifier};
 use callboard_pubsub_core::shard::directory::{GroupOffers, SubscriberDirectory, SubscriberOffer};
 use callboard_pubsub_core::shard::outcome::DeliveryOutcome;
 use callboard_pubsub_core::shard::window::{GroupOutcomes, GroupWindow, PlannedDelivery};
+use callboard_util::Instant;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::watch;

@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use callboard_actors::owner::Error;
 use callboard_admin::topics::SeekCounts;
-use callboard_engine::parse::duration::{DueTime, parse_go_duration, parse_when};
 use callboard_machine::partition::topic::TopicOp;
 use callboard_pubsub_core::shard::classifier::EventClassifier;
 use callboard_types::Timestamp;
+use callboard_util::parse::duration::{DueTime, parse_go_duration, parse_when};
 use serde::{Deserialize, Serialize};
 
 use super::shard_log::ShardLog;

@@ -5,15 +5,14 @@ use std::time::Duration;
 
 use callboard_actors::owner::{Error, OwnedEpoch};
 use callboard_base::clock;
-use callboard_engine::work::REQUEST_STEPS;
+use callboard_dapr::pubsub::expression::{EVENT_STEPS, EventExpression};
 use callboard_machine::partition::ActorOp;
 use callboard_machine::partition::topic::{
     BacklogLimit, CursorTerms, DeadLetterRecord, EventBatch, EventRecord, GroupRecord, ShardHead, ShardProgress,
     StoredEvent, TopicOp,
 };
 use callboard_pubsub_core::dead_letter;
-use callboard_pubsub_core::expression::{EVENT_STEPS, EventExpression};
-use callboard_pubsub_core::group_start::CursorStart;
+use callboard_pubsub_core::registration::CursorStart;
 use callboard_pubsub_core::shard::classifier::{ClassifiedEvents, EventClassifier};
 use callboard_pubsub_core::shard::directory::SubscriberOffer;
 use callboard_pubsub_core::shard::outcome::{DeliveredEvent, DeliveryOutcome, DeliveryRequest};
@@ -24,6 +23,7 @@ use callboard_pubsub_core::shard::window::{
 };
 use callboard_storage::CacheLookup;
 use callboard_types::{ErrorClass, ShardKey, TopicKey};
+use callboard_util::work::REQUEST_STEPS;
 use futures_util::future::join_all;
 
 use super::context::BrokerContext;

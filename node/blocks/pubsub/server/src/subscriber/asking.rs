@@ -15,11 +15,11 @@ use callboard_app::{AppChannel, AppView};
 use callboard_base::clock;
 use callboard_base::problems::{Problem, ProblemKind};
 use callboard_base::tasks::Tasks;
-use callboard_engine::work::{OverBudget, REQUEST_STEPS, WorkBudget};
-use callboard_proto::dapr::runtime as wire;
-use callboard_pubsub_core::subscription::{
+use callboard_dapr::pubsub::subscription::{
     BulkWindow, RefusedSubscription, SubscriptionKind, SubscriptionSpec, TopicSubscription, read_list,
 };
+use callboard_proto::dapr::runtime as wire;
+use callboard_util::work::{OverBudget, REQUEST_STEPS, WorkBudget};
 use prost::Message;
 use tokio::sync::watch;
 

@@ -9,29 +9,29 @@ use callboard_actors::{Actors, EventMark};
 use callboard_app::AppChannel;
 use callboard_app::topics::{TOPICS_USER, struct_of};
 use callboard_base::compute::ComputePool;
-use callboard_engine::human;
-use callboard_engine::policy::resiliency::breaker::BreakerRefusal;
-use callboard_engine::policy::resiliency::retry::FailureKind;
-use callboard_engine::work::INLINE_STEPS;
+use callboard_dapr::pubsub::component::PubsubComponent;
+use callboard_dapr::pubsub::envelope::{CLOUD_EVENT, NO_TRACE, OutgoingEvent, metadata_value};
+use callboard_dapr::pubsub::received::ReceivedEvent;
+use callboard_dapr::pubsub::subscription::{ActorTarget, TopicSubscription};
 use callboard_http::grpc::{Code, GrpcStatus, frame, headers};
 use callboard_http::trace_context::{SpanContext, TRACEPARENT, TRACESTATE};
+use callboard_policy::resiliency::breaker::BreakerRefusal;
+use callboard_policy::resiliency::retry::FailureKind;
 use callboard_proto::dapr::runtime::topic_event_bulk_request_entry::Event;
 use callboard_proto::dapr::runtime::topic_event_response::TopicEventResponseStatus;
 use callboard_proto::dapr::runtime::{
     TopicEventBulkRequest, TopicEventBulkRequestEntry, TopicEventBulkResponse, TopicEventCeRequest, TopicEventRequest,
     TopicEventResponse,
 };
-use callboard_pubsub_core::component::PubsubComponent;
 use callboard_pubsub_core::delivery;
 use callboard_pubsub_core::delivery::{AppVerdict, BULK_TYPE, BatchEntry, DropReason};
-use callboard_pubsub_core::envelope::{CLOUD_EVENT, NO_TRACE, OutgoingEvent, metadata_value};
-use callboard_pubsub_core::received::ReceivedEvent;
-use callboard_pubsub_core::subscription::{ActorTarget, TopicSubscription};
 use callboard_resources::executor::{AttemptOutcome, CallTimeout, PolicyExecutor, RepeatableCall};
 use callboard_telemetry::stats::{DeliveryKind, DeliveryWatch};
 use callboard_telemetry::traces::repeated::RepeatedLine;
 use callboard_telemetry::traces::span::Span;
 use callboard_types::ShardKey;
+use callboard_util::human;
+use callboard_util::work::INLINE_STEPS;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 use prost::Name;

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_engine::Instant;
 use callboard_http::server::{OpenCount, OpenCounter};
 use callboard_types::ShardKey;
+use callboard_util::Instant;
 use parking_lot::Mutex;
 use tokio::sync::RwLock;
 use tokio_util::sync::CancellationToken;

@@ -6,9 +6,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_dapr::pubsub::envelope::OutgoingEvent;
 use callboard_machine::partition::topic::DeadLetterRecord;
 use callboard_pubsub_core::dead_letter::label;
-use callboard_pubsub_core::envelope::OutgoingEvent;
 use callboard_pubsub_core::shard::outcome::DeliveryOutcome;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 

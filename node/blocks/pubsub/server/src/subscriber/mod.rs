@@ -27,38 +27,37 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use asking::{ListRequests, ListedEntries};
 use callboard_actors::Actors;
 use callboard_app::AppChannel;
 use callboard_base::clock;
 use callboard_base::problems::{Problem, ProblemKind};
 use callboard_base::tasks::{TaskKind, Tasks};
 use callboard_config::Config;
-use callboard_engine::Instant;
+use callboard_dapr::pubsub::component::PubsubComponent;
+use callboard_dapr::pubsub::envelope::OutgoingEvent;
+use callboard_dapr::pubsub::subscription::{TopicSubscription, winners};
 use callboard_http::server::OpenCounter;
 use callboard_proto::dapr::runtime::{SubscribeTopicEventsRequestProcessedAlpha1, TopicEventRequest};
-use callboard_pubsub_core::component::PubsubComponent;
 use callboard_pubsub_core::dead_letter;
-use callboard_pubsub_core::envelope::OutgoingEvent;
 use callboard_pubsub_core::shard::directory::SubscriberOffer;
 use callboard_pubsub_core::shard::outcome::{DeliveryOutcome, DeliveryRequest};
-use callboard_pubsub_core::subscription::{TopicSubscription, winners};
 use callboard_resources::{LiveResources, Resources};
 use callboard_types::covers;
-use calls::PendingEvent;
+use callboard_util::Instant;
 use futures_util::future::BoxFuture;
-use handler::{SubscriberParts, TopicHandler};
-use local::LocalQueue;
 use parking_lot::Mutex;
-use running::{DeliveryClaim, RunningDeliveries};
-use streams::{StreamEnds, TopicStream};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::alias_resolver::AliasResolver;
 use crate::broker::EventReceiver;
-
+use asking::{ListRequests, ListedEntries};
+use calls::PendingEvent;
+use handler::{SubscriberParts, TopicHandler};
+use local::LocalQueue;
 pub use metrics::DeliveryCounts;
+use running::{DeliveryClaim, RunningDeliveries};
+use streams::{StreamEnds, TopicStream};
 /// The most subscriptions of files and of the app's list that a node serves, and the most streams.
 const MAX_SUBSCRIPTIONS: usize = 1_000;
 /// Events up to this size are parsed and routed on the task that has brought them, in bytes.

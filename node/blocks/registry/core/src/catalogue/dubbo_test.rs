@@ -1,6 +1,6 @@
 //! What Dubbo 3.3 sends to Nacos, and what the catalogue shows of it.
 
-use callboard_engine::work::WorkBudget;
+use callboard_util::work::WorkBudget;
 use serde_json::{Value, json};
 
 use crate::catalogue::methods_tests::lines;

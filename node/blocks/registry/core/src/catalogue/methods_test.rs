@@ -1,6 +1,6 @@
 //! What the catalogue takes from contracts, and what from a running instance.
 
-use callboard_engine::work::WorkBudget;
+use callboard_util::work::WorkBudget;
 use serde_json::{Value, json};
 
 use super::tests::DETAIL;

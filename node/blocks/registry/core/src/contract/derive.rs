@@ -1,6 +1,6 @@
 //! Reads a contract, and chooses the rules of its format.
 
-use callboard_engine::work::WorkBudget;
+use callboard_util::work::WorkBudget;
 
 use super::dubbo;
 use super::methods::ContractMethods;

@@ -103,7 +103,7 @@ pub fn without_spaces(java_type: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use callboard_engine::work::WorkBudget;
+    use callboard_util::work::WorkBudget;
     use serde_json::json;
 
     use crate::contract::{DubboService, derive};

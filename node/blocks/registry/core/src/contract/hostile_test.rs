@@ -1,6 +1,6 @@
 //! Users write contracts. For any text, the derivation must end soon, and its result must be small.
 
-use callboard_engine::work::WorkBudget;
+use callboard_util::work::WorkBudget;
 use proptest::prelude::*;
 use serde_json::{Map, Value, json};
 

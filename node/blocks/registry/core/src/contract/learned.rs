@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use callboard_engine::work::WorkBudget;
+use callboard_util::work::WorkBudget;
 use serde::{Deserialize, Serialize};
 
 use super::derive::derive;

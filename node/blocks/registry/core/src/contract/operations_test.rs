@@ -1,6 +1,6 @@
 //! Which methods follow from which Swagger 2 and OpenAPI 3 contracts.
 
-use callboard_engine::work::WorkBudget;
+use callboard_util::work::WorkBudget;
 use serde_json::{Map, Value, json};
 
 use crate::contract::{ServiceMethod, VERBS, derive};

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use callboard_engine::work::WorkBudget;
+use callboard_util::work::WorkBudget;
 use percent_encoding::percent_decode_str;
 use serde::Serialize;
 use serde_json::Value;

@@ -1,7 +1,7 @@
 //! The rows that hold what is derived from a contract.
 
-use callboard_engine::work::WorkBudget;
 use callboard_machine::registry::RowWrite;
+use callboard_util::work::WorkBudget;
 
 use super::derive::derive;
 use super::methods::{ContractMethods, DubboService};

@@ -1,6 +1,6 @@
 //! Governance policies: their kinds, and how clients find them among the configuration values.
 
-use callboard_engine::work::WorkBudget;
+use callboard_util::work::WorkBudget;
 use http::StatusCode;
 use serde_json::{Value, json};
 

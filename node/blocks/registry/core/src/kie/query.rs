@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use callboard_engine::parse::duration::parse_go_duration;
+use callboard_util::parse::duration::parse_go_duration;
 
 use super::error::{KieError, KieErrorCode};
 use super::input::{MAX_TEXT, check_labels, check_status};

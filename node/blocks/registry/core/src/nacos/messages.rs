@@ -1,7 +1,7 @@
 //! The messages of the protocol. Each has the name of its Java class, and a JSON object.
 
 use bytes::Bytes;
-use callboard_engine::work::{OverBudget, WorkBudget};
+use callboard_util::work::{OverBudget, WorkBudget};
 use serde::Deserialize;
 use serde_json::{Value, json};
 

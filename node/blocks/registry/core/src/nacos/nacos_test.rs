@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use callboard_engine::work::WorkBudget;
+use callboard_util::work::WorkBudget;
 use serde_json::{Value, json};
 
 use super::name::tenant_in;

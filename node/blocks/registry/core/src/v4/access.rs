@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use callboard_engine::work::{OverBudget, WorkBudget};
+use callboard_util::work::{OverBudget, WorkBudget};
 use regex_lite::{Regex, RegexBuilder};
 
 use super::validate;

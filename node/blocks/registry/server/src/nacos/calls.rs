@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_base::clock;
-use callboard_engine::work::{REQUEST_STEPS, WorkBudget};
 use callboard_registry_core::nacos::{NacosInterest, NacosLogin, NacosMessage, NacosRefusal, NacosRequest};
+use callboard_util::work::{REQUEST_STEPS, WorkBudget};
 use serde_json::json;
 use tokio::sync::watch;
 

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use callboard_engine::policy::workflow::WorkflowSettings;
+use callboard_policy::workflow::WorkflowSettings;
 use callboard_types::NodeId;
 use serde::{Deserialize, Serialize};
 

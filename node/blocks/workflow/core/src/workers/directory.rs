@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use callboard_engine::policy::workflow::{WorkflowRetention, WorkflowSettings};
+use callboard_policy::workflow::{WorkflowRetention, WorkflowSettings};
 use callboard_types::{NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use callboard_engine::policy::workflow::{InvocationLimits, WorkflowSettings};
+use callboard_policy::workflow::{InvocationLimits, WorkflowSettings};
 use callboard_proto::taskhub::{ActivityRequest, GetWorkItemsRequest, WorkerCapability, WorkflowRequest};
 use prost::Message;
 use prost::encoding::{WireType, decode_key, decode_varint};

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use callboard_engine::Instant;
+use callboard_util::Instant;
 
 use super::identity::{AnswerKey, WorkId, WorkKind, WorkerTraits};
 

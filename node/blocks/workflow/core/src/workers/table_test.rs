@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
-use callboard_engine::Instant;
 use callboard_proto::taskhub::{ActivityResponse, GetWorkItemsRequest};
+use callboard_util::Instant;
 use proptest::prelude::*;
 use prost::Message;
 

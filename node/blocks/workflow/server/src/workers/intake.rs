@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_engine::policy::workflow::WorkflowOperation;
+use callboard_policy::workflow::WorkflowOperation;
 use callboard_proto::calls::work_outcome::Code;
 use callboard_proto::calls::{AssignWork, WorkOutcome};
 use callboard_proto::taskhub::work_item::Request;

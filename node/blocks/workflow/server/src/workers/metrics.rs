@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use callboard_base::clock;
 use callboard_config::Config;
-use callboard_engine::Instant;
-use callboard_engine::human::shortened;
 use callboard_http::trace_context::TRACEPARENT;
 use callboard_proto::taskhub::{ActivityRequest, TaskFailureDetails};
 use callboard_telemetry::metrics::calls::{latencies, milliseconds, register_counts};
 use callboard_telemetry::metrics::{BoundedLabel, LabelEvidence, Metrics};
 use callboard_telemetry::traces::span::{Span, SpanKind};
+use callboard_util::Instant;
+use callboard_util::human::shortened;
 use callboard_workflow_core::workers::WorkKind;
 use http::{HeaderMap, HeaderValue};
 use prometheus::{HistogramOpts, HistogramVec};

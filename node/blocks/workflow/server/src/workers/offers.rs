@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use callboard_base::clock;
-use callboard_engine::cluster::view::NodePresence;
+use callboard_cluster_core::view::NodePresence;
 use callboard_network::digest_cache::{DigestAnswer, DigestCache};
 use callboard_network::gossip::GossipHandle;
 use callboard_network::questions::{NodeQuestion, NodeQuestions};

@@ -11,10 +11,10 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_engine::Instant;
 use callboard_proto::calls::WorkOutcome;
 use callboard_proto::taskhub::work_item::Request;
 use callboard_proto::taskhub::{HealthPing, WorkItem};
+use callboard_util::Instant;
 use callboard_workflow_core::workers::{
     AnswerKey, AnswerMatch, WorkId, WorkKind, WorkTable, WorkerOffer, WorkerTraits,
 };

@@ -1,7 +1,7 @@
 //! One member per node: the right start of the node, the right state, and a higher version with each change.
 
-use callboard_engine::cluster::view::ViewApp;
-use callboard_engine::placement::PlacementTable;
+use callboard_cluster_core::placement::PlacementTable;
+use callboard_cluster_core::view::ViewApp;
 use callboard_types::{Epoch, PartitionId};
 
 use super::*;

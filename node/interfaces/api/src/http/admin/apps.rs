@@ -6,9 +6,9 @@ use callboard_admin::apps::{
     AppComponentLine, AppDetails, AppRoster, AppRosterLine, AppSubscriptionLine, StoreValueLine, StoreValuePage,
 };
 use callboard_admin::requests::{GetApp, ListApps, ListStoreValues};
-use callboard_engine::placement::bucket::{RESERVED_STORES, StateBucket};
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_raft::StateRow;
+use callboard_types::bucket::{RESERVED_STORES, StateBucket};
 
 use super::errors::unavailable;
 use super::namespaces::choose_namespace;

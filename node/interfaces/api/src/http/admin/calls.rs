@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use callboard_actors::live_calls::{ActivationsQuestion, CallSurvey, LiveActivation, LiveActorQuestion};
+use callboard_actors_core::deadlock::{LiveCall, LiveCallId, WaitCycle};
 use callboard_admin::calls::{
     ActivationPage, ActiveActor, CallCycle, CallSummary, CycleCertainty, DeliveryLine, LiveActor, LiveTimer,
     RunningCalls, RunningTurn,
 };
 use callboard_admin::requests::{GetActivation, ListActivations, ListCalls};
-use callboard_engine::actor::deadlock::{LiveCall, LiveCallId, WaitCycle};
 use callboard_http::error::ApiError;
 use callboard_telemetry::stats::ReportedDeliveries;
 use callboard_types::NodeId;

@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use callboard_admin::data::{SettingHistory, SettingLine, SettingPage, SettingVersion};
 use callboard_admin::requests::{DeleteKieValue, GetKieHistory, ListKieValues, SetKieValue};
 use callboard_base::clock;
-use callboard_engine::human::rfc3339;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_registry_core::kie::overview::{KieListing, KieOverview, value_id};
 use callboard_registry_core::{RegistryRequest, Tenant, Verb};
 use callboard_types::Timestamp;
+use callboard_util::human::rfc3339;
 use http::StatusCode;
 use serde_json::{Value, json};
 

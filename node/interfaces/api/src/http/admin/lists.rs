@@ -5,12 +5,12 @@ use callboard_actors::protocol::scan::{ActorFilter, ListedRow, PAGE_BYTES, Remin
 use callboard_actors::{Error, GatheredRows};
 use callboard_admin::data::{GivenUpFiring, ReminderListing, RemindersAnswer, StoredActorLine, StoredActorPage};
 use callboard_admin::requests::{ListActors, ListReminders};
-use callboard_engine::human::rfc3339;
-use callboard_engine::placement::bucket::namespace_of_apps;
 use callboard_http::error::ApiError;
 use callboard_machine::partition::DroppedFiring;
 use callboard_raft::ActorRow;
 use callboard_types::ActorKey;
+use callboard_types::bucket::namespace_of_apps;
+use callboard_util::human::rfc3339;
 
 use super::errors::unavailable;
 use super::pages::{bounds, cursor, cursor_at, cursor_parts, position_after};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use callboard_engine::placement::bucket::is_of_buckets;
 use callboard_http::error::{ApiCode, ApiError};
+use callboard_types::bucket::is_of_buckets;
 
 use crate::context::NodeContext;
 

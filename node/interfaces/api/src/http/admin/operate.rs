@@ -26,11 +26,11 @@ use callboard_cluster::status::{
     group_name,
 };
 use callboard_cluster::{SHARED_STORE, SLOW_SYNC, keyring, operators, partition_count, recovery};
-use callboard_engine::human::rfc3339;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_machine::meta::StoredRole;
 use callboard_raft::{ReplicaRole, TransferStage};
 use callboard_types::{GroupId, NodeId};
+use callboard_util::human::rfc3339;
 
 use super::errors::try_later;
 use crate::context::{NodeContext, NodePhase};

@@ -5,9 +5,9 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use callboard_actors::owner::reads::ScanPosition;
 use callboard_actors::protocol::scan::PAGE_BYTES;
 use callboard_admin::parameters::PageLimit;
-use callboard_engine::placement::bucket::{is_of_buckets, namespace_of, namespace_of_apps};
 use callboard_http::error::ApiError;
 use callboard_types::ActorKey;
+use callboard_types::bucket::{is_of_buckets, namespace_of, namespace_of_apps};
 
 use crate::filtered_scan::AnswerBounds;
 

@@ -9,7 +9,7 @@ use callboard_admin::requests::{
     AbandonRestore, BeginRestore, CompleteRestore, InspectRestoreTarget, RecordRestoreProgress, RestoreRegistryRows,
 };
 use callboard_base::clock;
-use callboard_engine::reminder::job;
+use callboard_dapr::reminder::job;
 use callboard_http::error::ApiError;
 use callboard_machine::partition::topic::HEAD_KEY;
 use callboard_machine::partition::{CommandRejection, HoldScope, RestoreHold};

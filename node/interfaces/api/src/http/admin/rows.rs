@@ -14,14 +14,14 @@ use callboard_admin::data::{MoreLines, StateAnswer, StateListing};
 use callboard_admin::requests::GetState;
 use callboard_backup::BackupRecord;
 use callboard_cluster::operators::OperatorRole;
-use callboard_engine::human::rfc3339;
-use callboard_engine::placement::bucket::{StateBucket, has_secret_values, namespace_of_apps};
-use callboard_engine::reminder::job;
+use callboard_dapr::reminder::job;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_machine::meta::MetaState;
 use callboard_machine::partition::StateValue;
 use callboard_raft::StateRow;
 use callboard_types::ActorKey;
+use callboard_types::bucket::{StateBucket, has_secret_values, namespace_of_apps};
+use callboard_util::human::rfc3339;
 use callboard_workflow_core::keys::{InstanceKey, app_of};
 use serde::Serialize;
 

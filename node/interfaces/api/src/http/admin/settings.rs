@@ -16,13 +16,13 @@ use callboard_admin::data::{SettingHistory, SettingLine, SettingPage, SettingSto
 use callboard_admin::requests::{DeleteSetting, GetSettingHistory, ListSettingStores, ListSettings, SetSetting};
 use callboard_base::clock;
 use callboard_cluster::operators::OperatorRole;
-use callboard_engine::human::rfc3339;
-use callboard_engine::parse::json::quoted;
-use callboard_engine::placement::bucket::{HISTORY_BUCKET, StateBucket};
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_machine::partition::{ActorOp, CommandRejection, StateValue, check_actor};
 use callboard_resources::StateComponent;
 use callboard_types::ActorKey;
+use callboard_types::bucket::{HISTORY_BUCKET, StateBucket};
+use callboard_util::human::rfc3339;
+use callboard_util::parse::json::quoted;
 
 use super::errors::unavailable;
 use super::namespaces::choose_namespace;

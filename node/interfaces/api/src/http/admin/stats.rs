@@ -10,7 +10,6 @@ use callboard_admin::stats::{
     NotableCalls, PastTurn, StatsPoint, TypeStats, Waterfall, WaterfallStep,
 };
 use callboard_base::clock;
-use callboard_engine::human::rfc3339;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_telemetry::stats::waterfall::NodeStep;
 use callboard_telemetry::stats::{
@@ -18,6 +17,7 @@ use callboard_telemetry::stats::{
     SeriesName, TURNS_OF_ACTOR, waterfall,
 };
 use callboard_types::{NodeId, Timestamp};
+use callboard_util::human::rfc3339;
 
 use crate::context::NodeContext;
 use crate::statistics::{

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use callboard_engine::parse::json::{self, Error, JsonFields};
 use callboard_proto::dapr::common::state_options::{StateConcurrency, StateConsistency};
 use callboard_proto::dapr::common::{Etag, StateItem, StateOptions};
 use callboard_proto::dapr::runtime::TransactionalStateOperation;
+use callboard_util::parse::json::{self, Error, JsonFields};
 use serde_json::value::RawValue;
 
 use crate::operations::state::RequestMetadata;

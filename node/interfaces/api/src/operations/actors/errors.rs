@@ -7,8 +7,8 @@ use std::fmt::Display;
 
 use callboard_actors::Error;
 use callboard_actors::owner::Error as OwnerError;
+use callboard_actors_core::mailbox::TurnRefusal;
 use callboard_app::CallbackRefusal;
-use callboard_engine::actor::mailbox::TurnRefusal;
 use callboard_http::error::{ApiCode, ApiError, SOON};
 use callboard_machine::partition::CommandRejection;
 use http::StatusCode;

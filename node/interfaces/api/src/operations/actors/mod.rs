@@ -10,18 +10,18 @@ pub mod transaction;
 
 use std::sync::Arc;
 
-pub use call::{ActorCall, invoke};
 use callboard_actors::owner::Error as OwnerError;
 use callboard_actors::{Error, WriteSource};
+use callboard_actors_core::mailbox::TurnRefusal;
 use callboard_cluster::operators::OperatorRole;
-use callboard_engine::actor::mailbox::TurnRefusal;
-use callboard_engine::parse::names;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_http::trace_context::TraceContext;
 use callboard_types::{ActorKey, RESERVED_TYPES};
+use callboard_util::parse::names;
 use http::{Extensions, HeaderMap};
 
 use crate::context::NodeContext;
+pub use call::{ActorCall, invoke};
 
 /// Checks the names, and returns the actor. Refuses reserved types.
 pub fn actor(node: &NodeContext, actor_type: Arc<str>, actor_id: Arc<str>) -> Result<ActorKey, ApiError> {

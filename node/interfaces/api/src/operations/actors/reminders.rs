@@ -5,11 +5,11 @@ use callboard_actors::owner::reads::ScanPosition;
 use callboard_actors::protocol::scan::ReminderRow;
 use callboard_actors::{Error, WriteSource};
 use callboard_base::clock;
-use callboard_engine::parse::names;
-use callboard_engine::reminder::{ReminderRequest, ReminderView};
+use callboard_dapr::reminder::{ReminderRequest, ReminderView};
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_machine::partition::{CommandRejection, StoredReminder};
 use callboard_types::ActorKey;
+use callboard_util::parse::names;
 use futures_util::future::try_join_all;
 use futures_util::{TryStreamExt, stream};
 

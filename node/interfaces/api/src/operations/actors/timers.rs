@@ -1,10 +1,10 @@
 //! The operations on timers. As in Dapr, they are possible only for types that this node's app hosts.
 
 use callboard_actors::WriteSource;
-use callboard_engine::parse::names;
-use callboard_engine::reminder::timer::TimerRequest;
+use callboard_actors_core::timer::TimerRequest;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_types::ActorKey;
+use callboard_util::parse::names;
 
 use super::errors;
 use crate::context::NodeContext;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use callboard_engine::parse::json::{self, JsonFields};
 use callboard_machine::partition::ActorOp;
 use callboard_types::Timestamp;
+use callboard_util::parse::json::{self, JsonFields};
 use serde_json::value::RawValue;
 
 /// The metadata entry that says after how many seconds the value expires.

@@ -15,12 +15,12 @@ use callboard_actors::Error;
 use callboard_actors::owner::Error as OwnerError;
 use callboard_base::clock;
 use callboard_base::problems::{Problem, ProblemKind};
-use callboard_engine::placement::bucket::{BY_KEY_MARK, BY_KEY_VALUE, PartitionBy};
 use callboard_http::error::ApiError;
 use callboard_http::grpc;
 use callboard_machine::partition::{ActorOp, CommandRejection, check_ops};
 use callboard_resources::StateComponent;
 use callboard_types::ActorKey;
+use callboard_types::bucket::{BY_KEY_MARK, BY_KEY_VALUE, PartitionBy};
 
 use super::bucket_place;
 use super::errors::StoreOperation;

@@ -17,7 +17,6 @@ use std::collections::{BTreeMap, HashMap};
 use bytes::Bytes;
 use callboard_actors::Error;
 use callboard_base::clock;
-use callboard_engine::placement::bucket::{BY_KEY_MARK, PartitionBy, StateBucket, is_reserved};
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_machine::limits;
 use callboard_machine::partition::StateValue;
@@ -25,17 +24,18 @@ use callboard_proto::dapr::common::StateItem;
 use callboard_proto::dapr::runtime::TransactionalStateOperation;
 use callboard_resources::StateComponent;
 use callboard_types::ActorKey;
-use changes::{StateChange, StateChanges};
-use errors::StoreOperation;
+use callboard_types::bucket::{BY_KEY_MARK, PartitionBy, StateBucket, is_reserved};
 use futures_util::future::join_all;
 use http::request::Parts;
-use outbox::OutboxEvents;
-pub use outbox::StateValueForm;
 
 use super::actors::state::expiry;
 use crate::context::NodeContext;
 use crate::large_requests::hold_copies;
 use crate::metrics::components::ComponentKind;
+use changes::{StateChange, StateChanges};
+use errors::StoreOperation;
+use outbox::OutboxEvents;
+pub use outbox::StateValueForm;
 
 /// The metadata of a request.
 pub type RequestMetadata = HashMap<String, String>;

@@ -8,12 +8,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use callboard_dapr::pubsub::envelope::{ContentKind, EventMetadata, OutgoingEvent};
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_http::internal_headers::IDEMPOTENCY_KEY;
 use callboard_machine::partition::ActorOp;
 use callboard_proto::dapr::common::StateItem;
 use callboard_proto::dapr::runtime::TransactionalStateOperation;
-use callboard_pubsub_core::envelope::{ContentKind, EventMetadata, OutgoingEvent};
 use callboard_resources::{StateComponent, StateOutbox, is_truthy};
 use callboard_types::ActorKey;
 use http::request::Parts;

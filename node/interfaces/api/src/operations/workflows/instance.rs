@@ -5,9 +5,9 @@
 use std::time::Duration;
 
 use callboard_base::clock;
-use callboard_engine::policy::workflow::WorkflowOperation;
 use callboard_http::error::{ApiCode, ApiError};
 use callboard_http::trace_context::{SpanContext, TRACEPARENT, TRACESTATE};
+use callboard_policy::workflow::WorkflowOperation;
 use callboard_proto::taskhub::{
     CreateInstanceRequest, HistoryEvent, RerunWorkflowFromEventRequest, TaskRouter, TraceContext, WorkflowState,
 };

@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use callboard_engine::placement::bucket::StateBucket;
+use callboard_types::bucket::StateBucket;
 use callboard_types::{FailurePolicy, Timestamp};
 use prost::encoding::encode_varint;
 use serde_json::{Value, json};

@@ -12,8 +12,8 @@ use bytes::Bytes;
 use callboard_admin::requests::GetState;
 use callboard_backup::BackupRecord;
 use callboard_cluster::import_mark;
-use callboard_engine::placement::bucket;
 use callboard_machine::partition::StateValue;
+use callboard_types::bucket;
 
 use crate::cluster::{ListingTail, state_lines};
 use crate::loader::{LoadMode, RowLoader};

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use callboard_backup::BackupRecord;
-use callboard_engine::placement::bucket::StateBucket;
-use callboard_engine::reminder::job;
+use callboard_dapr::reminder::job;
+use callboard_types::bucket::StateBucket;
 
 use super::dapr_keys::{IMPORTED_BEFORE, ImportRow, SkippedRow, WORKFLOWS};
 use crate::table;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use callboard_base::tasks::Tasks;
-use callboard_engine::actor::actor_config::ActorTypeConfig;
+use callboard_dapr::actor_config::ActorTypeConfig;
 use callboard_http::client::http1::OPEN;
 use callboard_proto::dapr::runtime::subscribe_actor_events_request_alpha1::RequestType;
 use callboard_proto::dapr::runtime::subscribe_actor_events_response_alpha1::ResponseType;

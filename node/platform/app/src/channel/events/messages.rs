@@ -6,7 +6,6 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use callboard_engine::parse::json::JsonFields;
 use callboard_http::escaping::{PlusMeaning, percent_decode};
 use callboard_http::grpc::{Code, packed};
 use callboard_http::trace_context::ROOM;
@@ -19,6 +18,7 @@ use callboard_proto::dapr::runtime::{
     SubscribeActorEventsResponseReminderRequestAlpha1 as Remind,
     SubscribeActorEventsResponseTimerRequestAlpha1 as Tick,
 };
+use callboard_util::parse::json::JsonFields;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 
 use crate::call::{PERMANENT, REENTRANCY_ID};
@@ -202,7 +202,7 @@ pub fn answer(message: FromApp) -> Option<(String, Response<Bytes>)> {
 
 #[cfg(test)]
 mod tests {
-    use callboard_engine::reminder::callback_body;
+    use callboard_dapr::reminder::callback_body;
     use callboard_proto::dapr::runtime::{
         SubscribeActorEventsRequestFailedAlpha1 as Failed, SubscribeActorEventsRequestInvokeResponseAlpha1 as Invoked,
     };

@@ -16,19 +16,19 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use callboard_engine::actor::actor_config::HostedTypes;
+use callboard_dapr::actor_config::HostedTypes;
 use callboard_http::client::http1::WriteGate;
 use callboard_proto::dapr::runtime::{
     SubscribeActorEventsRequestAlpha1 as FromApp, SubscribeActorEventsResponseAlpha1 as ToApp,
 };
 use http::{Request, Response, StatusCode};
-use messages::StreamRequest;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{AppChannel, AppChannelInner};
 use crate::Error;
+use messages::StreamRequest;
 use streams::{ActorName, InstancePlace, ServedTypes, StreamId, StreamTable};
 
 /// How many requests a stream holds that its app has not read.

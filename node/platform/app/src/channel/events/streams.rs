@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use callboard_engine::actor::actor_config::HostedTypes;
+use callboard_dapr::actor_config::HostedTypes;
 
 pub use crate::view::{ServedTypes, StreamId};
 
@@ -97,7 +97,7 @@ pub(crate) enum InstancePlace {
 
 #[cfg(test)]
 mod tests {
-    use callboard_engine::actor::actor_config::ActorTypeConfig;
+    use callboard_dapr::actor_config::ActorTypeConfig;
 
     use super::*;
 

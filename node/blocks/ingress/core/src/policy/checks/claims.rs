@@ -1,7 +1,7 @@
 //! What `GenerateJWT` and `VerifyJWT` read in the same way: algorithms, secret keys, claims and times.
 
-use callboard_engine::work::{OverBudget, parse_json};
 use callboard_jwt::{TokenFields, WITH_PAIR, WITH_SECRET};
+use callboard_util::work::{OverBudget, parse_json};
 use http::StatusCode;
 use serde_json::Value;
 

@@ -4,8 +4,8 @@
 
 use std::sync::Arc;
 
-use callboard_engine::policy::path_readings;
-use callboard_engine::work::{WorkBudget, parse_json};
+use callboard_policy::path_readings;
+use callboard_util::work::{WorkBudget, parse_json};
 use http::StatusCode;
 use http::header::COOKIE;
 use percent_encoding::percent_decode_str;

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use callboard_engine::Instant;
-use callboard_engine::work::parse_json;
 use callboard_jwt::KeyCache;
 use callboard_jwt::keys::{WebKey, key_set};
+use callboard_util::Instant;
+use callboard_util::work::parse_json;
 use indexmap::IndexMap;
 use parking_lot::Mutex;
 

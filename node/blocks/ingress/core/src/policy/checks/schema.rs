@@ -8,7 +8,7 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-use callboard_engine::work::WorkBudget;
+use callboard_util::work::WorkBudget;
 use chrono::{DateTime, NaiveDate};
 use percent_encoding::percent_decode_str;
 use serde_json::{Map, Value};

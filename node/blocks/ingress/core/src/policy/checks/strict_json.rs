@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use callboard_engine::work::WorkBudget;
+use callboard_util::work::WorkBudget;
 use serde::de::{self, Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 
 use crate::extract::DocumentError;

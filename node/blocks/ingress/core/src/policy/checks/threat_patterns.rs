@@ -1,6 +1,6 @@
 //! `RegularExpressionProtection`: refuses a message in whose parts a pattern is found.
 
-use callboard_engine::work::WorkBudget;
+use callboard_util::work::WorkBudget;
 use http::HeaderName;
 use percent_encoding::percent_decode_str;
 

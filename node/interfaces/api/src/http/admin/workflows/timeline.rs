@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use callboard_admin::workflows::{WorkflowAddress, WorkflowDetails, WorkflowEventLine, WorkflowLine, WorkflowPhase};
-use callboard_engine::human;
 use callboard_proto::taskhub::history_event::EventType;
 use callboard_proto::taskhub::timer_created_event::Origin;
 use callboard_proto::taskhub::{
     HistoryEvent, OrchestrationStatus, TaskFailureDetails, TimerCreatedEvent, WorkflowState,
 };
 use callboard_types::Timestamp;
+use callboard_util::human;
 use callboard_workflow_core::description::InstanceDescription;
 use callboard_workflow_core::events::{NEVER, awaited_event, from_wire, to_wire};
 use callboard_workflow_core::keys::InstanceKey;

@@ -1,8 +1,8 @@
 //! Reads the times that operators type: RFC 3339, a date or a time in UTC, or a duration from now.
 
-use callboard_engine::parse::duration::parse_go_duration;
 use callboard_http::error::ApiError;
 use callboard_types::Timestamp;
+use callboard_util::parse::duration::parse_go_duration;
 use chrono::DateTime;
 
 /// A duration counts back from `now`.

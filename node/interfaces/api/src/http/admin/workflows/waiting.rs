@@ -1,7 +1,7 @@
 //! The one sentence on what an instance waits for. The command and the console show it as it is.
 
-use callboard_engine::human;
 use callboard_types::Timestamp;
+use callboard_util::human;
 use callboard_workflow_core::description::{InstanceWait, WaitReason};
 use chrono::DateTime;
 

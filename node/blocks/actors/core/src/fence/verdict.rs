@@ -1,0 +1,168 @@
+//! What callers ask the activation fence, and what it answers.
+
+use callboard_types::{ActorKey, FencingToken, ReentrancyId, WriteNumber};
+use callboard_util::Instant;
+
+use super::session::SessionId;
+
+/// Limits of one activation fence.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FenceLimits {
+    /// Instances in the app, and those that are being removed.
+    pub activations: usize,
+}
+
+impl Default for FenceLimits {
+    fn default() -> Self {
+        Self { activations: 1_000_000 }
+    }
+}
+
+/// What the fence must know about a dispatch.
+#[derive(Debug, Clone, Copy)]
+pub struct DispatchHeader<'a> {
+    /// The activation in which the owner runs the turn.
+    pub token: FencingToken,
+    /// The owner does not know whether the app has the activation, so the dispatch may open it.
+    pub opens: bool,
+    /// The session it came in; `None`: from an owner on this node.
+    pub session: Option<SessionId>,
+    /// The call chain of the turn. A sealed instance accepts only calls of a chain that already runs in it.
+    pub chain: Option<&'a ReentrancyId>,
+    /// When the activation becomes idle if no other turn starts. The fence only keeps it for the next owner.
+    pub idle_deadline: Instant,
+}
+
+/// The answer to a dispatch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DispatchVerdict {
+    /// Dispatch it, then call `ended` with the pass.
+    Go {
+        /// Names this turn in later calls of the fence.
+        pass: TurnPass,
+        /// The app has no instance of the actor: write its name to the activation journal before the dispatch.
+        record: bool,
+    },
+    /// There is no instance, and the dispatch does not open one: the owner must open another activation.
+    NotActive,
+    /// Superseded: this dispatch has no effect and never will.
+    Fenced,
+    /// An older instance is still there. The caller carries out its removal, then asks again.
+    Seal(InstanceRemoval),
+    /// As `Seal`, but another caller removes it, or a turn that was cut off has not ended: wait for that, then ask
+    /// again.
+    Sealed,
+    /// The limit is reached.
+    Full,
+}
+
+/// Permission to run one turn in the app.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct TurnPass {
+    pub(super) serial: u64,
+}
+
+/// An instance that must be removed from the app. The task that removes it waits until no turn of it is in flight, asks
+/// [`still_removing`](super::ActivationFence::still_removing), sends `DELETE` if so, and reports the result to
+/// [`removed`](super::ActivationFence::removed), even a failure. No other task touches the instance meanwhile. A task
+/// that stopped early would block the actor, so it runs to its end even if its caller has left.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct InstanceRemoval {
+    /// Names this removal in `still_removing` and `removed`.
+    pub id: RemovalId,
+    /// `None`: an earlier process of this node opened it.
+    pub previous: Option<FencingToken>,
+    /// At 0 there is nothing to wait for; else check again after each `ended` that returns `Quiet` or `Gone`.
+    pub in_flight: usize,
+}
+
+/// One removal. Its number is never used twice, so that a removal that reports late changes nothing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct RemovalId {
+    pub(super) serial: u64,
+}
+
+/// What still runs of an instance, without the turns that were cut off.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RemovalProgress {
+    /// This many turns, at least 1.
+    Running(usize),
+    /// The last turn has ended: a removal that waits continues.
+    Quiet,
+    /// No turn runs, and the instance is gone or must be removed: waiting dispatches ask again.
+    Gone,
+}
+
+/// Whether the app answered a `DELETE`; what it answered does not matter.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DeleteAnswer {
+    /// The instance is gone.
+    Answered,
+    /// The app may still have the instance, so it stays sealed.
+    NoAnswer,
+}
+
+/// The answer to an owner that ends an activation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CloseVerdict {
+    /// The caller carries out the removal. The app's handler of `DELETE` may write under the token meanwhile.
+    Delete(InstanceRemoval),
+    /// There is no such instance: it is closed already. Or a turn of it was cut off and still runs: the host refuses
+    /// its writes, and removes the instance after it.
+    NotActive,
+    /// The token is superseded: its owner may not end the instance.
+    Fenced,
+    /// Another caller removes it: wait for that, then ask again.
+    Sealed,
+}
+
+/// The token for a write that the app makes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WriteToken {
+    /// The write may be proposed, under this token and number.
+    Token(FencingToken, WriteNumber),
+    /// The app has no instance of the actor.
+    Missing,
+    /// The instance is superseded or in doubt: its writes are refused.
+    Sealed,
+}
+
+/// A token of the next epoch for an instance that lives on after a planned change of its owner.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TokenRenewal {
+    /// The token that the instance must have.
+    pub from: FencingToken,
+    /// Its token from here on.
+    pub to: FencingToken,
+    /// The next owner has inherited the turn or the deactivation that the instance is in, or has just ended.
+    pub is_in_turn: bool,
+}
+
+/// What a host answers to the claim of a new owner.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct SealReport {
+    /// Instances that the next owner may keep.
+    pub activations: Vec<SealedActivation>,
+    /// Turns of older epochs that still run. The next owner starts no turn of their actors before they end.
+    pub running: Vec<SealedTurn>,
+}
+
+/// An instance of an older epoch.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SealedActivation {
+    /// The actor whose instance the app has.
+    pub actor: ActorKey,
+    /// The token under which the instance is open.
+    pub token: FencingToken,
+    /// As of its last dispatch. The next owner continues with it.
+    pub idle_deadline: Instant,
+}
+
+/// A turn of an older epoch that has not ended.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SealedTurn {
+    /// The actor whose turn runs.
+    pub actor: ActorKey,
+    /// The call chain of the turn; `None`: it has none.
+    pub chain: Option<ReentrancyId>,
+}

@@ -1,0 +1,397 @@
+//! The handlers that run in one app, or may still run there: which turn a write of the app belongs to.
+//!
+//! A write names its actor, and the [`fence`](super::fence) gives it the token of the actor's present instance. That is
+//! right as long as the host sees the end of each handler. It does not see the end of an *orphan*: a handler whose
+//! request the node has given up, mostly because the node's process has ended. Its write would count for a later turn.
+//!
+//! ```text
+//!   Running --the app answers--> (forgotten)
+//!      |---the app answers after a move has cut the turn off-----------------------> CutOff
+//!      |---the node ends or gives up----> Orphan --------timeout, or the app ends--> CutOff
+//!      |---the app's server gives up----> Disconnected --timeout, or the app ends--> Failed
+//!      \---the app answers with an error-------------------------------------------> Failed
+//! ```
+//!
+//! Three rules keep such writes out:
+//!
+//! - An actor with an orphan is *quarantined*: the app gets no request for it, and may not write to it.
+//! - A write is refused at any time if its context names a turn of the same actor that was cut off. So is a publish.
+//! - A server gives up by closing the connection, or by an answer such as 504. It does so when a handler is slow, but
+//!   also when it has crashed, and a quarantine would turn each crash into an outage. So an actor with a *disconnected*
+//!   handler gets its turns, but may write its state only in them.
+//!
+//! The word, and the idea to wait until orphans have expired, are from Nelson, "Remote Procedure Call", 1981.
+
+#[cfg(test)]
+mod handlers_test;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use callboard_types::{ActorKey, key_hash};
+use callboard_util::Instant;
+use slab::Slab;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::deadlock::TurnMark;
+
+/// The table remembers so many turns that were cut off, and forgets the oldest ones. Orphans do not count.
+/// Failed turns have the same limits of their own: they are frequent, and must not push the others out.
+const MAX_CUT_OFF: usize = 16_384;
+/// The same for one actor. Each turn and each write of the actor looks at all of them.
+const MAX_CUT_OFF_PER_ACTOR: usize = 64;
+
+/// A hash of an actor's key, the same in all builds. Two actors with one digest only share their quarantines.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ActorDigest(pub u64);
+
+impl ActorDigest {
+    /// Stands for all actors, when it is not known which of them had a handler.
+    pub const ALL: Self = Self(0);
+
+    /// Never [`Self::ALL`].
+    pub fn of(actor: &ActorKey) -> Self {
+        Self(key_hash(&actor.namespace, &actor.actor_type, &actor.actor_id).max(1))
+    }
+}
+
+/// What the headers of a request say about its turn. Most SDKs send nothing.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct TurnContext {
+    /// From `traceparent`. A tracing library replaces the mark, and keeps the trace.
+    pub turn: Option<TurnMark>,
+    /// A hash of `Dapr-Reentrancy-Id`. Never 0.
+    pub chain: Option<u64>,
+}
+
+impl TurnContext {
+    /// `chain` is the reentrancy id.
+    pub fn new(turn: Option<TurnMark>, chain: Option<&[u8]>) -> Self {
+        Self { turn, chain: chain.map(|id| xxh3_64(id).max(1)) }
+    }
+
+    fn is_same_turn(self, other: Self) -> bool {
+        self.turn.is_some() && self.turn == other.turn
+    }
+
+    /// Whether both are in one trace or in one call chain.
+    fn is_related(self, other: Self) -> bool {
+        let same_trace = self.turn.zip(other.turn).is_some_and(|(one, other)| one.trace == other.trace);
+        same_trace || (self.chain.is_some() && self.chain == other.chain)
+    }
+}
+
+/// A time, and the process of the app at that time. Each process has a higher number than the one before.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AppMoment {
+    /// On the monotonic clock.
+    pub time: Instant,
+    /// The number of the process.
+    pub process: u64,
+}
+
+impl AppMoment {
+    fn is_before(self, end: Self) -> bool {
+        self.time < end.time && self.process <= end.process
+    }
+}
+
+/// What the host knows of a handler.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HandlerState {
+    /// The host waits for its answer.
+    Running,
+    /// It may run until this time, in this process.
+    Orphan(AppMoment),
+    /// The app's server has given it up. It has crashed, or may run until this time, in this process.
+    Disconnected(AppMoment),
+    /// It has ended, or is assumed to have ended. Its context is not valid any more.
+    CutOff,
+    /// The same, but the app has ended the turn and not the node.
+    Failed,
+}
+
+/// One request to the app: a turn or a deactivation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AppHandler {
+    /// Whose request it handles.
+    pub actor: ActorDigest,
+    /// What the app has got with the request.
+    pub context: TurnContext,
+    /// The owner holds the writes and the events of the turn until its end.
+    pub is_gated: bool,
+    /// A later handler of the actor has the same trace or chain, as after a retry. So only the mark names this one.
+    pub is_repeated: bool,
+    /// Whether it runs.
+    pub state: HandlerState,
+}
+
+impl AppHandler {
+    fn is_orphan(&self, now: AppMoment) -> bool {
+        matches!(self.state, HandlerState::Orphan(until) if now.is_before(until))
+    }
+
+    fn is_disconnected(&self, now: AppMoment) -> bool {
+        matches!(self.state, HandlerState::Disconnected(until) if now.is_before(until))
+    }
+
+    fn is_running(&self) -> bool {
+        self.state == HandlerState::Running
+    }
+}
+
+/// What a write changes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WriteTarget {
+    /// Only the actor's instance is expected to write it.
+    State,
+    /// Other clients change reminders, too.
+    Reminder,
+}
+
+/// Where a write comes from, as far as its context shows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WriteOrigin {
+    /// From the actor's running turn.
+    Turn,
+    /// From that turn or from another client.
+    Unknown,
+    /// From a trace that no running turn of the actor has: another client, or a tracing library in the turn.
+    OtherTrace,
+}
+
+/// A write is refused, because it may come from a handler whose turn was cut off.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum OrphanWrite {
+    /// The context proves it.
+    #[error("the request belongs to a turn that was cut off")]
+    CutOff,
+    /// The actor is quarantined.
+    #[error("this app may still run a handler of the actor that was cut off; see --orphan-timeout")]
+    Quarantined,
+    /// The actor has a disconnected handler, and no turn.
+    #[error("the app has given up a handler of the actor, and this write is outside of any turn; see --orphan-timeout")]
+    Disconnected,
+}
+
+/// The handlers of one app. Each keeps its slot, a small number, until the table forgets it.
+#[derive(Debug, Default)]
+pub struct HandlerTable {
+    handlers: Slab<AppHandler>,
+    by_actor: BTreeSet<(ActorDigest, usize)>,
+    /// The turns whose publishes do not commit by themselves: gated turns with their actors, and as `None` those that may
+    /// not publish at all.
+    by_mark: BTreeMap<TurnMark, Option<ActorKey>>,
+    /// Those that are orphans or disconnected.
+    orphans: BTreeSet<usize>,
+    /// The oldest first.
+    cut_off: VecDeque<usize>,
+    failed: VecDeque<usize>,
+    /// See [`Self::take_changed`].
+    changed: Vec<usize>,
+}
+
+impl HandlerTable {
+    /// Adds a handler whose request is about to go to the app, and returns its slot.
+    pub fn begin(&mut self, actor: &ActorKey, handler: AppHandler) -> usize {
+        debug_assert_eq!(handler.state, HandlerState::Running);
+        for slot in slots_of(&self.by_actor, handler.actor) {
+            let earlier = &mut self.handlers[slot];
+            let is_cut_off = earlier.state != HandlerState::Running;
+            if is_cut_off && !earlier.is_repeated && earlier.context.is_related(handler.context) {
+                earlier.is_repeated = true;
+                self.changed.push(slot);
+            }
+        }
+        match handler.context.turn {
+            Some(mark) if handler.is_gated => self.by_mark.insert(mark, Some(actor.clone())),
+            // A retry may have the mark of its failed attempt.
+            Some(mark) => self.by_mark.remove(&mark),
+            None => None,
+        };
+        self.insert(handler)
+    }
+
+    /// Adds a handler that an earlier process of the node has called.
+    pub fn inherit(&mut self, handler: AppHandler) {
+        let slot = self.insert(handler);
+        self.set_state(slot, handler.state);
+    }
+
+    /// Forgets a handler: the app has answered, or has never got the request.
+    pub fn forget(&mut self, slot: usize) {
+        let handler = self.handlers.remove(slot);
+        self.by_actor.remove(&(handler.actor, slot));
+        if let Some(mark) = handler.context.turn {
+            self.by_mark.remove(&mark);
+        }
+    }
+
+    /// The running turns of the actor are cut off. Their handlers go on, but may not publish any more.
+    pub fn cut_off(&mut self, actor: &ActorKey) {
+        let running = self.of(ActorDigest::of(actor)).filter(|handler| handler.is_running());
+        let marks: Vec<_> = running.filter_map(|handler| handler.context.turn).collect();
+        self.by_mark.extend(marks.into_iter().map(|mark| (mark, None)));
+    }
+
+    /// The host does not wait for the handler any more, and keeps it in this state.
+    pub fn set_state(&mut self, slot: usize, state: HandlerState) {
+        debug_assert_ne!(state, HandlerState::Running, "a handler never runs again");
+        if let HandlerState::Disconnected(_) = state {
+            // The latest one is enough, so an actor that crashes again and again does not fill the table.
+            let mut of_actor = slots_of(&self.by_actor, self.handlers[slot].actor);
+            let earlier = of_actor.find(|at| matches!(self.handlers[*at].state, HandlerState::Disconnected(_)));
+            drop(of_actor);
+            if let Some(earlier) = earlier {
+                self.set_state(earlier, HandlerState::Failed);
+            }
+        }
+        let handler = &mut self.handlers[slot];
+        handler.state = state;
+        // A turn without a gate that the app itself has ended keeps what it has written, and may still publish.
+        let is_void = handler.is_gated || matches!(state, HandlerState::Orphan(_) | HandlerState::CutOff);
+        self.by_mark.extend(handler.context.turn.filter(|_| is_void).map(|mark| (mark, None)));
+        self.changed.push(slot);
+        if matches!(state, HandlerState::CutOff | HandlerState::Failed) {
+            self.orphans.remove(&slot);
+            self.remember(slot);
+        } else {
+            self.orphans.insert(slot);
+        }
+    }
+
+    /// Ends the handlers whose time or process is over. Returns the actors that are still quarantined.
+    pub fn expire(&mut self, now: AppMoment) -> BTreeSet<ActorDigest> {
+        let may_run = |handler: &AppHandler| handler.is_orphan(now) || handler.is_disconnected(now);
+        let expired: Vec<_> = self.orphans.iter().copied().filter(|at| !may_run(&self.handlers[*at])).collect();
+        for slot in expired {
+            let is_of_app = matches!(self.handlers[slot].state, HandlerState::Disconnected(_));
+            self.set_state(slot, if is_of_app { HandlerState::Failed } else { HandlerState::CutOff });
+        }
+        let handlers = self.orphans.iter().map(|slot| &self.handlers[*slot]);
+        handlers.filter(|handler| handler.is_orphan(now)).map(|handler| handler.actor).collect()
+    }
+
+    /// Whether the app may still run an orphan of the actor. `now` is called only if there is any orphan.
+    pub fn is_quarantined(&self, actor: &ActorKey, now: impl Fn() -> AppMoment) -> bool {
+        !self.orphans.is_empty()
+            && [ActorDigest::ALL, ActorDigest::of(actor)].into_iter().any(|actor| self.has_orphan(actor, now()))
+    }
+
+    /// Where a write of the app to this actor comes from.
+    ///
+    /// # Errors
+    ///
+    /// It may come from a handler whose turn was cut off.
+    pub fn origin(
+        &self,
+        actor: &ActorKey,
+        context: TurnContext,
+        target: WriteTarget,
+        now: impl Fn() -> AppMoment,
+    ) -> Result<WriteOrigin, OrphanWrite> {
+        let origin = self.origin_by_context(actor, context, target)?;
+        // A trace is foreign only if the traces of all orphans are known.
+        let is_of_client = || {
+            (target, origin) == (WriteTarget::Reminder, WriteOrigin::OtherTrace)
+                && !self.has_orphan(ActorDigest::ALL, now())
+                && !self.of(ActorDigest::of(actor)).any(|handler| handler.context.is_related(context))
+        };
+        if self.is_quarantined(actor, &now) && !is_of_client() {
+            return Err(OrphanWrite::Quarantined);
+        }
+        let has_turn = || self.of(ActorDigest::of(actor)).any(AppHandler::is_running);
+        if target == WriteTarget::State && self.is_in_doubt(actor, context, &now) && !has_turn() {
+            return Err(OrphanWrite::Disconnected);
+        }
+        Ok(origin)
+    }
+
+    /// Whether a write may come from a disconnected handler: the actor has one, and the context is of no running turn.
+    pub fn is_in_doubt(&self, actor: &ActorKey, context: TurnContext, now: impl Fn() -> AppMoment) -> bool {
+        let handlers = || self.of(ActorDigest::of(actor));
+        !self.orphans.is_empty()
+            && handlers().any(|handler| handler.is_disconnected(now()))
+            && !handlers().any(|handler| handler.is_running() && handler.context.is_related(context))
+    }
+
+    /// The actor whose running, gated turn has this mark. A request to publish names no actor.
+    ///
+    /// # Errors
+    ///
+    /// The turn with this mark was cut off, with or without a gate.
+    pub fn gated_turn(&self, mark: TurnMark) -> Result<Option<ActorKey>, OrphanWrite> {
+        self.by_mark.get(&mark).map(|actor| actor.clone().ok_or(OrphanWrite::CutOff)).transpose()
+    }
+
+    /// The slots of orphans and of cut-off handlers that have changed since the last call.
+    pub fn take_changed(&mut self) -> Vec<usize> {
+        std::mem::take(&mut self.changed)
+    }
+
+    /// `None`: the slot is free.
+    pub fn get(&self, slot: usize) -> Option<&AppHandler> {
+        self.handlers.get(slot)
+    }
+
+    fn origin_by_context(
+        &self,
+        actor: &ActorKey,
+        context: TurnContext,
+        target: WriteTarget,
+    ) -> Result<WriteOrigin, OrphanWrite> {
+        if context == TurnContext::default() {
+            return Ok(WriteOrigin::Unknown);
+        }
+        let actor = ActorDigest::of(actor);
+        let related = || self.of(actor).filter(|handler| handler.context.is_related(context));
+        let is_running = AppHandler::is_running;
+        // A retry may have the mark of its failed attempt.
+        let named = related().filter(|handler| handler.context.is_same_turn(context));
+        if let Some(named) = named.max_by_key(|handler| handler.is_running()) {
+            return if is_running(named) { Ok(WriteOrigin::Turn) } else { Err(OrphanWrite::CutOff) };
+        }
+        if related().any(is_running) {
+            return Ok(WriteOrigin::Unknown);
+        }
+        // The caller of the turn has its trace, too, and may go on to register a reminder.
+        if target == WriteTarget::State && related().any(|handler| !handler.is_repeated) {
+            return Err(OrphanWrite::CutOff);
+        }
+        Ok(if context.turn.is_some() { WriteOrigin::OtherTrace } else { WriteOrigin::Unknown })
+    }
+
+    fn insert(&mut self, handler: AppHandler) -> usize {
+        let slot = self.handlers.insert(handler);
+        self.by_actor.insert((handler.actor, slot));
+        slot
+    }
+
+    /// Keeps a handler that was cut off or has failed, and forgets the oldest one of its state at a limit.
+    fn remember(&mut self, slot: usize) {
+        let AppHandler { actor, state, .. } = self.handlers[slot];
+        let of_actor = self.of(actor).filter(|handler| handler.state == state).count();
+        let queue = if state == HandlerState::Failed { &mut self.failed } else { &mut self.cut_off };
+        queue.push_back(slot);
+        let oldest = if of_actor > MAX_CUT_OFF_PER_ACTOR {
+            queue.iter().position(|slot| self.handlers[*slot].actor == actor)
+        } else {
+            (queue.len() > MAX_CUT_OFF).then_some(0)
+        };
+        if let Some(slot) = oldest.and_then(|at| queue.remove(at)) {
+            self.forget(slot);
+            self.changed.push(slot);
+        }
+    }
+
+    fn has_orphan(&self, actor: ActorDigest, now: AppMoment) -> bool {
+        self.of(actor).any(|handler| handler.is_orphan(now))
+    }
+
+    fn of(&self, actor: ActorDigest) -> impl Iterator<Item = &AppHandler> {
+        slots_of(&self.by_actor, actor).map(|slot| &self.handlers[slot])
+    }
+}
+
+fn slots_of(by_actor: &BTreeSet<(ActorDigest, usize)>, actor: ActorDigest) -> impl Iterator<Item = usize> {
+    by_actor.range((actor, 0)..=(actor, usize::MAX)).map(|(_, slot)| *slot)
+}

@@ -1,0 +1,106 @@
+//! Which activation becomes idle next.
+//!
+//! Each turn moves the deadline of its activation, and there may be a million activations. Moving an entry of an
+//! ordered set each time would be most of a turn's cost, so a turn leaves the entry where it is. The entry is a lower
+//! bound of the true deadline: when it is due, the caller checks the true deadline, and adds the entry again if that is
+//! later. An activation in constant use costs one check per idle timeout, however many turns it has.
+//!
+//! Invariants: at most one entry per slot; an entry is never later than the last deadline given for its slot, so each
+//! idle activation is found in time. "Never" ([`Instant::MAX`]) has no entry.
+
+use std::collections::BTreeSet;
+use std::mem::replace;
+
+use callboard_util::Instant;
+
+/// Lower bounds of the idle deadlines of a table's slots.
+#[derive(Debug, Default)]
+pub struct IdleQueue {
+    order: BTreeSet<(Instant, usize)>,
+    /// The entry of each slot, by slot number; [`Instant::MAX`]: none. Slot numbers are small and dense.
+    of_slot: Vec<Instant>,
+}
+
+impl IdleQueue {
+    /// The actor of `slot` is at rest, and becomes idle at `deadline`.
+    pub fn rest(&mut self, slot: usize, deadline: Instant) {
+        if self.of_slot.len() <= slot {
+            self.of_slot.resize(slot + 1, Instant::MAX);
+        }
+        if deadline < self.of_slot[slot] {
+            self.remove(slot);
+            self.of_slot[slot] = deadline;
+            self.order.insert((deadline, slot));
+        }
+    }
+
+    /// The activation of `slot` is over.
+    pub fn remove(&mut self, slot: usize) {
+        let entry = self.of_slot.get_mut(slot).map_or(Instant::MAX, |entry| replace(entry, Instant::MAX));
+        if entry < Instant::MAX {
+            assert!(self.order.remove(&(entry, slot)), "both parts of the idle queue have the same entries");
+        }
+    }
+
+    /// Takes a slot whose entry is due. The caller checks the true deadline, and calls `rest` if that is later.
+    pub fn pop(&mut self, now: Instant) -> Option<usize> {
+        let &(entry, slot) = self.order.first()?;
+        if entry > now {
+            return None;
+        }
+        self.remove(slot);
+        Some(slot)
+    }
+
+    /// When to look next: never later than the earliest deadline, sometimes earlier.
+    pub fn next(&self) -> Option<Instant> {
+        self.order.first().map(|&(entry, _)| entry)
+    }
+
+    /// Removes all entries, because the epoch is over.
+    pub fn clear(&mut self) {
+        self.order.clear();
+        self.of_slot.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slots_are_due_in_the_order_of_their_deadlines_and_not_before() {
+        let mut idle = IdleQueue::default();
+        idle.rest(3, Instant(30));
+        idle.rest(1, Instant(10));
+        idle.rest(2, Instant(20));
+        assert_eq!(idle.next(), Some(Instant(10)));
+        assert_eq!(idle.pop(Instant(9)), None);
+        assert_eq!(idle.pop(Instant(20)), Some(1));
+        assert_eq!(idle.pop(Instant(20)), Some(2));
+        assert_eq!(idle.pop(Instant(20)), None);
+        assert_eq!(idle.next(), Some(Instant(30)));
+    }
+
+    #[test]
+    fn a_later_deadline_leaves_the_entry_and_an_earlier_one_moves_it() {
+        let mut idle = IdleQueue::default();
+        idle.rest(0, Instant(10));
+        idle.rest(0, Instant(50));
+        assert_eq!(idle.next(), Some(Instant(10)));
+        idle.rest(0, Instant(5));
+        assert_eq!(idle.pop(Instant(5)), Some(0));
+        assert_eq!(idle.next(), None);
+    }
+
+    #[test]
+    fn a_slot_that_is_removed_or_never_idle_is_never_due() {
+        let mut idle = IdleQueue::default();
+        idle.rest(0, Instant(10));
+        idle.rest(1, Instant::MAX);
+        idle.remove(0);
+        idle.remove(7);
+        assert_eq!(idle.next(), None);
+        assert_eq!(idle.pop(Instant::MAX), None);
+    }
+}

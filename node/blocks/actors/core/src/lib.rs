@@ -1,0 +1,54 @@
+//! The rules of virtual actors: turns, fencing, reminders and timers, without a clock, a task or I/O.
+//!
+//! Actors are *virtual*: they always exist, a call activates them, and they are deactivated when idle. The model and
+//! the words *activation* and *turn* are from Bernstein, Bykov, Geller, Kliot and Thelin, "Orleans: Distributed Virtual
+//! Actors for Programmability and Scalability", 2014. Orleans allows two activations of an actor for a while after a
+//! failure; here the [`fence`] refuses the older one.
+//!
+//! Each state machine takes an event and the time, and returns what the *shell* has to do: `callboard-actors`, which has
+//! the clocks, tasks and sockets. So a test can try a rule under any order of events, in microseconds.
+//!
+//! | where | module | decides |
+//! |---|---|---|
+//! | caller | [`router`] | whether a failed call is retried, and for how long |
+//! | owner | [`mailbox`] | which call has its turn, and which ones wait |
+//! | | [`activation`] | when an activation is opened, is idle, or has to end |
+//! | | [`hosts`] | which node's app runs a new activation |
+//! | | [`output_gate`] | which writes are held, which commit together, and when a response may leave |
+//! | | [`carried_state`] | which rows travel with a turn |
+//! | | [`deadlock`] | which calls wait for each other, and which one of them fails |
+//! | | [`due`], [`missed`] | which reminder is due next, and which missed firings are skipped |
+//! | | [`lease_wait`] | what a new owner waits for before its first turn |
+//! | | [`drain`], [`final_drain`] | how long a move or a stop waits for running turns |
+//! | host | [`fence`] | whether a dispatch or a write with a fencing token is valid |
+//! | | [`handlers`] | which handlers of the app may still run |
+//! | | [`timer`] | which tick of a timer is due |
+//!
+//! No code iterates a hash map. Every collection has a named limit, or an owner that has one. Assertions check the
+//! crate's own invariants, never the content of a request.
+
+pub mod activation;
+pub mod carried_state;
+pub mod deadlock;
+pub mod drain;
+mod drift;
+pub mod due;
+pub mod fence;
+pub mod final_drain;
+pub mod handlers;
+pub mod hosts;
+mod idle;
+pub mod mailbox;
+pub mod missed;
+pub mod output_gate;
+pub mod router;
+mod table;
+pub mod timer;
+
+pub use fence::lease_wait;
+
+#[cfg(test)]
+extern crate self as callboard_actors_core;
+#[cfg(test)]
+#[path = "../../../../../tests/fuzz/bodies/actors.rs"]
+pub mod fuzz_bodies;

@@ -1,0 +1,80 @@
+//! Call chains: which calls share a turn, and how deep they may nest.
+//!
+//! A call chain is named by the id in `Dapr-Reentrancy-Id`. The app sends the id with the calls that it makes while it
+//! handles one. So a call that arrives with the id of the running turn is part of that turn: if it waited, the turn
+//! would never end. All other calls wait.
+//!
+//! No call joins a turn without a chain (reentrancy off, reminder, timer, exclusive, deactivation). The id is not a
+//! secret and not checked: as in Dapr, a caller that sends the id of a running turn gets into it.
+//!
+//! Depth is the number of entries of one chain that are in one actor's turn at once. It is the length of the list of
+//! entries and not a separate counter: a refused entry was never in the list, so nothing has to be counted down.
+
+use callboard_types::ReentrancyId;
+use smallvec::SmallVec;
+
+use super::turn::{CallId, TurnKind};
+
+/// Reentrancy of one actor type.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ReentrancyPolicy {
+    /// Off by default: calls then have no chain, and each one waits for its own turn.
+    pub enabled: bool,
+    /// Entries of one chain in one actor at once; 0 counts as 1, since a turn is an entry.
+    pub max_depth: u32,
+}
+
+impl Default for ReentrancyPolicy {
+    fn default() -> Self {
+        Self { enabled: false, max_depth: 32 }
+    }
+}
+
+impl ReentrancyPolicy {
+    /// Whether a chain that has `entries` in the actor may have one more.
+    pub(crate) fn allows_another(&self, entries: usize) -> bool {
+        u32::try_from(entries).is_ok_and(|entries| entries < self.max_depth.max(1))
+    }
+
+    /// The chain that a call belongs to under this setting. An empty id counts as none.
+    pub(super) fn chain_of<'a>(&self, kind: TurnKind, given: Option<&'a ReentrancyId>) -> Option<&'a ReentrancyId> {
+        given.filter(|id| self.applies_to(kind) && !id.as_str().is_empty())
+    }
+
+    /// Whether turns of this kind belong to a call chain at all.
+    pub(super) fn applies_to(&self, kind: TurnKind) -> bool {
+        match kind {
+            TurnKind::Call => self.enabled,
+            TurnKind::Reminder | TurnKind::Timer | TurnKind::Exclusive | TurnKind::Deactivate => false,
+        }
+    }
+}
+
+/// The turn that holds an actor's lock. It ends when its last entry has ended.
+#[derive(Debug)]
+pub(super) struct LockHolder {
+    pub(super) kind: TurnKind,
+    pub(super) chain: Option<ReentrancyId>,
+    pub(super) entries: SmallVec<[TurnEntry; 1]>,
+}
+
+/// One call inside a turn.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct TurnEntry {
+    pub(super) serial: u64,
+    /// `None`: a deactivation, which the table starts by itself.
+    pub(super) call: Option<CallId>,
+    /// Its request may be on the way to the host, or in the app.
+    pub(super) is_dispatched: bool,
+}
+
+impl LockHolder {
+    pub(super) fn new(kind: TurnKind, chain: Option<ReentrancyId>) -> Self {
+        Self { kind, chain, entries: SmallVec::new() }
+    }
+
+    /// Whether a call of `chain` belongs to this turn.
+    pub(super) fn is_of(&self, chain: &ReentrancyId) -> bool {
+        self.chain.as_ref() == Some(chain)
+    }
+}

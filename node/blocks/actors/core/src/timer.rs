@@ -1,0 +1,294 @@
+//! The timers of one node: which tick is due, and when the next one is queued.
+//!
+//! Timers exist in the memory of the node where they were created and end with it. For each tick the node asks the
+//! actor's owner for a turn, as any caller does, and then calls [`TimerTable::finished`]. Only then is the next tick
+//! queued, at the previous *scheduled* instant plus the period. So ticks of one timer never overlap, lateness does not
+//! accumulate, and ticks that became due while a callback ran follow at once.
+//!
+//! A timer is replaced by creating one of the same name. Every creation has its own `instance` number. After a
+//! replacement or deletion, a tick that was taken before is not current any more. The node checks this right before it
+//! dispatches the tick ([`TimerTable::is_current`]), so a deletion takes effect at once.
+//!
+//! *Invariants.* At most one tick of an instance is under way; no tick is taken before it is due; `Rn` counts ticks
+//! whether or not the callback succeeded; there are at most `limit` timers.
+//!
+//! *Deliberately absent:* retries (a failed tick is only logged), persistence, a clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use callboard_dapr::reminder::data_member;
+use callboard_dapr::reminder::schedule::{self, Schedule};
+use callboard_types::{ActorKey, ErrorClass, Timestamp};
+use callboard_util::parse::json::{self, JsonFields, quoted};
+
+/// Why a timer was not created. The text follows Dapr's "error creating actor timer: ".
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// The texts of the request give no schedule.
+    #[error(transparent)]
+    Schedule(#[from] schedule::Error),
+    /// The table is full, and has no timer of this name to replace.
+    #[error("this node holds its limit of {limit} timers")]
+    Full {
+        /// The limit of the table, in timers.
+        limit: usize,
+    },
+}
+
+impl Error {
+    /// `Busy` if the table is full, since other timers may end; else `Rejected`.
+    pub fn class(&self) -> ErrorClass {
+        match self {
+            Error::Schedule(error) => error.class(),
+            Error::Full { limit: _ } => ErrorClass::Busy,
+        }
+    }
+}
+
+/// The body of a timer registration.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TimerRequest {
+    /// Compact JSON text; `None`: no `data` was given.
+    pub data: Option<Bytes>,
+    /// Only the app gives it a meaning. It gets the text back with each tick.
+    pub callback: String,
+    /// The first tick: an instant or a duration, as given. Empty: at once.
+    pub due_time: String,
+    /// The time between ticks, perhaps after `Rn/`, as given. Empty: one tick.
+    pub period: String,
+    /// The end, exclusive: an instant or a duration, as given. Empty: never.
+    pub ttl: String,
+}
+
+impl TimerRequest {
+    /// Reads the JSON body of a registration.
+    ///
+    /// # Errors
+    ///
+    /// Not a JSON object, or a known member of the wrong type.
+    pub fn from_json(body: &[u8]) -> Result<Self, json::Error> {
+        let fields = JsonFields::parse(body)?;
+        Ok(Self {
+            data: data_member(&fields),
+            callback: fields.string("callback")?.unwrap_or_default(),
+            due_time: fields.string("dueTime")?.unwrap_or_default(),
+            period: fields.string("period")?.unwrap_or_default(),
+            ttl: fields.string("ttl")?.unwrap_or_default(),
+        })
+    }
+
+    /// The body of a tick's callback: it always has the texts as registered.
+    pub fn callback_body(&self) -> Vec<u8> {
+        let mut body = vec![b'{'];
+        if let Some(data) = &self.data {
+            body.extend_from_slice(b"\"data\":");
+            body.extend_from_slice(data);
+            body.push(b',');
+        }
+        let rest = format!(
+            "\"callback\":{},\"dueTime\":{},\"period\":{}}}",
+            quoted(&self.callback),
+            quoted(&self.due_time),
+            quoted(&self.period)
+        );
+        body.extend_from_slice(rest.as_bytes());
+        body
+    }
+}
+
+/// One tick to deliver.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TimerTick {
+    /// The actor whose turn the tick is.
+    pub actor: ActorKey,
+    /// The name of the timer, unique within the actor.
+    pub name: Arc<str>,
+    /// Which creation of the name this tick belongs to.
+    pub instance: u64,
+    /// Counts from 1.
+    pub occurrence: u64,
+    /// The scheduled instant, by the clock that [`TimerTable::take_due`] gets.
+    pub due: Timestamp,
+    /// The registration. [`TimerRequest::callback_body`] is what the app gets.
+    pub request: Arc<TimerRequest>,
+}
+
+#[derive(Debug)]
+struct TimerEntry {
+    instance: u64,
+    schedule: Schedule,
+    request: Arc<TimerRequest>,
+    /// The tick that is queued or under way.
+    occurrence: u64,
+    due: Timestamp,
+    out: bool,
+}
+
+/// The timers of one node.
+#[derive(Debug)]
+pub struct TimerTable {
+    limit: usize,
+    len: usize,
+    /// Rises with every creation; never reused. At least the wall-clock time in microseconds, so that nodes can tell which
+    /// timer of an actor that has moved is the later one.
+    last_instance: u64,
+    timers: BTreeMap<ActorKey, BTreeMap<Arc<str>, TimerEntry>>,
+    /// Exactly the entries whose tick is not under way.
+    queue: BTreeSet<(Timestamp, u64, ActorKey, Arc<str>)>,
+}
+
+impl TimerTable {
+    /// `limit`: how many timers the table holds at most.
+    pub fn new(limit: usize) -> Self {
+        Self { limit, len: 0, last_instance: 0, timers: BTreeMap::new(), queue: BTreeSet::new() }
+    }
+
+    /// Creates a timer, or replaces the one of its name. `now` is of the clock by which ticks are taken. `wall` is the
+    /// wall-clock time, which counts if the request names an instant.
+    ///
+    /// # Errors
+    ///
+    /// The texts give no schedule, or the table is full. An existing timer of the name then stays.
+    pub fn put(
+        &mut self,
+        actor: &ActorKey,
+        name: &str,
+        request: TimerRequest,
+        now: Timestamp,
+        wall: Timestamp,
+    ) -> Result<(), Error> {
+        let key = format!("{}||{}||{}", actor.actor_type, actor.actor_id, name);
+        let schedule = Schedule::timer(&key, &request.due_time, &request.period, &request.ttl, wall)?.moved(wall, now);
+        if self.entry(actor, name).is_none() && self.len >= self.limit {
+            return Err(Error::Full { limit: self.limit });
+        }
+        self.remove(actor, name);
+        self.last_instance = (self.last_instance + 1).max(u64::try_from(wall.as_micros()).unwrap_or_default());
+        let (instance, due) = (self.last_instance, schedule.first_due());
+        let name: Arc<str> = name.into();
+        self.queue.insert((due, instance, actor.clone(), Arc::clone(&name)));
+        let entry = TimerEntry { instance, schedule, request: Arc::new(request), occurrence: 1, due, out: false };
+        self.timers.entry(actor.clone()).or_default().insert(name, entry);
+        self.len += 1;
+        Ok(())
+    }
+
+    /// Deletes a timer; returns whether it existed.
+    pub fn remove(&mut self, actor: &ActorKey, name: &str) -> bool {
+        let Some(of_actor) = self.timers.get_mut(actor) else { return false };
+        let Some((name, entry)) = of_actor.remove_entry(name) else { return false };
+        if of_actor.is_empty() {
+            self.timers.remove(actor);
+        }
+        self.queue.remove(&(entry.due, entry.instance, actor.clone(), name));
+        self.len -= 1;
+        true
+    }
+
+    /// Deletes all timers of an actor, because its activation ended; returns how many there were.
+    pub fn remove_actor(&mut self, actor: &ActorKey) -> usize {
+        let Some(of_actor) = self.timers.remove(actor) else { return 0 };
+        let count = of_actor.len();
+        for (name, entry) in of_actor {
+            self.queue.remove(&(entry.due, entry.instance, actor.clone(), name));
+        }
+        self.len -= count;
+        count
+    }
+
+    /// Takes up to `max` ticks that are due, earliest first. Each is under way until [`finished`](Self::finished).
+    pub fn take_due(&mut self, now: Timestamp, max: usize) -> Vec<TimerTick> {
+        let mut ticks = Vec::new();
+        while ticks.len() < max && self.queue.first().is_some_and(|(due, ..)| *due <= now) {
+            let Some((due, instance, actor, name)) = self.queue.pop_first() else { break };
+            let entry = self.entry_mut(&actor, &name);
+            let entry = entry.filter(|entry| entry.instance == instance && !entry.out);
+            let entry = entry.expect("the queue holds exactly the entries that are not out");
+            entry.out = true;
+            let (occurrence, request) = (entry.occurrence, Arc::clone(&entry.request));
+            ticks.push(TimerTick { actor, name, instance, occurrence, due, request });
+        }
+        ticks
+    }
+
+    /// Another node has a timer of the same actor and name. Only the one that was created last stays. Returns whether that
+    /// is the other node's.
+    pub fn gives_way(&mut self, actor: &ActorKey, name: &str, other: u64) -> bool {
+        let is_later = self.entry(actor, name).is_some_and(|own| own.instance > other);
+        if !is_later {
+            self.remove(actor, name);
+        }
+        !is_later
+    }
+
+    /// Whether a tick that was taken is still to be delivered: `false` once its timer was replaced or deleted.
+    pub fn is_current(&self, actor: &ActorKey, name: &str, instance: u64, occurrence: u64) -> bool {
+        self.entry(actor, name).is_some_and(|entry| entry.is_out_with(instance, occurrence))
+    }
+
+    /// The callback of a tick has returned, with or without success: queues the next tick or ends the timer.
+    pub fn finished(&mut self, tick: &TimerTick) {
+        let Some(entry) = self.entry_mut(&tick.actor, &tick.name) else { return };
+        if !entry.is_out_with(tick.instance, tick.occurrence) {
+            return;
+        }
+        let Some(next) = entry.schedule.next(entry.due, entry.occurrence) else {
+            self.remove(&tick.actor, &tick.name);
+            return;
+        };
+        entry.due = next;
+        entry.occurrence += 1;
+        entry.out = false;
+        self.queue.insert((next, tick.instance, tick.actor.clone(), Arc::clone(&tick.name)));
+    }
+
+    /// When the next queued tick is due.
+    pub fn next_due(&self) -> Option<Timestamp> {
+        self.queue.first().map(|(due, ..)| *due)
+    }
+
+    /// The timers of an actor: name, registration, and when the next tick is due unless one is under way.
+    pub fn of(&self, actor: &ActorKey) -> impl Iterator<Item = (&str, &TimerRequest, Option<Timestamp>)> {
+        let timers = self.timers.get(actor).into_iter().flatten();
+        timers.map(|(name, entry)| (&**name, &*entry.request, (!entry.out).then_some(entry.due)))
+    }
+
+    /// How many timers the actors of each type have.
+    pub fn by_type(&self) -> BTreeMap<Arc<str>, usize> {
+        let mut counts = BTreeMap::new();
+        for (actor, timers) in &self.timers {
+            *counts.entry(actor.actor_type.clone()).or_default() += timers.len();
+        }
+        counts
+    }
+
+    /// How many timers there are, including those whose tick is under way.
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Whether no actor has a timer.
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    fn entry(&self, actor: &ActorKey, name: &str) -> Option<&TimerEntry> {
+        self.timers.get(actor)?.get(name)
+    }
+
+    fn entry_mut(&mut self, actor: &ActorKey, name: &str) -> Option<&mut TimerEntry> {
+        self.timers.get_mut(actor)?.get_mut(name)
+    }
+}
+
+impl TimerEntry {
+    fn is_out_with(&self, instance: u64, occurrence: u64) -> bool {
+        self.out && self.instance == instance && self.occurrence == occurrence
+    }
+}
+
+#[cfg(test)]
+#[path = "timer/timer_test.rs"]
+mod tests;

@@ -1,0 +1,26 @@
+//! The rules of membership and placement, without a clock, a task or I/O.
+//!
+//! Each function takes what a node knows and the time, and returns what the node has to do. `callboard-network` and
+//! `callboard-cluster` carry that out.
+//!
+//! | module | decides |
+//! |---|---|
+//! | [`bootstrap`] | how nodes that start together form exactly one cluster |
+//! | [`view`] | what the nodes report through gossip, as one consistent view |
+//! | [`voters`] | which nodes vote in the meta group |
+//! | [`seek`] | which node is asked next for the meta group |
+//! | [`placement`] | which nodes hold a partition, and the next step of a change |
+//! | [`balancer`] | which instance of an app gets a service call |
+//! | [`restarting`] | which apps and actor types are expected back soon |
+//! | [`clocks`] | which nodes own nothing because their wall clock is wrong |
+//! | [`recovery`] | what happens to a group when nodes are lost for good |
+
+pub mod balancer;
+pub mod bootstrap;
+pub mod clocks;
+pub mod placement;
+pub mod recovery;
+pub mod restarting;
+pub mod seek;
+pub mod view;
+pub mod voters;

@@ -1,0 +1,270 @@
+//! The next step that brings one group closer to its row in the table.
+//!
+//! The leader of the group decides each step. It may stop at any time, and the next leader does not know its plan. So a
+//! step depends only on the present membership, the lag of the members and the leader, and the group works after every
+//! step. For example, these steps move a replica from node a to node d, while b and c keep theirs:
+//!
+//! ```text
+//!   AddLearner d        d gets a replica and the log; it does not vote
+//!   (wait)              d catches up
+//!   TransferLeader b    if a leads: before a loses its vote
+//!   ChangeVoters bcd    one joint change; a stays as a learner
+//!   RemoveLearner a     the membership does not name a any more
+//!   DropReplica a       a deletes its replica
+//!   TransferLeader d    if the table prefers d, and nothing else is left to do
+//! ```
+//!
+//! A change of voters that was left half done (a joint membership) is finished first, as it was begun. If the table has
+//! changed, learners that it does not name any more are removed. The group does not wait for a learner that does not
+//! answer, and a voter that does not answer is the first to be replaced.
+//!
+//! Invariants of each step:
+//!
+//! - The number of voters is odd. Votes are replaced one for one, and added or removed in pairs.
+//! - A majority of the proposed voters is up, and each added voter has caught up.
+//! - The leader keeps its vote. There is one exception: when the only vote moves to another node, no odd set of voters
+//!   in between contains both nodes. The leader then steps down when the change is committed.
+//! - No step is proposed while a change is under way. A replica is dropped only if no membership names it.
+//!
+//! The steps are those of Ongaro, "Consensus: Bridging Theory and Practice", 2014: section 3.10 (leadership transfer),
+//! 4.2.1 (catching up without a vote) and 4.3 (joint consensus).
+
+use std::collections::BTreeMap;
+
+use callboard_types::NodeId;
+use callboard_util::Instant;
+
+use super::{LivenessTracker, Replica, TargetRow, VotingRole};
+
+/// A group as its leader reports it, with nodes instead of replica ids.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ObservedGroup {
+    /// The voters of the committed membership; of the old one while it is joint.
+    pub voters: Vec<NodeId>,
+    /// While the membership is joint: the voters after the change.
+    pub incoming: Option<Vec<NodeId>>,
+    /// Members without a vote.
+    pub learners: Vec<NodeId>,
+    /// `None`: no leader is known, so no step is possible.
+    pub leader: Option<NodeId>,
+    /// How many entries of the leader's log each member lacks. Absent: not known.
+    pub behind: BTreeMap<NodeId, u64>,
+    /// Nodes that got a replica and have not confirmed that it is deleted, whether or not the membership names them.
+    pub holders: Vec<NodeId>,
+    /// The log has a membership entry that is not committed; the fields here show the membership before it.
+    pub uncommitted: bool,
+    /// A step that the caller has begun and that has not returned.
+    pub begun: Option<PlacementStep>,
+}
+
+impl ObservedGroup {
+    /// Whether a change is under way that must end first.
+    const fn is_changing(&self) -> bool {
+        self.uncommitted || self.begun.is_some()
+    }
+}
+
+/// One change of one group. Each may be repeated without harm.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PlacementStep {
+    /// Give the node a replica with a new id, unless it holds one, and add it to the membership as a learner.
+    AddLearner(NodeId),
+    /// Make these nodes the voters. All of them are members already; the others stay as learners.
+    ChangeVoters(Vec<NodeId>),
+    /// Transfer the leadership to a voter that is up and has caught up.
+    TransferLeader(NodeId),
+    /// Remove the learner from the membership.
+    RemoveLearner(NodeId),
+    /// Delete the node's replica, which no membership names.
+    DropReplica(NodeId),
+}
+
+/// What a group's state requires.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum StepDecision {
+    /// The group is as the row says.
+    Settled,
+    /// The group is as the row says, but this node should lead it.
+    Prefer(NodeId),
+    /// A change or a learner is under way: ask again later.
+    Waiting,
+    /// Nothing can be done before a node or a majority is back.
+    Blocked,
+    /// Carry out this step, then ask again.
+    Step(PlacementStep),
+}
+
+/// Which nodes are up, and which count as caught up.
+#[derive(Debug, Clone, Copy)]
+pub struct CatchUpLimits<'a> {
+    /// Which nodes answer, and for how long they have.
+    pub nodes: &'a LivenessTracker,
+    /// How many entries a member may lack.
+    pub caught_up: u64,
+    /// The time of the decision. A node must have answered for a while before it is preferred as leader.
+    pub now: Instant,
+}
+
+/// The next step of a group that should become `row`.
+pub fn next(row: &TargetRow, group: &ObservedGroup, limits: CatchUpLimits<'_>) -> StepDecision {
+    let Some(leader) = group.leader.filter(|leader| limits.nodes.is_live(*leader)) else {
+        return StepDecision::Blocked;
+    };
+    let path = MovePath { row, group, limits, leader };
+    if group.is_changing() {
+        StepDecision::Waiting
+    } else if let Some(incoming) = &group.incoming {
+        path.finish(incoming)
+    } else {
+        path.uniform()
+    }
+}
+
+/// The nodes of the row that are catching up, or are about to. Without a leader that is up, there are none.
+fn filling(row: &TargetRow, group: &ObservedGroup, limits: CatchUpLimits<'_>) -> Vec<NodeId> {
+    if !group.leader.is_some_and(|leader| limits.nodes.is_live(leader)) {
+        return Vec::new();
+    }
+    let mut filled = group.learners.clone();
+    if let Some(PlacementStep::AddLearner(node)) = group.begun
+        && !filled.contains(&node)
+    {
+        filled.push(node);
+    }
+    filled.retain(|node| row.role_of(*node).is_some());
+    filled.retain(|node| limits.nodes.is_live(*node) && !limits.has_caught_up(group, *node));
+    filled
+}
+
+impl CatchUpLimits<'_> {
+    fn has_caught_up(&self, group: &ObservedGroup, node: NodeId) -> bool {
+        group.leader == Some(node) || group.behind.get(&node).is_some_and(|behind| *behind <= self.caught_up)
+    }
+
+    /// Whether the node can vote at once.
+    fn is_ready(&self, group: &ObservedGroup, node: NodeId) -> bool {
+        self.nodes.is_live(node) && self.has_caught_up(group, node)
+    }
+
+    fn has_majority(&self, voters: &[NodeId]) -> bool {
+        2 * voters.iter().filter(|voter| self.nodes.is_live(**voter)).count() > voters.len()
+    }
+}
+
+struct MovePath<'a> {
+    row: &'a TargetRow,
+    group: &'a ObservedGroup,
+    limits: CatchUpLimits<'a>,
+    leader: NodeId,
+}
+
+impl MovePath<'_> {
+    /// A joint membership is finished as it was begun, even if the row has changed.
+    fn finish(&self, incoming: &[NodeId]) -> StepDecision {
+        if !incoming.contains(&self.leader)
+            && let Some(next_leader) = self.next_leader(incoming)
+        {
+            return StepDecision::Step(PlacementStep::TransferLeader(next_leader));
+        }
+        StepDecision::Step(PlacementStep::ChangeVoters(incoming.to_vec()))
+    }
+
+    fn uniform(&self) -> StepDecision {
+        self.change_voters()
+            .or_else(|| self.remove())
+            .or_else(|| self.add())
+            .map(StepDecision::Step)
+            .unwrap_or_else(|| self.nothing_to_do())
+    }
+
+    fn change_voters(&self) -> Option<PlacementStep> {
+        let wanted = self.next_voters(&[])?;
+        if wanted.contains(&self.leader) {
+            return Some(PlacementStep::ChangeVoters(wanted));
+        }
+        if let Some(next_leader) = self.next_leader(&wanted) {
+            return Some(PlacementStep::TransferLeader(next_leader));
+        }
+        if let Some(with_leader) = self.next_voters(&[self.leader]) {
+            return Some(PlacementStep::ChangeVoters(with_leader));
+        }
+        let one_vote_moves = self.group.voters.len() == 1 && self.row.voters().count() == 1;
+        one_vote_moves.then_some(PlacementStep::ChangeVoters(wanted))
+    }
+
+    /// The node that should lead before the leader loses its vote: a voter both before and after the change.
+    fn next_leader(&self, wanted: &[NodeId]) -> Option<NodeId> {
+        let fit =
+            |node: &NodeId| *node != self.leader && wanted.contains(node) && self.limits.is_ready(self.group, *node);
+        if self.group.voters.contains(&self.row.leader) && fit(&self.row.leader) {
+            return Some(self.row.leader);
+        }
+        self.group.voters.iter().copied().find(fit)
+    }
+
+    /// The voters that are closest to the row's and possible in one change, with `kept` among them; `None`: no change.
+    fn next_voters(&self, kept: &[NodeId]) -> Option<Vec<NodeId>> {
+        let (mut voters, goal) = (self.group.voters.clone(), self.row.voters().count());
+        let mut ready: Vec<_> = self.row.voters().filter(|node| !voters.contains(node)).collect();
+        ready.retain(|node| self.group.learners.contains(node) && self.limits.is_ready(self.group, *node));
+        let mut surplus: Vec<_> = voters.iter().copied().filter(|node| !kept.contains(node)).collect();
+        surplus.retain(|node| self.row.role_of(*node) != Some(VotingRole::Voter));
+        // They are removed from the front: those that do not answer first, the leader last.
+        surplus.sort_by_key(|node| (self.limits.nodes.is_live(*node), *node == self.leader, *node));
+        let swaps = ready.len().min(surplus.len());
+        voters.retain(|node| !surplus[..swaps].contains(node));
+        voters.extend(ready.drain(..swaps));
+        surplus.drain(..swaps);
+        if voters.len() < goal {
+            let more = (goal - voters.len()).min(ready.len());
+            voters.extend(&ready[..more - usize::from((voters.len() + more).is_multiple_of(2) && more > 0)]);
+        } else {
+            let fewer = (voters.len() - goal).min(surplus.len());
+            let fewer = fewer - usize::from((voters.len() - fewer).is_multiple_of(2) && fewer > 0);
+            voters.retain(|node| !surplus[..fewer].contains(node));
+        }
+        voters.sort_unstable();
+        let mut before = self.group.voters.clone();
+        before.sort_unstable();
+        let possible = self.limits.has_majority(&before) && self.limits.has_majority(&voters);
+        (voters != before && !voters.len().is_multiple_of(2) && possible).then_some(voters)
+    }
+
+    /// Removes a learner that the row does not name, and then its replica.
+    fn remove(&self) -> Option<PlacementStep> {
+        let unwanted = |node: &NodeId| self.row.role_of(*node).is_none();
+        let group = self.group;
+        if let Some(learner) = group.learners.iter().copied().find(unwanted) {
+            return Some(PlacementStep::RemoveLearner(learner));
+        }
+        let member = |node: &NodeId| group.voters.contains(node) || group.learners.contains(node);
+        group.holders.iter().copied().find(|node| unwanted(node) && !member(node)).map(PlacementStep::DropReplica)
+    }
+
+    /// One node after the other: a leader that sends the log to two nodes at once takes twice as long for the first.
+    fn add(&self) -> Option<PlacementStep> {
+        if !filling(self.row, self.group, self.limits).is_empty() {
+            return None;
+        }
+        let member = |node: &NodeId| self.group.voters.contains(node) || self.group.learners.contains(node);
+        let wanted = self.row.replicas.iter().map(|replica| replica.node);
+        wanted.filter(|node| !member(node)).find(|node| self.limits.nodes.is_live(*node)).map(PlacementStep::AddLearner)
+    }
+
+    fn nothing_to_do(&self) -> StepDecision {
+        if !filling(self.row, self.group, self.limits).is_empty() {
+            return StepDecision::Waiting;
+        }
+        let role = |replica: &Replica| match replica.role {
+            VotingRole::Voter => self.group.voters.contains(&replica.node),
+            VotingRole::Learner => self.group.learners.contains(&replica.node),
+        };
+        if !self.row.replicas.iter().all(role) || self.group.voters.len() != self.row.voters().count() {
+            return StepDecision::Blocked;
+        }
+        let preferred = self.row.leader;
+        let settled = self.limits.nodes.is_settled(preferred, self.limits.now);
+        let can_lead = self.limits.is_ready(self.group, preferred) && settled;
+        if preferred != self.leader && can_lead { StepDecision::Prefer(preferred) } else { StepDecision::Settled }
+    }
+}

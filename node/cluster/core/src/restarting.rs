@@ -1,0 +1,54 @@
+//! Apps and actor types whose nodes stop in order. Calls wait for them, because they may start again.
+
+use std::collections::HashMap;
+use std::hash::Hash;
+use std::time::Duration;
+
+use callboard_util::Instant;
+
+/// How long calls wait after the last node has stopped.
+const RESTARTED_WITHIN: Duration = Duration::from_secs(10);
+
+/// What may start again, and when it was last seen to stop.
+#[derive(Debug)]
+pub struct RestartingSet<K>(HashMap<K, Instant>);
+
+impl<K> Default for RestartingSet<K> {
+    fn default() -> Self {
+        Self(HashMap::new())
+    }
+}
+
+impl<K: Eq + Hash> RestartingSet<K> {
+    /// `stopping`: what stops now. Forgets what has stopped too long ago.
+    pub fn observe(&mut self, now: Instant, stopping: impl IntoIterator<Item = K>) {
+        self.0.extend(stopping.into_iter().map(|key| (key, now)));
+        self.0.retain(|_, seen| now.saturating_since(*seen) < RESTARTED_WITHIN);
+    }
+
+    /// As of the last [`observe`](Self::observe).
+    pub fn contains(&self, key: &K) -> bool {
+        self.0.contains_key(key)
+    }
+
+    /// All whose restart is awaited, in no order.
+    pub fn iter(&self) -> impl Iterator<Item = &K> {
+        self.0.keys()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_that_has_stopped_in_order_may_restart_for_ten_seconds() {
+        let mut restarting = RestartingSet::default();
+        for (second, stops, awaited) in
+            [(0, false, false), (1, true, true), (4, true, true), (13, false, true), (14, false, false)]
+        {
+            restarting.observe(Instant(second * 1_000_000), stops.then_some("Cat"));
+            assert_eq!(restarting.contains(&"Cat"), awaited, "after {second} s");
+        }
+    }
+}

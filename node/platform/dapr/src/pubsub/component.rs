@@ -1,0 +1,466 @@
+//! A Component of the type `pubsub.*`: a name for the built-in broker, with its settings and scopes.
+//!
+//! Files were written for other brokers, so a setting has the names that those give it. A setting that has no effect is
+//! not an error. A known setting with a value that cannot be read is one.
+//!
+//! Sources: Dapr's pages "Scope Pub/sub topic access" and "Component spec" (for the placeholders), and its reference
+//! pages of Redis Streams, Kafka, RabbitMQ and Azure Service Bus.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use callboard_types::covers;
+use callboard_util::parse::duration::parse_go_duration;
+use callboard_util::parse::quantity;
+
+use crate::pubsub::broker_kind::BrokerKind;
+use crate::pubsub::broker_rules;
+use crate::pubsub::broker_rules::{PubsubRules, RuleError};
+use crate::pubsub::group_start::{GroupStart, UUID_PLACEHOLDER};
+use crate::pubsub::server_identity::ServerIdentity;
+use crate::pubsub::sharing::{ProtectedTopics, TopicGrants, TopicSharing};
+
+/// The name of the component that exists without any file.
+pub const DEFAULT_PUBSUB: &str = "pubsub";
+/// The settings that limit who uses which topic.
+pub const SCOPE_SETTINGS: [&str; 4] = [PUBLISHING, SUBSCRIBING, ALLOWED, PROTECTED];
+/// The longest name of a component, a topic or a group, in bytes.
+pub const MAX_NAME: usize = 255;
+
+const IN_MEMORY: &str = "pubsub.in-memory";
+const PUBLISHING: &str = "publishingScopes";
+const SUBSCRIBING: &str = "subscriptionScopes";
+const ALLOWED: &str = "allowedTopics";
+const PROTECTED: &str = "protectedTopics";
+// If a file has several names of one setting, the first of the list counts.
+const GROUP: &[&str] = &["consumerGroup", "consumerID"];
+const CONCURRENCY: &[&str] = &["concurrency", "prefetchCount", "maxActiveMessages"];
+const MAX_ATTEMPTS: &[&str] = &["maxDeliveryCount"];
+const FIRST_RETRY: &[&str] = &["redeliverInterval"];
+const PROCESSING_TIMEOUT: &[&str] = &["processingTimeout"];
+const POSITION: &[&str] =
+    &["initialPosition", "initialOffset", "deliverPolicy", "subscribeInitialPosition", "fromWhere", "consumeFromWhere"];
+const START_TIME: &[&str] = &["startTime"];
+const START_SEQUENCE: &[&str] = &["startSequence"];
+const RETENTION: &[&str] = &["retention"];
+const MAX_EVENTS: &[&str] = &["maxEvents", LENGTH_OF_REDIS];
+const MAX_BYTES: &[&str] = &["maxBytes"];
+const MAX_AGE: &[&str] = &["maxAge", "streamTTL"];
+const WHEN_FULL: &[&str] = &["whenFull"];
+const ORDER: &[&str] = &["order"];
+/// Redis removes the oldest events at this length.
+const LENGTH_OF_REDIS: &str = "maxLenApprox";
+const KNOWN: [&[&str]; 15] = [
+    &SCOPE_SETTINGS,
+    GROUP,
+    CONCURRENCY,
+    MAX_ATTEMPTS,
+    FIRST_RETRY,
+    PROCESSING_TIMEOUT,
+    POSITION,
+    START_TIME,
+    START_SEQUENCE,
+    RETENTION,
+    MAX_EVENTS,
+    MAX_BYTES,
+    MAX_AGE,
+    WHEN_FULL,
+    ORDER,
+];
+
+/// A Component as one app sees it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PubsubComponent {
+    /// `metadata.name`, which requests have in their path.
+    pub name: String,
+    /// `spec.type`, such as `pubsub.redis`.
+    pub kind: String,
+    /// `spec.version`, such as `v1`. It is only shown.
+    pub version: String,
+    /// The type is `pubsub.in-memory`: events stay on this node, and there is no history.
+    pub is_local: bool,
+    /// The consumer group of the app: `consumerID`, or else the app id.
+    pub group: String,
+    /// The setting of `group` has `{uuid}`, so the group ends with this node.
+    pub is_group_ephemeral: bool,
+    /// How the broker keeps and delivers the events.
+    pub settings: BrokerSettings,
+    /// What the settings of the named broker ask for.
+    pub rules: PubsubRules,
+    /// The names of the settings that have no effect.
+    pub ignored: Vec<String>,
+    /// The namespace, if a setting has `{namespace}`. Otherwise empty.
+    topic_prefix: String,
+    scopes: TopicScopes,
+    /// The protected topics with the rights of all apps, for the other names of the broker.
+    pub(crate) protected: ProtectedTopics,
+    /// The broker that the file names. The reader of the file sets it, because it may need secrets.
+    pub server: Option<ServerIdentity>,
+    /// That broker is not Redis, and is on another host. The reader of the file sets this, too.
+    pub is_remote: bool,
+    /// Set by `AliasTable::resolve`.
+    pub sharing: TopicSharing,
+}
+
+/// What a Component says about its topics and groups. `None`: the default of the broker.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct BrokerSettings {
+    /// `concurrency`: how many events are at work at once. At least 1.
+    pub concurrency: Option<u32>,
+    /// `maxDeliveryCount`: the number of attempts without a Resiliency policy. At least 1.
+    pub max_attempts: Option<u32>,
+    /// `redeliverInterval`: the pause after the first failed attempt, without a Resiliency policy.
+    pub first_retry: Option<Duration>,
+    /// `processingTimeout`: how long one attempt may take, without a Resiliency policy.
+    pub processing_timeout: Option<Duration>,
+    /// `initialPosition`: where a new group begins.
+    pub start: Option<GroupStart>,
+    /// `retention`: how long after its publish a delivered event stays.
+    pub retention: Option<Duration>,
+    /// `maxEvents`: the limit of a backlog, in events.
+    pub max_events: Option<u64>,
+    /// `maxBytes`: the limit of a backlog, in bytes.
+    pub max_bytes: Option<u64>,
+    /// `maxAge`: how long an event is kept.
+    pub max_age: Option<Duration>,
+    /// `whenFull: dropOldest`: a full backlog loses its oldest events, and does not refuse publishers.
+    pub drops_oldest: bool,
+    /// `order: none`: events without a key go to all shards of their topic.
+    pub is_spread: bool,
+}
+
+/// The app that reads a Component. Its fields replace the placeholders in the settings.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct ComponentUser<'a> {
+    /// `{appID}`.
+    pub app_id: &'a str,
+    /// `{namespace}`: the variable `NAMESPACE`, or empty.
+    pub namespace: &'a str,
+    /// `{podName}`: the variable `POD_NAME`, or empty.
+    pub pod_name: &'a str,
+    /// `{uuid}`: the same for as long as the process runs.
+    pub uuid: &'a str,
+}
+
+/// Why a Component cannot be used. The text has no value of a setting, because that may come from a secret.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// A setting has a value of the wrong form.
+    #[error("{name} must be {expected}")]
+    Setting {
+        /// The name of the setting.
+        name: &'static str,
+        /// The right form, in words.
+        expected: &'static str,
+    },
+    /// A setting of the named broker cannot be obeyed.
+    #[error(transparent)]
+    Rule(#[from] RuleError),
+    /// The name of the component or of its group does not pass [`is_valid_name`].
+    #[error("the name of the {0} must have 1 to {MAX_NAME} bytes, and no control character")]
+    Name(&'static str),
+    /// A setting has `{podName}`, and the node does not know that name.
+    #[error("a setting has {{podName}}, but POD_NAME is not set")]
+    NoPodName,
+}
+
+/// Whether this may be the name of a component, a topic or a group.
+pub fn is_valid_name(name: &str) -> bool {
+    (1..=MAX_NAME).contains(&name.len()) && !name.chars().any(char::is_control)
+}
+
+/// Whether a setting with this name has an effect for some type. Capital letters do not matter.
+pub fn is_known_setting(name: &str) -> bool {
+    KNOWN.into_iter().flatten().any(|known| known.eq_ignore_ascii_case(name.trim())) || broker_rules::is_setting(name)
+}
+
+/// Whether the setting has no effect in a Component of this type.
+fn is_ignored(kind: &str, name: &str) -> bool {
+    !is_known_setting(name)
+        || broker_rules::is_setting(name) && !broker_rules::is_setting_of(BrokerKind::of(kind), name)
+}
+
+impl PubsubComponent {
+    /// The component of an app if no file defines one.
+    pub fn of_app(app_id: &str) -> Self {
+        Self {
+            name: DEFAULT_PUBSUB.to_owned(),
+            kind: "pubsub.callboard".to_owned(),
+            version: "v1".to_owned(),
+            is_local: false,
+            group: app_id.to_owned(),
+            is_group_ephemeral: false,
+            settings: BrokerSettings::default(),
+            rules: PubsubRules::BUILT_IN,
+            ignored: Vec::new(),
+            topic_prefix: String::new(),
+            scopes: TopicScopes::default(),
+            protected: ProtectedTopics::new(),
+            server: None,
+            is_remote: false,
+            sharing: TopicSharing::default(),
+        }
+    }
+
+    /// Reads a Component. `settings` are the names and values of its `spec.metadata`.
+    ///
+    /// # Errors
+    ///
+    /// A name is not valid, or the value of a known setting cannot be read.
+    pub fn read(
+        name: &str,
+        kind: &str,
+        version: &str,
+        settings: &[(String, String)],
+        user: ComponentUser<'_>,
+    ) -> Result<Self, Error> {
+        let given = GivenSettings::new(settings, user)?;
+        let group = given.find(GROUP).map_or(user.app_id, |(_, group)| group);
+        let rules = PubsubRules::read(BrokerKind::of(kind), user.app_id, |name| Some(given.find(&[name])?.1))?;
+        let group = rules.group.as_deref().unwrap_or(group);
+        if rules.dead_letter_topic.as_deref().is_some_and(|topic| !is_valid_name(topic)) {
+            return Err(Error::Name("dead letter topic"));
+        }
+        for (what, text) in [("component", name), ("consumer group", group)] {
+            if !is_valid_name(text) {
+                return Err(Error::Name(what));
+            }
+        }
+        let has_namespace = settings.iter().any(|(_, value)| value.contains("{namespace}"));
+        Ok(Self {
+            name: name.to_owned(),
+            kind: kind.to_owned(),
+            version: version.to_owned(),
+            is_local: kind == IN_MEMORY,
+            group: group.to_owned(),
+            is_group_ephemeral: !user.uuid.is_empty() && group.contains(user.uuid),
+            settings: given.with_rules(given.of_broker()?, &rules),
+            rules,
+            ignored: settings.iter().map(|(name, _)| name.clone()).filter(|name| is_ignored(kind, name)).collect(),
+            topic_prefix: if has_namespace { user.namespace.to_owned() } else { String::new() },
+            scopes: TopicScopes {
+                allowed: given.topics(ALLOWED),
+                protected: given.topics(PROTECTED),
+                publishing: given.topics_by_app(PUBLISHING)?.remove(user.app_id),
+                subscribing: given.topics_by_app(SUBSCRIBING)?.remove(user.app_id),
+            },
+            protected: given.protected_topics(if has_namespace { user.namespace } else { "" })?,
+            server: None,
+            is_remote: false,
+            sharing: TopicSharing::default(),
+        })
+    }
+
+    /// The pause after a failed attempt, counted from 1, if the settings of the named broker give one.
+    pub fn listed_pause(&self, attempt: u32) -> Option<Duration> {
+        let pauses = &self.rules.pauses;
+        let listed = pauses.get(attempt.saturating_sub(1) as usize).or(pauses.last());
+        listed.copied().filter(|_| self.settings.first_retry.is_none())
+    }
+
+    /// Whether the scopes let the app publish to this topic.
+    pub fn may_publish(&self, topic: &str) -> bool {
+        self.scopes.allow(self.scopes.publishing.as_ref(), topic)
+            && !self.sharing.no_publishing.iter().any(|closed| self.own_topic(closed) == Some(topic))
+    }
+
+    /// Whether the scopes let the app subscribe to this topic. A name with a wildcard must be allowed as it is
+    /// written, and so must each protected topic that it covers. Otherwise the app would become a consumer group of that
+    /// topic, and use up its events.
+    pub fn may_subscribe(&self, topic: &str) -> bool {
+        let pattern = self.rules.read_topic(topic).map_or_else(|_| topic.to_owned(), |(pattern, _)| pattern);
+        let closed: Vec<&str> = self.sharing.no_subscribing.iter().filter_map(|one| self.own_topic(one)).collect();
+        let protected = self.scopes.protected.iter().map(String::as_str).chain(closed.iter().copied());
+        let allows =
+            |topic: &str| self.scopes.allow(self.scopes.subscribing.as_ref(), topic) && !closed.contains(&topic);
+        allows(topic) && protected.filter(|one| covers(&pattern, one)).all(allows)
+    }
+
+    /// The name under which the broker keeps a topic. Apps, scopes and envelopes have the name without the namespace.
+    pub fn stored_topic(&self, topic: &str) -> String {
+        [self.topic_prefix.as_str(), topic].concat()
+    }
+
+    /// The inverse of [`Self::stored_topic`]. `None`: the app cannot name this topic.
+    fn own_topic<'a>(&self, stored: &'a str) -> Option<&'a str> {
+        stored.strip_prefix(self.topic_prefix.as_str())
+    }
+
+    /// The name of the component under which the broker keeps its topics.
+    pub fn stored_name(&self) -> &str {
+        self.sharing.stored_name.as_deref().unwrap_or(&self.name)
+    }
+}
+
+/// The topics that one app may use.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+struct TopicScopes {
+    /// Empty: all topics.
+    allowed: BTreeSet<String>,
+    /// Only an app with such a topic in its own list may use it.
+    protected: BTreeSet<String>,
+    /// `None`: the setting does not name the app.
+    publishing: Option<BTreeSet<String>>,
+    subscribing: Option<BTreeSet<String>>,
+}
+
+impl TopicScopes {
+    fn allow(&self, own: Option<&BTreeSet<String>>, topic: &str) -> bool {
+        let is_allowed = self.allowed.is_empty() || self.allowed.contains(topic);
+        is_allowed && own.map_or(!self.protected.contains(topic), |own| own.contains(topic))
+    }
+}
+
+/// The known settings that have a value, without placeholders.
+struct GivenSettings(Vec<(String, String)>);
+
+impl GivenSettings {
+    fn new(settings: &[(String, String)], user: ComponentUser<'_>) -> Result<Self, Error> {
+        let mut given = Vec::new();
+        let known = settings.iter().filter(|(name, _)| is_known_setting(name));
+        for (name, value) in known.filter(|(_, value)| !value.trim().is_empty()) {
+            if value.contains("{podName}") && user.pod_name.is_empty() {
+                return Err(Error::NoPodName);
+            }
+            // As in Dapr, `{namespace}` also has the app id. Otherwise all apps of a namespace would be one group.
+            let value = value
+                .trim()
+                .replace("{appID}", user.app_id)
+                .replace("{namespace}", &format!("{}.{}", user.namespace, user.app_id))
+                .replace("{podName}", user.pod_name)
+                .replace(UUID_PLACEHOLDER, user.uuid);
+            given.push((name.trim().to_owned(), value));
+        }
+        Ok(Self(given))
+    }
+
+    fn of_broker(&self) -> Result<BrokerSettings, Error> {
+        const NUMBER: &str = "a whole number";
+        // For the other brokers, zero means "no limit" or "the default".
+        let count = |names| self.parsed(names, NUMBER, |text| text.parse::<u32>().ok()).map(positive);
+        let span = |names| self.parsed(names, "a duration such as 30s", duration).map(positive);
+        let is_length_of_redis = self.find(MAX_EVENTS).is_some_and(|(name, _)| name == LENGTH_OF_REDIS);
+        let max_events = positive(self.parsed(MAX_EVENTS, NUMBER, |text| text.parse::<u64>().ok())?);
+        let when_full = self.choice(WHEN_FULL, "refuse or dropOldest", ["refuse", "dropOldest"])?;
+        let concurrency = self.parsed(CONCURRENCY, NUMBER, |text| match text {
+            // The words of RabbitMQ's component.
+            "single" => Some(1),
+            "parallel" => Some(0),
+            _ => text.parse::<u32>().ok(),
+        })?;
+        Ok(BrokerSettings {
+            concurrency: positive(concurrency),
+            max_attempts: count(MAX_ATTEMPTS)?,
+            first_retry: span(FIRST_RETRY)?,
+            processing_timeout: span(PROCESSING_TIMEOUT)?,
+            start: self.start()?,
+            retention: self.parsed(RETENTION, "a duration such as 24h", |text| parse_go_duration(text).ok())?,
+            max_events,
+            max_bytes: positive(self.parsed(MAX_BYTES, "a size such as 512Mi", |text| quantity::parse(text).ok())?),
+            max_age: span(MAX_AGE)?,
+            drops_oldest: when_full.unwrap_or(is_length_of_redis && max_events.is_some()),
+            is_spread: self.choice(ORDER, "topic or none", ["topic", "none"])?.unwrap_or(false),
+        })
+    }
+
+    /// Fills what the file says only in the names of its broker.
+    fn with_rules(&self, own: BrokerSettings, rules: &PubsubRules) -> BrokerSettings {
+        let has_max_length = rules.max_events.or(rules.max_bytes).is_some();
+        BrokerSettings {
+            concurrency: own.concurrency.or(rules.concurrency),
+            max_attempts: own.max_attempts.or(rules.max_attempts),
+            processing_timeout: own.processing_timeout.or(rules.timeout),
+            max_events: own.max_events.or(rules.max_events),
+            max_bytes: own.max_bytes.or(rules.max_bytes),
+            max_age: own.max_age.or(rules.max_age),
+            drops_oldest: own.drops_oldest || has_max_length && self.find(WHEN_FULL).is_none(),
+            ..own
+        }
+    }
+
+    /// A topic has many shards, so it has neither one last event nor one sequence of numbers.
+    fn start(&self) -> Result<Option<GroupStart>, Error> {
+        const WORDS: &str = "oldest or now, a broker's word for one of them, or time with a startTime";
+        let time = self.parsed(START_TIME, "a Unix time in seconds", |text| text.parse().ok().map(GroupStart::At))?;
+        let sequence = self.parsed(START_SEQUENCE, "1: events have other numbers here, so use startTime", |text| {
+            matches!(text, "0" | "1").then_some(GroupStart::Oldest)
+        })?;
+        let named = self.parsed(POSITION, WORDS, |word| match word {
+            "time" => time,
+            "sequence" => sequence,
+            _ => GroupStart::named(word),
+        })?;
+        Ok(named.or(time).or(sequence))
+    }
+
+    /// The first of these names that is given, with its value. Of equal names the last one counts, as in Dapr.
+    fn find(&self, names: &[&'static str]) -> Option<(&'static str, &str)> {
+        names.iter().find_map(|name| {
+            let (_, value) = self.0.iter().rfind(|(given, _)| given.eq_ignore_ascii_case(name))?;
+            Some((*name, value.as_str()))
+        })
+    }
+
+    fn parsed<T>(
+        &self,
+        names: &[&'static str],
+        expected: &'static str,
+        parse: impl Fn(&str) -> Option<T>,
+    ) -> Result<Option<T>, Error> {
+        self.find(names).map(|(name, text)| parse(text).ok_or(Error::Setting { name, expected })).transpose()
+    }
+
+    /// Whether the setting has the second of two words.
+    fn choice(&self, names: &[&'static str], expected: &'static str, words: [&str; 2]) -> Result<Option<bool>, Error> {
+        self.parsed(names, expected, |text| Some(words.iter().position(|word| word.eq_ignore_ascii_case(text))? == 1))
+    }
+
+    fn topics(&self, name: &'static str) -> BTreeSet<String> {
+        self.find(&[name]).map(|(_, list)| topics(list)).unwrap_or_default()
+    }
+
+    fn protected_topics(&self, prefix: &str) -> Result<ProtectedTopics, Error> {
+        let publishing = self.topics_by_app(PUBLISHING)?;
+        let subscribing = self.topics_by_app(SUBSCRIBING)?;
+        let protected = self.topics(PROTECTED).into_iter().map(|topic| {
+            let [publishers, subscribers] = [&publishing, &subscribing].map(|lists| {
+                let granted = lists.iter().filter(|(_, list)| list.contains(&topic));
+                granted.map(|(app, _)| app.clone()).collect::<BTreeSet<String>>()
+            });
+            (format!("{prefix}{topic}"), TopicGrants { publishers, subscribers })
+        });
+        Ok(protected.collect())
+    }
+
+    /// The lists in `app1=a,b;app2=c`.
+    fn topics_by_app(&self, name: &'static str) -> Result<BTreeMap<String, BTreeSet<String>>, Error> {
+        let text = self.find(&[name]).map_or("", |(_, text)| text);
+        let mut lists = BTreeMap::<String, BTreeSet<String>>::new();
+        for entry in text.split(';').filter(|entry| !entry.trim().is_empty()) {
+            // With a comma in place of a semicolon, the next app would have no limit.
+            let (app, list) = entry
+                .split_once('=')
+                .filter(|(app, list)| !app.contains(',') && !list.contains('='))
+                .ok_or(Error::Setting { name, expected: "a list such as app1=topic1,topic2;app2=topic3" })?;
+            lists.entry(app.trim().to_owned()).or_default().extend(topics(list));
+        }
+        Ok(lists)
+    }
+}
+
+fn topics(list: &str) -> BTreeSet<String> {
+    list.split(',').map(str::trim).filter(|topic| !topic.is_empty()).map(str::to_owned).collect()
+}
+
+fn positive<T: Default + PartialEq>(value: Option<T>) -> Option<T> {
+    value.filter(|value| *value != T::default())
+}
+
+/// A duration of Go, or a number of milliseconds, as the component for Redis reads it.
+fn duration(text: &str) -> Option<Duration> {
+    text.parse().map(Duration::from_millis).ok().or_else(|| parse_go_duration(text).ok())
+}
+
+#[cfg(test)]
+#[path = "component_test.rs"]
+mod tests;

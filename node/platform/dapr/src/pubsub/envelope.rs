@@ -1,0 +1,524 @@
+//! Makes the event that the broker stores out of what an app publishes: a CloudEvent in JSON, or the raw bytes.
+//!
+//! JSON of the app stays text, so numbers keep their digits. The broker never reads an envelope: key and expiry are
+//! fields beside it.
+//!
+//! Sources: CloudEvents 1.0, "JSON Event Format"; Dapr's pages "Publishing & subscribing messages with Cloudevents",
+//! "Message Time-to-Live" and "How-To: Enable the transactional outbox pattern".
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::fmt::{Display, Write as _};
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::{Bytes, BytesMut};
+use callboard_types::Timestamp;
+use callboard_util::parse::duration::parse_go_duration;
+use callboard_util::parse::json::compact;
+use callboard_util::work::OverBudget;
+use chrono::{DateTime, SecondsFormat};
+use serde::de::{Deserializer, MapAccess, Visitor};
+use serde_json::value::RawValue;
+
+use crate::pubsub::broker_rules::{PublishTerms, PubsubRules, ROUTING_KEY, RuleError};
+
+/// The content type of an envelope.
+pub const CLOUD_EVENT: &str = "application/cloudevents+json";
+/// The content type of bytes.
+pub const BINARY: &str = "application/octet-stream";
+/// The `traceparent` of an event that has no trace.
+pub const NO_TRACE: &str = "00-00000000000000000000000000000000-0000000000000000-00";
+/// The `type` of an event, unless its publisher gives one.
+pub(crate) const DEFAULT_TYPE: &str = "com.dapr.event.sent";
+
+/// A longer time to live counts as this one, so that the year of `expiration` has four digits.
+const MAX_TIME_TO_LIVE: Duration = Duration::from_secs(290 * 365 * 86_400);
+/// How many fields of a new envelope differ from event to event.
+const USUAL_FIELDS: usize = 4;
+/// The most fields of an app's own envelope.
+pub(crate) const MAX_FIELDS: u64 = 1_000;
+/// The small events of one request share allocations of up to this size.
+const CHUNK_BYTES: usize = 16 << 10;
+
+/// The metadata of a publish. It travels with the event, and the subscriber gets it as headers.
+pub type EventMetadata = BTreeMap<String, String>;
+
+/// An event on its way to the broker.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OutgoingEvent {
+    /// The envelope, or the app's own bytes with `rawPayload`.
+    pub payload: Bytes,
+    /// All metadata of the publish.
+    pub metadata: EventMetadata,
+    /// The order key, such as the metadata `partitionKey`. Events with the same key arrive in order.
+    pub key: Option<String>,
+    /// From this time on, the event is not delivered.
+    pub expires_at: Option<Timestamp>,
+    /// Before this time, the event is not delivered.
+    pub due_at: Option<Timestamp>,
+}
+
+/// Who publishes, where and when. All events of one request have the same origin.
+#[derive(Debug, Clone, Copy)]
+pub struct EventOrigin<'a> {
+    /// The publisher, which is the `source` of its events.
+    pub app_id: &'a str,
+    /// The name of the Component.
+    pub pubsub: &'a str,
+    /// What the Component makes of the metadata.
+    pub rules: &'a PubsubRules,
+    /// The topic as the app names it.
+    pub topic: &'a str,
+    /// W3C Trace Context. Empty: there is no trace.
+    pub traceparent: &'a str,
+    /// W3C Trace Context. May be empty.
+    pub tracestate: &'a str,
+    /// The wall clock of the node.
+    pub now: Timestamp,
+}
+
+/// Why there is no event.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// The metadata `rawPayload` has this value.
+    #[error("rawPayload value must be a valid boolean: actual is '{0}'")]
+    RawPayload(String),
+    /// The metadata asks for something that the broker cannot do.
+    #[error(transparent)]
+    Rule(#[from] RuleError),
+    /// The content type is [`CLOUD_EVENT`], but the data is no JSON object. The text is the parser's.
+    #[error("{0}")]
+    NoCloudEvent(String),
+    /// The envelope has too many fields.
+    #[error(transparent)]
+    OverBudget(#[from] OverBudget),
+}
+
+/// How an envelope carries data of a content type.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ContentKind {
+    /// `application/json`.
+    Json,
+    /// [`CLOUD_EVENT`].
+    CloudEvent,
+    /// `text/*` and `application/xml`.
+    Text,
+    /// [`BINARY`], and the types of Protocol Buffers.
+    Binary,
+    /// All other types. An envelope carries them as text.
+    Other,
+}
+
+impl ContentKind {
+    /// Parameters and capital letters do not matter.
+    pub fn of(content_type: &str) -> Self {
+        if content_type == "application/json" {
+            return Self::Json;
+        }
+        let mut essence = Cow::from(content_type.split(';').next().unwrap_or_default().trim());
+        if essence.bytes().any(|byte| byte.is_ascii_uppercase()) {
+            essence.to_mut().make_ascii_lowercase();
+        }
+        match &*essence {
+            "application/json" => Self::Json,
+            CLOUD_EVENT => Self::CloudEvent,
+            BINARY | "application/cloudevents+protobuf" | "application/x-protobuf" => Self::Binary,
+            essence if essence.starts_with("text/") || essence == "application/xml" => Self::Text,
+            _ => Self::Other,
+        }
+    }
+}
+
+/// Makes the events of one request. Most fields of their envelopes are the same, and it writes those only once.
+#[derive(Debug)]
+pub struct EventMaker<'a> {
+    origin: EventOrigin<'a>,
+    /// The JSON object of the fields that the origin gives.
+    shared: Bytes,
+    /// The id and the envelope of the last event. The next event uses their memory again.
+    id: String,
+    json: Vec<u8>,
+    chunk: PayloadChunk,
+}
+
+/// The memory for the next payloads. An allocation for each one would cost more than its JSON.
+#[derive(Debug, Default)]
+struct PayloadChunk {
+    room: BytesMut,
+    /// The bytes of all payloads so far.
+    used: usize,
+}
+
+impl PayloadChunk {
+    /// Queues count only payloads. So the chunks grow with them, and a request holds at most three times as much.
+    fn copy(&mut self, payload: &[u8]) -> Bytes {
+        let chunk = &mut self.room;
+        if chunk.capacity() < payload.len() {
+            // The rest of a chunk is lost, and it is less than the payload that does not fit.
+            *chunk = BytesMut::with_capacity(payload.len().max(self.used.min(CHUNK_BYTES)));
+        }
+        self.used += payload.len();
+        chunk.extend_from_slice(payload);
+        chunk.split().freeze()
+    }
+}
+
+impl EventMaker<'_> {
+    /// The event for published data. `id` is a new random UUID. An empty `content_type` means text.
+    ///
+    /// # Errors
+    ///
+    /// The metadata cannot be obeyed, or the app's own envelope is no JSON object.
+    pub fn event(
+        &mut self,
+        id: impl Display,
+        data: &[u8],
+        content_type: &str,
+        mut metadata: EventMetadata,
+    ) -> Result<OutgoingEvent, Error> {
+        let origin = &self.origin;
+        let terms = origin.rules.of_publish(origin.now, |name| metadata_value(&metadata, name))?;
+        let expiry = origin.expiry(&metadata, terms.due_at);
+        if is_raw(&metadata)? {
+            // Without an envelope, only the metadata can carry the trace.
+            for (name, value) in [("traceid", origin.traceparent), ("tracestate", origin.tracestate)] {
+                if !value.is_empty() {
+                    metadata.entry(name.to_owned()).or_insert_with(|| value.to_owned());
+                }
+            }
+            return Ok(outgoing(self.chunk.copy(data), expiry, metadata, terms));
+        }
+        self.id.clear();
+        write!(self.id, "{id}").expect("a string takes every write");
+        let is_of_app = ContentKind::of(content_type) == ContentKind::CloudEvent;
+        let mut fields = if is_of_app {
+            EnvelopeFields::of_app(data)?
+        } else {
+            EnvelopeFields::around(&self.id, data, content_type)
+        };
+        let expires_at = fields.set_expiration(expiry);
+        if is_of_app || fields.set_overrides(&metadata) {
+            origin.fill(&mut fields);
+            fields.write_json(b"{}", &mut self.json);
+        } else {
+            fields.write_json(&self.shared, &mut self.json);
+        }
+        Ok(outgoing(self.chunk.copy(&self.json), expires_at, metadata, terms))
+    }
+}
+
+impl<'a> EventOrigin<'a> {
+    /// Prepares the events of one request.
+    pub fn events(self) -> EventMaker<'a> {
+        let mut shared = EnvelopeFields::default();
+        self.fill(&mut shared);
+        EventMaker {
+            origin: self,
+            shared: shared.to_json(),
+            id: String::new(),
+            json: Vec::new(),
+            chunk: PayloadChunk::default(),
+        }
+    }
+
+    /// The event for one upsert of a state transaction. `id` is a new random UUID, and `metadata` is that of the
+    /// operation: `contentType` describes the value, and each entry but `id` and the data becomes a field.
+    ///
+    /// # Errors
+    ///
+    /// The metadata cannot be obeyed.
+    pub fn outbox_event(
+        &self,
+        id: impl Display,
+        value: &[u8],
+        metadata: &EventMetadata,
+    ) -> Result<OutgoingEvent, Error> {
+        // This key places the state, so any other name of the order key comes first.
+        const OF_STATE: &str = "partitionKey";
+        let mut terms =
+            self.rules.of_publish(self.now, |name| metadata_value(metadata, name).filter(|_| name != OF_STATE))?;
+        terms.key = terms.key.or_else(|| metadata_value(metadata, OF_STATE).map(str::to_owned));
+        let content_type = metadata_value(metadata, "contentType").unwrap_or_default();
+        let id = format!("outbox-{id}");
+        let mut fields = EnvelopeFields::around(&id, value, content_type);
+        self.fill(&mut fields);
+        let is_field = |name: &str| !matches!(name, "id" | "data" | "data_base64");
+        let given = metadata.iter().filter(|(name, _)| is_field(name));
+        fields.set_all(given.map(|(name, value)| (name.into(), value.as_str())).collect());
+        // A time to live in this metadata is that of the state, not of the event.
+        let expires_at = self.expiry(&EventMetadata::new(), terms.due_at);
+        let routing = metadata_value(metadata, ROUTING_KEY).map(|key| (ROUTING_KEY.to_owned(), key.to_owned()));
+        Ok(outgoing(fields.to_json(), expires_at, routing.into_iter().collect(), terms))
+    }
+
+    /// Adds the fields that the publisher has not given.
+    fn fill(&self, fields: &mut EnvelopeFields<'a>) {
+        fields.set("topic", self.topic);
+        fields.set("pubsubname", self.pubsub);
+        if !fields.has("traceid") {
+            // CloudEvents knows only `traceparent`. An app that sets it continues its own trace.
+            let own = fields.text("traceparent");
+            let of_request = if self.traceparent.is_empty() { NO_TRACE } else { self.traceparent };
+            fields.set_trace(own.map_or(Cow::from(of_request), Cow::from));
+        }
+        let source = if self.app_id.is_empty() { "Dapr" } else { self.app_id };
+        for (name, value) in [
+            ("source", Cow::from(source)),
+            ("type", DEFAULT_TYPE.into()),
+            ("specversion", "1.0".into()),
+            ("time", time_text(self.now).into()),
+            ("tracestate", self.tracestate.into()),
+        ] {
+            if !fields.has(name) {
+                fields.set(name, value);
+            }
+        }
+    }
+
+    /// The end of the time to live, which begins when the event is due.
+    fn expiry(&self, metadata: &EventMetadata, due_at: Option<Timestamp>) -> Option<Timestamp> {
+        let span = time_to_live(metadata).or(self.rules.default_ttl)?;
+        Some(due_at.unwrap_or(self.now).max(self.now).saturating_add(span.min(MAX_TIME_TO_LIVE)))
+    }
+}
+
+/// Whether the metadata of a publish or a subscription has `rawPayload: true`.
+///
+/// # Errors
+///
+/// The value is none that Go reads as a boolean.
+pub fn is_raw(metadata: &EventMetadata) -> Result<bool, Error> {
+    match metadata_value(metadata, "rawPayload") {
+        Some("1" | "t" | "T" | "TRUE" | "true" | "True") => Ok(true),
+        None | Some("0" | "f" | "F" | "FALSE" | "false" | "False") => Ok(false),
+        Some(other) => Err(Error::RawPayload(other.to_owned())),
+    }
+}
+
+/// The value of an entry, unless it is empty. Capital letters in its name do not matter.
+pub fn metadata_value<'a>(metadata: &'a EventMetadata, name: &str) -> Option<&'a str> {
+    let found = metadata.iter().find(|(key, value)| key.eq_ignore_ascii_case(name) && !value.is_empty());
+    found.map(|(_, value)| value.as_str())
+}
+
+/// The value of the metadata `cloudevent.<field>`.
+fn overridden<'a>(metadata: &'a EventMetadata, field: &str) -> Option<&'a str> {
+    metadata.iter().find_map(|(key, value)| {
+        let (prefix, name) = key.split_once('.')?;
+        let is_it = prefix.eq_ignore_ascii_case("cloudevent") && name.eq_ignore_ascii_case(field);
+        (is_it && !value.is_empty()).then_some(value.as_str())
+    })
+}
+
+/// Whole seconds, or a duration of Go. As in Dapr, other values are ignored.
+fn time_to_live(metadata: &EventMetadata) -> Option<Duration> {
+    let text = metadata_value(metadata, "ttl").or_else(|| metadata_value(metadata, "ttlInSeconds"))?;
+    let span = text.parse().map(Duration::from_secs).ok().or_else(|| parse_go_duration(text).ok())?;
+    (!span.is_zero()).then_some(span)
+}
+
+fn outgoing(
+    payload: Bytes,
+    expires_at: Option<Timestamp>,
+    metadata: EventMetadata,
+    terms: PublishTerms,
+) -> OutgoingEvent {
+    OutgoingEvent { payload, key: terms.key, metadata, expires_at, due_at: terms.due_at }
+}
+
+/// RFC 3339 in UTC, in whole seconds.
+fn time_text(at: Timestamp) -> String {
+    DateTime::from_timestamp_micros(at.as_micros()).unwrap_or_default().to_rfc3339_opts(SecondsFormat::Secs, true)
+}
+
+fn read_time(text: &str) -> Option<Timestamp> {
+    DateTime::parse_from_rfc3339(text).ok().map(|time| Timestamp::from_micros(time.timestamp_micros()))
+}
+
+/// The JSON text of each field of an envelope that may have `most` of them.
+pub(crate) fn read_fields(envelope: &[u8], most: u64) -> Result<BTreeMap<String, &RawValue>, Error> {
+    let mut json = serde_json::Deserializer::from_slice(envelope);
+    let fields = json.deserialize_map(LimitedFields(most)).and_then(|fields| json.end().map(|()| fields));
+    let fields = fields.map_err(|error| Error::NoCloudEvent(error.to_string()))?;
+    OverBudget::at_most(fields.len() as u64, most, "fields in its CloudEvent")?;
+    Ok(fields)
+}
+
+/// Keeps only one more than so many fields, because small ones grow much in memory.
+struct LimitedFields(u64);
+
+impl<'de> Visitor<'de> for LimitedFields {
+    type Value = BTreeMap<String, &'de RawValue>;
+
+    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("a map")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut given: A) -> Result<Self::Value, A::Error> {
+        let mut fields = BTreeMap::new();
+        while let Some((name, json)) = given.next_entry()? {
+            if fields.len() as u64 <= self.0 {
+                fields.insert(name, json);
+            }
+        }
+        Ok(fields)
+    }
+}
+
+/// The fields of an envelope, each name once. They borrow their texts, which are copied only into the JSON.
+#[derive(Debug)]
+pub(crate) struct EnvelopeFields<'a>(Vec<(Cow<'a, str>, FieldValue<'a>)>);
+
+impl Default for EnvelopeFields<'_> {
+    fn default() -> Self {
+        Self(Vec::with_capacity(USUAL_FIELDS))
+    }
+}
+
+#[derive(Debug)]
+enum FieldValue<'a> {
+    /// The content of a JSON string.
+    Text(Cow<'a, str>),
+    /// Any JSON value, as the app has written it.
+    Json(Cow<'a, str>),
+}
+
+impl<'a> EnvelopeFields<'a> {
+    /// The fields of a new envelope that differ from event to event.
+    fn around(id: &'a str, data: &'a [u8], content_type: &'a str) -> Self {
+        let mut fields = Self::default();
+        fields.set("id", id);
+        fields.set("datacontenttype", if content_type.is_empty() { "text/plain" } else { content_type });
+        let kind = ContentKind::of(content_type);
+        match std::str::from_utf8(data) {
+            Ok(text) if kind == ContentKind::Json && serde_json::from_str::<&RawValue>(text).is_ok() => {
+                fields.put("data", FieldValue::Json(compact(text)));
+            }
+            Ok(text) if kind != ContentKind::Binary => fields.set("data", text),
+            // A JSON string cannot hold bytes that are not UTF-8.
+            Ok(_) | Err(_) => fields.set_bytes(data),
+        }
+        fields
+    }
+
+    /// The fields of the app's own envelope.
+    fn of_app(data: &'a [u8]) -> Result<Self, Error> {
+        let given = read_fields(data, MAX_FIELDS)?;
+        Ok(Self(given.into_iter().map(|(name, json)| (name.into(), FieldValue::Json(compact(json.get())))).collect()))
+    }
+
+    /// When the event expires: at the end of its time to live, or else by the field of the app's own envelope.
+    fn set_expiration(&mut self, expiry: Option<Timestamp>) -> Option<Timestamp> {
+        let Some(at) = expiry else { return read_time(&self.text("expiration")?) };
+        self.set("expiration", time_text(at));
+        Some(at)
+    }
+
+    /// Sets the fields that the metadata `cloudevent.<field>` gives, and returns whether there is one.
+    fn set_overrides(&mut self, metadata: &'a EventMetadata) -> bool {
+        let mut has_any = false;
+        // `traceparent` comes after `traceid`, so it wins.
+        for name in ["id", "source", "type", "subject", "traceid", "traceparent", "tracestate"] {
+            let Some(value) = overridden(metadata, name) else { continue };
+            has_any = true;
+            if matches!(name, "traceid" | "traceparent") {
+                self.set_trace(value);
+            } else {
+                self.set(name, value);
+            }
+        }
+        has_any
+    }
+
+    pub fn set(&mut self, name: &'static str, text: impl Into<Cow<'a, str>>) {
+        self.put(name, FieldValue::Text(text.into()));
+    }
+
+    /// Sets fields whose names a client has chosen. They may be many, so this does not search for each one.
+    pub fn set_all(&mut self, texts: BTreeMap<Cow<'a, str>, &'a str>) {
+        self.0.retain(|(name, _)| !texts.contains_key(name));
+        self.0.extend(texts.into_iter().map(|(name, text)| (name, FieldValue::Text(text.into()))));
+    }
+
+    pub fn set_bytes(&mut self, data: &[u8]) {
+        self.set("data_base64", STANDARD.encode(data));
+    }
+
+    pub fn set_trace(&mut self, traceparent: impl Into<Cow<'a, str>>) {
+        let traceparent = traceparent.into();
+        self.set("traceid", traceparent.clone());
+        self.set("traceparent", traceparent);
+    }
+
+    pub fn to_json(&self) -> Bytes {
+        let mut out = Vec::new();
+        self.write_json(b"{}", &mut out);
+        out.into()
+    }
+
+    /// Replaces `out` by one object with these fields, and then the members of the compact object `other`.
+    fn write_json(&self, other: &[u8], out: &mut Vec<u8>) {
+        let size = |(name, value): &(Cow<'_, str>, FieldValue<'_>)| match value {
+            FieldValue::Text(text) => name.len() + text.len() + 6,
+            FieldValue::Json(json) => name.len() + json.len() + 4,
+        };
+        out.clear();
+        out.reserve(self.0.iter().map(size).sum::<usize>() + other.len());
+        out.push(b'{');
+        for (name, value) in &self.0 {
+            if out.len() > 1 {
+                out.push(b',');
+            }
+            write_string(name, out);
+            out.push(b':');
+            match value {
+                FieldValue::Text(text) => write_string(text, out),
+                FieldValue::Json(json) => out.extend_from_slice(json.as_bytes()),
+            }
+        }
+        if out.len() > 1 && other != b"{}" {
+            out.push(b',');
+        }
+        out.extend_from_slice(&other[1..]);
+    }
+
+    fn put(&mut self, name: &'static str, value: FieldValue<'a>) {
+        match self.0.iter_mut().find(|(known, _)| known == name) {
+            Some((_, known)) => *known = value,
+            None => self.0.push((name.into(), value)),
+        }
+    }
+
+    fn get(&self, name: &str) -> Option<&FieldValue<'a>> {
+        self.0.iter().find_map(|(known, value)| (known == name).then_some(value))
+    }
+
+    fn has(&self, name: &str) -> bool {
+        self.get(name).is_some_and(|value| !matches!(value, FieldValue::Json(json) if json == "null"))
+    }
+
+    /// A field, if it is a string and not empty.
+    fn text(&self, name: &str) -> Option<String> {
+        let text = match self.get(name)? {
+            FieldValue::Text(text) => text.to_string(),
+            FieldValue::Json(json) => serde_json::from_str(json).ok()?,
+        };
+        (!text.is_empty()).then_some(text)
+    }
+}
+
+fn write_string(text: &str, out: &mut Vec<u8>) {
+    // Few texts need an escape. Without an early end, the compiler checks many bytes at once.
+    if text.bytes().fold(false, |found, byte| found | (byte < b' ') | (byte == b'"') | (byte == b'\\')) {
+        return serde_json::to_writer(out, text).expect("a vector takes every write");
+    }
+    out.push(b'"');
+    out.extend_from_slice(text.as_bytes());
+    out.push(b'"');
+}
+
+#[cfg(test)]
+#[path = "envelope_test.rs"]
+mod tests;

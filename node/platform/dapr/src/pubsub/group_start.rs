@@ -1,0 +1,51 @@
+//! Where a new consumer group begins, and whether it ends with its node.
+//!
+//! The user's offset counts first. Without one, an ephemeral group begins now, the first durable group of a topic gets
+//! everything, and a later one begins where the named broker would let it. The log orders the registrations, so all
+//! shards agree on the first group, also for a subscription with a wildcard.
+//!
+//! Source: Dapr's components. That of Redis creates a group at the id 0, and that of `JetStream` delivers all by
+//! default. Kafka's begins at the newest offset. The others give a group a new queue, which is empty.
+
+use serde::{Deserialize, Serialize};
+
+use super::broker_kind::BrokerKind;
+
+/// A group whose name has this placeholder is ephemeral.
+pub const UUID_PLACEHOLDER: &str = "{uuid}";
+
+/// Which of the kept events a new group gets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub enum GroupStart {
+    /// All.
+    #[default]
+    Oldest,
+    /// None.
+    Now,
+    /// All if it is the first durable group of the topic, and otherwise none.
+    NowUnlessFirst,
+    /// Those from this Unix time on, in seconds.
+    At(u32),
+}
+
+impl GroupStart {
+    /// The start of a group for which the user has set no offset.
+    pub fn usual(broker: BrokerKind, is_ephemeral: bool) -> Self {
+        if is_ephemeral {
+            Self::Now
+        } else if matches!(broker, BrokerKind::BuiltIn | BrokerKind::Redis | BrokerKind::JetStream) {
+            Self::Oldest
+        } else {
+            Self::NowUnlessFirst
+        }
+    }
+
+    /// Reads an offset in the words of Callboard, Kafka, `JetStream`, Pulsar or `RocketMQ`.
+    pub(crate) fn named(word: &str) -> Option<Self> {
+        match word.to_ascii_lowercase().replace('_', "").as_str() {
+            "oldest" | "all" | "earliest" | "consumefromfirstoffset" => Some(Self::Oldest),
+            "now" | "newest" | "new" | "latest" | "consumefromlastoffset" => Some(Self::Now),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! The regular expression of CEL's `matches`. It is compiled once, and each use pays for its worst case: the length of
+//! the text times the states of the automaton.
+//!
+//! Source: "Syntax" in the wiki of RE2, to which CEL's language definition refers.
+
+use callboard_util::work::{OverBudget, WorkBudget};
+use regex::{Regex, RegexBuilder};
+
+/// The library does not tell the size of an automaton. So its limit begins here, in bytes, and doubles until it fits.
+const SMALLEST: usize = 512;
+/// The most bytes for the automata of one expression.
+pub const MAX_PATTERN_BYTES: usize = 512 << 10;
+const STATE_BYTES: usize = 32;
+/// What the cache of a search may need beyond the size of its automaton, in bytes.
+const CACHE_BYTES: usize = 32 << 10;
+/// The steps to compile any pattern. They limit how many patterns an app can have.
+const PATTERN_STEPS: u64 = 1 << 19;
+/// The steps of an attempt to compile: for a byte of the automaton, and for a byte of the pattern.
+const SIZE_STEPS: usize = 32;
+const TEXT_STEPS: usize = 1 << 10;
+/// The same for a class with the flag `i`: the library visits each of up to a million characters.
+const FOLDING_STEPS: usize = 1 << 21;
+
+#[derive(Debug)]
+pub struct CelPattern {
+    regex: Regex,
+    /// The automaton has at most so many bytes.
+    pub size: usize,
+}
+
+/// Why a pattern does not compile.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("the pattern of matches is no regular expression")]
+    Syntax,
+    #[error("the patterns of matches need more than {MAX_PATTERN_BYTES} bytes: use smaller counts of repetitions")]
+    TooLarge,
+    #[error(transparent)]
+    OverBudget(#[from] OverBudget),
+}
+
+impl CelPattern {
+    /// The automaton may have `room` bytes.
+    pub fn compile(pattern: &str, room: usize, budget: &WorkBudget) -> Result<Self, Error> {
+        budget.spend(PATTERN_STEPS)?;
+        let parsing = pattern.len() * TEXT_STEPS + folded_classes(pattern) * FOLDING_STEPS;
+        let mut builder = RegexBuilder::new(&with_ascii_classes(pattern));
+        let mut size = SMALLEST;
+        while size <= room {
+            budget.spend((parsing + size * SIZE_STEPS) as u64)?;
+            match builder.size_limit(size).dfa_size_limit(size + CACHE_BYTES).build() {
+                Ok(regex) => return Ok(Self { regex, size }),
+                Err(regex::Error::CompiledTooBig(_)) => size *= 2,
+                Err(_syntax) => return Err(Error::Syntax),
+            }
+        }
+        Err(Error::TooLarge)
+    }
+
+    /// Whether a part of the text matches.
+    pub fn is_match(&self, text: &str, budget: &WorkBudget) -> Result<bool, OverBudget> {
+        budget.spend((text.len() as u64 + 1) * (self.size / STATE_BYTES) as u64)?;
+        Ok(self.regex.is_match(text))
+    }
+}
+
+/// At most so many classes of the pattern are under the flag `i`. With the flag `x`, white space can hide it.
+fn folded_classes(pattern: &str) -> usize {
+    let mut flags = pattern.split("(?").skip(1).flat_map(|rest| rest.chars().take_while(char::is_ascii_alphabetic));
+    if !flags.any(|flag| matches!(flag, 'i' | 'x')) {
+        return 0;
+    }
+    let signs = ["[", "&&", "--", "~~", r"\p", r"\P", r"\D", r"\S", r"\W"];
+    signs.iter().map(|sign| pattern.matches(sign).count()).sum()
+}
+
+/// In RE2, `\d`, `\s`, `\w` and `\b` know only ASCII. The library's `\w` has all scripts, and a thousand states.
+fn with_ascii_classes(pattern: &str) -> String {
+    let mut ascii = String::new();
+    let mut letters = pattern.chars();
+    while let Some(letter) = letters.next() {
+        match if letter == '\\' { letters.next() } else { None } {
+            Some('d') => ascii.push_str("[0-9]"),
+            Some('D') => ascii.push_str("[^0-9]"),
+            Some('s') => ascii.push_str(r"[\t\n\f\r\x20]"),
+            Some('S') => ascii.push_str(r"[^\t\n\f\r\x20]"),
+            Some('w') => ascii.push_str("[0-9A-Za-z_]"),
+            Some('W') => ascii.push_str("[^0-9A-Za-z_]"),
+            Some('b') => ascii.push_str(r"(?-u:\b)"),
+            Some('B') => ascii.push_str(r"(?-u:\B)"),
+            escaped => ascii.extend([letter].into_iter().chain(escaped)),
+        }
+    }
+    ascii
+}

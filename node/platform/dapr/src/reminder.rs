@@ -1,0 +1,312 @@
+//! One reminder: what a request contains, what a listing shows, what the app gets, and what follows a failed attempt.
+//!
+//! The texts of a request are kept as given, because answers repeat them and the owner rebuilds the [`Schedule`] from
+//! them. [`ReminderRequest::plan`] turns relative times into absolute ones, once, by the clock of the node that
+//! proposes the command.
+//!
+//! Failures. A policy decides how many *attempts* one occurrence gets. An attempt counts only if the app has answered
+//! or has not answered in time, but not if a host was lost or an owner was fenced. After the last attempt the
+//! occurrence is given up and the schedule continues. Many retries without an interval would keep the app busy without
+//! pause. So attempts are at least [`RETRY_FLOOR`] apart after [`UNPACED_ATTEMPTS`], or from the first one if the
+//! policy has no limit.
+//!
+//! *Deliberately absent:* the machine's row types (this crate does not know them; the fields match one to one), the due
+//! table (in `callboard-actors-core`), a clock.
+
+pub mod job;
+pub mod schedule;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use callboard_types::{FailurePolicy, Timestamp};
+use callboard_util::parse::duration::{self, parse_period};
+use callboard_util::parse::json::{self, JsonFields, compact, quoted};
+use serde_json::value::RawValue;
+
+use job::JobSchedule;
+use schedule::Schedule;
+
+/// The least time between attempts of a policy that has no limit, or that has used up its unpaced attempts.
+pub const RETRY_FLOOR: Duration = Duration::from_millis(100);
+
+/// How many attempts of a policy with a limit follow each other at the policy's own interval.
+pub const UNPACED_ATTEMPTS: u32 = 16;
+
+/// What follows a failed attempt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AfterFailure {
+    /// The occurrence gets another attempt.
+    Retry {
+        /// The pause before it.
+        after: Duration,
+    },
+    /// The occurrence is dropped, and the schedule continues.
+    GiveUp,
+}
+
+/// `attempts`: how many the occurrence has had, including the failed one.
+pub fn after_failure(policy: FailurePolicy, attempts: u32) -> AfterFailure {
+    let FailurePolicy::Constant { interval_micros, max_retries } = policy else { return AfterFailure::GiveUp };
+    if max_retries.is_some_and(|max| attempts > max) {
+        return AfterFailure::GiveUp;
+    }
+    let unpaced = max_retries.is_some() && attempts < UNPACED_ATTEMPTS;
+    let floor = if unpaced { Duration::ZERO } else { RETRY_FLOOR };
+    AfterFailure::Retry { after: Duration::from_micros(interval_micros).max(floor) }
+}
+
+/// The body of a reminder registration.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReminderRequest {
+    /// Compact JSON text; `None`: no `data` was given, which is not the same as `null`.
+    pub data: Option<Bytes>,
+    /// When it fires first: an instant or a duration, as given. Empty: one period after the registration.
+    pub due_time: String,
+    /// The time between firings, perhaps after `Rn/`, as given. Empty: it fires once.
+    pub period: String,
+    /// When it ends: an instant or a duration, as given. Empty: never.
+    pub ttl: String,
+    /// `false`: an existing reminder of the name is an error.
+    pub overwrite: bool,
+    /// From `failurePolicy`; Dapr's default if the body has none.
+    pub policy: FailurePolicy,
+}
+
+/// A request with absolute times, which the command contains in addition to the texts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ReminderPlan {
+    /// When the first occurrence is due.
+    pub due: Timestamp,
+    /// Total number of firings; `None`: no limit.
+    pub repeats: Option<u64>,
+    /// No occurrence is due after this instant (inclusive).
+    pub expires_at: Option<Timestamp>,
+}
+
+impl ReminderRequest {
+    /// Reads the JSON body of a registration.
+    ///
+    /// # Errors
+    ///
+    /// Not a JSON object, or a known member of the wrong type.
+    pub fn from_json(body: &[u8]) -> Result<Self, json::Error> {
+        let fields = JsonFields::parse(body)?;
+        Ok(Self {
+            data: data_member(&fields),
+            due_time: fields.string("dueTime")?.unwrap_or_default(),
+            period: fields.string("period")?.unwrap_or_default(),
+            ttl: fields.string("ttl")?.unwrap_or_default(),
+            overwrite: fields.bool("overwrite")?.unwrap_or(true),
+            policy: policy_member(&fields)?,
+        })
+    }
+
+    /// # Errors
+    ///
+    /// The texts give no schedule.
+    pub fn plan(&self, now: Timestamp) -> Result<ReminderPlan, schedule::Error> {
+        Ok(Schedule::reminder(&self.due_time, &self.period, &self.ttl, now)?.plan())
+    }
+}
+
+/// The schedule of what is stored as a reminder, which may be a job.
+#[derive(Debug, Clone)]
+pub enum StoredSchedule {
+    /// Of an actor: due time, period and ttl in Dapr's grammar.
+    Reminder(Schedule),
+    /// Of an app: the period is `@every ...` or a cron expression.
+    Job(JobSchedule),
+}
+
+impl StoredSchedule {
+    /// Reads due time, period and ttl as they were given at `registered`.
+    ///
+    /// # Errors
+    ///
+    /// They give no schedule. The text says why.
+    pub fn read(
+        actor_type: &str,
+        (due_time, period, ttl): (&str, &str, &str),
+        repeats: Option<u64>,
+        registered: Timestamp,
+    ) -> Result<Self, String> {
+        match job::app_of(actor_type) {
+            Some(_) => JobSchedule::new(due_time, period, repeats, ttl, registered)
+                .map(StoredSchedule::Job)
+                .map_err(|error| error.to_string()),
+            None => Schedule::reminder(due_time, period, ttl, registered)
+                .map(StoredSchedule::Reminder)
+                .map_err(|error| error.to_string()),
+        }
+    }
+
+    /// The absolute times for the command that stores it.
+    pub fn plan(&self) -> ReminderPlan {
+        match self {
+            StoredSchedule::Reminder(schedule) => schedule.plan(),
+            StoredSchedule::Job(schedule) => schedule.plan(),
+        }
+    }
+
+    /// When the occurrence after this one is due; `None`: there is none.
+    pub fn next(&self, due: Timestamp, occurrence: u64) -> Option<Timestamp> {
+        match self {
+            StoredSchedule::Reminder(schedule) => schedule.next(due, occurrence),
+            StoredSchedule::Job(schedule) => schedule.next(due, occurrence),
+        }
+    }
+
+    /// When the last occurrence that is due at `now` was due, and how many it comes after this one.
+    pub fn last_due(&self, due: Timestamp, occurrence: u64, now: Timestamp) -> (Timestamp, u64) {
+        let Some(next) = self.next(due, occurrence).filter(|next| due < *next && *next <= now) else { return (due, 0) };
+        let ReminderPlan { repeats, expires_at, .. } = self.plan();
+        let end = expires_at.map_or(now, |end| end.min(now));
+        let most = repeats.map_or(u64::MAX, |total| total.saturating_sub(occurrence).saturating_sub(1));
+        let (last, steps) = match self {
+            StoredSchedule::Reminder(schedule) => schedule.last_up_to(next, end, most),
+            StoredSchedule::Job(schedule) => schedule.last_up_to(next, end, most),
+        };
+        (last, steps.saturating_add(1))
+    }
+}
+
+/// The `data` member as compact JSON text.
+pub fn data_member(fields: &JsonFields<'_>) -> Option<Bytes> {
+    fields.raw("data").map(|text| Bytes::from(compact(text).into_owned()))
+}
+
+/// Protobuf-JSON of Dapr's `JobFailurePolicy`, under its own key or the one that Python's SDK sends.
+fn policy_member(fields: &JsonFields<'_>) -> Result<FailurePolicy, json::Error> {
+    const SHAPE: &str = "{\"drop\":{}} or {\"constant\":{\"interval\":...,\"maxRetries\":...}}";
+    let malformed = json::Error::Field { field: "failurePolicy", expected: SHAPE };
+    let policy = match fields.object("failure_policy")? {
+        None => fields.object("failurePolicy")?,
+        some => some,
+    };
+    let Some(policy) = policy else { return Ok(FailurePolicy::default()) };
+    match (policy.object("drop")?, policy.object("constant")?) {
+        (None, None) if policy.is_empty() => Ok(FailurePolicy::default()),
+        (Some(_), None) => Ok(FailurePolicy::Drop),
+        (None, Some(constant)) => Ok(FailurePolicy::Constant {
+            interval_micros: constant.given("interval").map_or(Some(0), interval_micros).ok_or(malformed.clone())?,
+            max_retries: match constant.given("maxRetries").or_else(|| constant.given("max_retries")) {
+                None => None,
+                Some(text) => Some(text.trim_matches('"').parse().map_err(|_| malformed)?),
+            },
+        }),
+        (None, None) | (Some(_), Some(_)) => Err(malformed),
+    }
+}
+
+/// A length of time in JSON: a Go duration (`"1s"`, `"0h0m1s0ms0µs"`, protobuf's `"1.5s"`) or a number of seconds.
+fn interval_micros(text: &str) -> Option<u64> {
+    // The tree of a long text could be very large.
+    if text.len() > duration::MAX_TIME_TEXT && !text.starts_with('"') {
+        return None;
+    }
+    let span = match serde_json::from_str::<serde_json::Value>(text).ok()? {
+        serde_json::Value::String(text) if text.is_empty() => Duration::ZERO,
+        serde_json::Value::String(text) => duration::parse_go_duration(&text).ok()?,
+        serde_json::Value::Number(seconds) => Duration::try_from_secs_f64(seconds.as_f64()?).ok()?,
+        serde_json::Value::Null
+        | serde_json::Value::Bool(_)
+        | serde_json::Value::Array(_)
+        | serde_json::Value::Object(_) => return None,
+    };
+    u64::try_from(span.as_nanos().div_ceil(1_000)).ok()
+}
+
+/// A policy in the form in which requests have it.
+pub fn policy_json(policy: FailurePolicy) -> serde_json::Value {
+    match policy {
+        FailurePolicy::Drop => serde_json::json!({"drop": {}}),
+        FailurePolicy::Constant { interval_micros, max_retries } => {
+            let mut constant = serde_json::json!({"interval": format!("{}s", interval_micros as f64 / 1e6)});
+            if let Some(retries) = max_retries {
+                constant["maxRetries"] = retries.into();
+            }
+            serde_json::json!({"constant": constant})
+        }
+    }
+}
+
+/// A reminder as its GET and its listing show it. What they show can be registered again, and gives the same schedule.
+#[derive(Debug, Clone, Copy)]
+pub struct ReminderView<'a> {
+    /// Shown as `actorType`.
+    pub actor_type: &'a str,
+    /// Shown as `actorID`.
+    pub actor_id: &'a str,
+    /// Compact JSON text.
+    pub data: Option<&'a [u8]>,
+    /// The texts as given.
+    pub due_time: &'a str,
+    /// As given; [`ReminderView::period`] has the form that is shown.
+    pub period: &'a str,
+    /// As given; empty: not shown.
+    pub ttl: &'a str,
+    /// Shown only if it is not the default.
+    pub policy: FailurePolicy,
+}
+
+impl ReminderView<'_> {
+    /// `@every <Go duration>`, as Dapr shows it. A period of which that form says only a part is shown as given: one
+    /// with a number of firings, or with months. A negative period means no repetition, as zero does.
+    pub fn period(&self) -> Option<String> {
+        let period = parse_period(self.period).ok()??;
+        if period.interval.is_negative() {
+            return Some("@every 0s".to_owned());
+        }
+        let every = period.interval.go_text().map(|text| format!("@every {text}"));
+        let whole = every.filter(|text| parse_period(text) == Ok(Some(period)));
+        Some(whole.unwrap_or_else(|| self.period.to_owned()))
+    }
+
+    /// The JSON object, without members that are absent.
+    pub fn to_json(&self) -> String {
+        let mut out = format!("{{\"actorID\":{},\"actorType\":{}", quoted(self.actor_id), quoted(self.actor_type));
+        let mut member = |name: &str, json: &str| {
+            out.push_str(&format!(",\"{name}\":{json}"));
+        };
+        if let Some(data) = self.data.and_then(json_text) {
+            member("data", data);
+        }
+        if !self.due_time.is_empty() {
+            member("dueTime", &quoted(self.due_time));
+        }
+        if let Some(period) = self.period() {
+            member("period", &quoted(&period));
+        }
+        if !self.ttl.is_empty() {
+            member("ttl", &quoted(self.ttl));
+        }
+        if self.policy != FailurePolicy::default() {
+            member("failurePolicy", &policy_json(self.policy).to_string());
+        }
+        out.push('}');
+        out
+    }
+}
+
+/// The body of a reminder's callback: due time and period are always there and always empty.
+pub fn callback_body(data: Option<&[u8]>) -> Vec<u8> {
+    let mut body = Vec::with_capacity(data.map_or(0, <[u8]>::len) + 40);
+    body.push(b'{');
+    if let Some(data) = data {
+        body.extend_from_slice(b"\"data\":");
+        body.extend_from_slice(data);
+        body.push(b',');
+    }
+    body.extend_from_slice(b"\"dueTime\":\"\",\"period\":\"\"}");
+    body
+}
+
+/// Stored data as JSON text. Data that is not JSON is left out, since it would break the object around it.
+fn json_text(data: &[u8]) -> Option<&str> {
+    serde_json::from_slice::<&RawValue>(data).ok().map(RawValue::get)
+}
+
+#[cfg(test)]
+#[path = "reminder/reminder_test.rs"]
+mod tests;

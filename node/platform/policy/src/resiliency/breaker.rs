@@ -1,0 +1,241 @@
+//! A circuit breaker: whether a call may go out while others fail.
+//!
+//! A closed breaker lets every call pass and counts failures. When the counts meet the condition ([`TripCondition`]),
+//! it opens and refuses every call at once, which gives the other side time to recover. After a pause it is half-open:
+//! a few calls may try. The first failure among them opens it again; when as many have succeeded, it closes.
+//!
+//! A call that was under way when the state changed does not count in the next state: each state has a number, every
+//! call keeps the number of its own state, and the end of a call from an earlier state changes nothing. A call whose
+//! caller has left is neither a success nor a failure; if it was one of the few that may try, another one may.
+//!
+//! The pattern is from Michael Nygard, *Release It!* (2007), "Circuit Breaker". The counts and the numbered states follow
+//! `sony/gobreaker`, which Dapr uses.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use callboard_util::Instant;
+
+/// The settings of a circuit breaker, from its policy.
+#[derive(Debug, Clone, PartialEq)]
+pub struct BreakerSettings {
+    /// How many calls may try at a time after a pause, and must succeed before the breaker closes; at least one.
+    pub tries: u32,
+    /// The counts are set to zero after this time; zero: never.
+    pub interval: Duration,
+    /// How long the breaker stays open.
+    pub pause: Duration,
+    /// Checked after each failure of a closed breaker. If it holds, the breaker opens.
+    pub trip: TripCondition,
+}
+
+impl Default for BreakerSettings {
+    fn default() -> Self {
+        Self { tries: 1, interval: Duration::ZERO, pause: Duration::from_secs(60), trip: TripCondition::default() }
+    }
+}
+
+/// A condition on the counts of a breaker. Two are equal if their texts are.
+#[derive(Clone)]
+pub struct TripCondition {
+    text: Arc<str>,
+    predicate: Arc<dyn Fn(&BreakerCounts) -> bool + Send + Sync>,
+}
+
+impl TripCondition {
+    /// `text` is an expression in CEL, and `predicate` calculates it from the counts alone.
+    pub fn new(text: &str, predicate: impl Fn(&BreakerCounts) -> bool + Send + Sync + 'static) -> Self {
+        Self { text: text.into(), predicate: Arc::new(predicate) }
+    }
+
+    /// `consecutiveFailures >= count`
+    pub fn consecutive_failures(count: u32) -> Self {
+        Self::new(&format!("consecutiveFailures >= {count}"), move |counts| counts.consecutive_failures >= count)
+    }
+
+    /// Whether the breaker opens.
+    pub fn holds(&self, counts: &BreakerCounts) -> bool {
+        (self.predicate)(counts)
+    }
+}
+
+impl Default for TripCondition {
+    fn default() -> Self {
+        Self::new("consecutiveFailures > 5", |counts| counts.consecutive_failures > 5)
+    }
+}
+
+impl PartialEq for TripCondition {
+    fn eq(&self, other: &Self) -> bool {
+        self.text == other.text
+    }
+}
+
+impl fmt::Debug for TripCondition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+/// What was counted in the present state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct BreakerCounts {
+    /// Admitted calls, also those under way, but not those whose caller has left.
+    pub requests: u32,
+    /// Calls that ended with [`CallEnd::Succeeded`].
+    pub total_successes: u32,
+    /// Calls that ended with [`CallEnd::Failed`].
+    pub total_failures: u32,
+    /// Successes since the last failure.
+    pub consecutive_successes: u32,
+    /// Failures since the last success.
+    pub consecutive_failures: u32,
+}
+
+/// Ordered from the best state to the worst.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum BreakerState {
+    /// All calls pass.
+    Closed,
+    /// [`BreakerSettings::tries`] calls pass, as a trial.
+    HalfOpen,
+    /// No call passes until the pause has ended.
+    Open,
+}
+
+impl BreakerState {
+    /// In their order, so that `state as usize` is an index.
+    pub const ALL: [BreakerState; 3] = [BreakerState::Closed, BreakerState::HalfOpen, BreakerState::Open];
+
+    /// The name in metrics and logs, as Dapr writes it.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            BreakerState::Closed => "closed",
+            BreakerState::HalfOpen => "half-open",
+            BreakerState::Open => "open",
+        }
+    }
+}
+
+/// Why a call is refused. The texts are Dapr's.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum BreakerRefusal {
+    /// The pause has not ended.
+    #[error("circuit breaker is open")]
+    Open,
+    /// As many calls as may try are under way.
+    #[error("too many requests")]
+    HalfOpen,
+}
+
+/// How a call has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CallEnd {
+    /// The answer was good.
+    Succeeded,
+    /// There was no answer, or one that counts as a failure.
+    Failed,
+    /// It says nothing about the callee, for example because its caller left before the end.
+    Left,
+}
+
+/// Permission for one call, to be given back when the call has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct BreakerPass(u64);
+
+/// The state of one breaker. It does not hold its settings, because many breakers share them.
+#[derive(Debug, Clone)]
+pub struct CircuitBreaker {
+    state: BreakerState,
+    /// The number of the state: rises with each change, and when the counts are set to zero.
+    number: u64,
+    counts: BreakerCounts,
+    /// When the state ends without a call.
+    until: Option<Instant>,
+}
+
+impl CircuitBreaker {
+    /// A closed breaker.
+    pub fn new(settings: &BreakerSettings, now: Instant) -> Self {
+        let mut breaker =
+            Self { state: BreakerState::Closed, number: 0, counts: BreakerCounts::default(), until: None };
+        breaker.enter(BreakerState::Closed, settings, now);
+        breaker
+    }
+
+    /// The state at the last call of another function.
+    pub fn last(&self) -> BreakerState {
+        self.state
+    }
+
+    /// The state at `now`. Ends a pause or an interval whose time is over.
+    pub fn state(&mut self, settings: &BreakerSettings, now: Instant) -> BreakerState {
+        if self.until.is_some_and(|until| now >= until) {
+            let next = if self.state == BreakerState::Open { BreakerState::HalfOpen } else { self.state };
+            self.enter(next, settings, now);
+        }
+        self.state
+    }
+
+    /// Whether a call may go out.
+    ///
+    /// # Errors
+    ///
+    /// The breaker is open, or it is half-open and has admitted all its trials.
+    pub fn admit(&mut self, settings: &BreakerSettings, now: Instant) -> Result<BreakerPass, BreakerRefusal> {
+        match self.state(settings, now) {
+            BreakerState::Open => return Err(BreakerRefusal::Open),
+            BreakerState::HalfOpen if self.counts.requests >= settings.tries.max(1) => {
+                return Err(BreakerRefusal::HalfOpen);
+            }
+            BreakerState::HalfOpen | BreakerState::Closed => {}
+        }
+        self.counts.requests = self.counts.requests.saturating_add(1);
+        Ok(BreakerPass(self.number))
+    }
+
+    /// Counts the end of a call.
+    pub fn ended(&mut self, settings: &BreakerSettings, pass: BreakerPass, end: CallEnd, now: Instant) {
+        let state = self.state(settings, now);
+        if pass.0 != self.number {
+            return;
+        }
+        let counts = &mut self.counts;
+        match end {
+            CallEnd::Left => counts.requests = counts.requests.saturating_sub(1),
+            CallEnd::Succeeded => {
+                counts.total_successes = counts.total_successes.saturating_add(1);
+                counts.consecutive_successes = counts.consecutive_successes.saturating_add(1);
+                counts.consecutive_failures = 0;
+                if state == BreakerState::HalfOpen && counts.consecutive_successes >= settings.tries.max(1) {
+                    self.enter(BreakerState::Closed, settings, now);
+                }
+            }
+            CallEnd::Failed => {
+                counts.total_failures = counts.total_failures.saturating_add(1);
+                counts.consecutive_failures = counts.consecutive_failures.saturating_add(1);
+                counts.consecutive_successes = 0;
+                if state == BreakerState::HalfOpen || settings.trip.holds(counts) {
+                    self.enter(BreakerState::Open, settings, now);
+                }
+            }
+        }
+    }
+
+    fn enter(&mut self, state: BreakerState, settings: &BreakerSettings, now: Instant) {
+        self.state = state;
+        self.number += 1;
+        self.counts = BreakerCounts::default();
+        self.until = match state {
+            BreakerState::Closed => Some(settings.interval).filter(|interval| !interval.is_zero()),
+            BreakerState::Open => Some(settings.pause),
+            BreakerState::HalfOpen => None,
+        }
+        .map(|span| now.saturating_add(span));
+    }
+}
+
+#[cfg(test)]
+#[path = "breaker_test.rs"]
+mod tests;

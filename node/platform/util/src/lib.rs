@@ -1,0 +1,25 @@
+//! Small utilities that every layer uses. They read no clock, and do no I/O.
+//!
+//! | item | purpose |
+//! |---|---|
+//! | [`Instant`] | a reading of the monotonic clock, which pure code takes as an argument |
+//! | [`wall_clock`] | detects steps of the wall clock |
+//! | [`parse`] | reads names, JSON, sizes and durations |
+//! | [`human`] | writes numbers, sizes and times for people |
+//! | [`work`] | limits the steps and the memory that one input may cost |
+//!
+//! An edit here rebuilds nearly every crate, so code with a single user belongs to that user.
+
+pub mod human;
+mod instant;
+pub mod parse;
+pub mod wall_clock;
+pub mod work;
+
+pub use instant::Instant;
+
+#[cfg(test)]
+extern crate self as callboard_util;
+#[cfg(test)]
+#[path = "../../../../tests/fuzz/bodies/util.rs"]
+pub mod fuzz_bodies;

@@ -1,0 +1,124 @@
+//! Detects steps of a node's own wall clock, such as those of an operator or of time synchronisation.
+//!
+//! The comparison with the clocks of other nodes is in `callboard_cluster_core::clocks`.
+
+use std::time::Duration;
+
+use callboard_types::Timestamp;
+
+use crate::Instant;
+
+/// Whether a node's wall clock lets it own partitions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ClockVerdict {
+    /// Near enough, or not known to be too far off.
+    Good,
+    /// Off by at least this many microseconds; positive: it is ahead.
+    Off(i64),
+}
+
+/// How much the wall clock may move against the monotonic clock between two checks.
+const SLEW_MICROS: i64 = 100_000;
+/// After the wall clock was set forward, no reminder fires for this long. If the new time is wrong, the other nodes
+/// notice it meanwhile.
+pub const DOUBT: Duration = Duration::from_secs(5);
+
+/// Time synchronisation may set the clock back by less than this. That is not reported: it hardly delays reminders.
+const SET_BACK: Duration = Duration::from_secs(1);
+
+/// Notices when this node's wall clock is set forward.
+#[derive(Debug, Default)]
+pub struct ClockJumpDetector {
+    /// The wall clock minus the monotonic clock, in microseconds.
+    apart: Option<i64>,
+    set_at: Option<Instant>,
+}
+
+impl ClockJumpDetector {
+    /// Whether something that is due by `wall` may fire.
+    pub fn is_trusted(&mut self, now: Instant, wall: Timestamp) -> bool {
+        let apart = wall.as_micros().saturating_sub(i64::try_from(now.0).unwrap_or(i64::MAX));
+        let grown = apart.saturating_sub(*self.apart.get_or_insert(apart));
+        let is_doubtful = grown > SLEW_MICROS && now.saturating_since(*self.set_at.get_or_insert(now)) < DOUBT;
+        if !is_doubtful {
+            (self.apart, self.set_at) = (Some(apart), None);
+        }
+        !is_doubtful
+    }
+}
+
+/// Notices when this node's wall clock is set back. Until it shows the old time again, nothing becomes due.
+#[derive(Debug, Default)]
+pub struct ClockSetBack {
+    latest: Option<Timestamp>,
+    is_reported: bool,
+}
+
+impl ClockSetBack {
+    /// By how much the clock was set back. Each time is reported only once.
+    pub fn note(&mut self, wall: Timestamp) -> Option<Duration> {
+        self.latest = self.latest.max(Some(wall));
+        let by = self.latest?.saturating_since(wall);
+        let was_reported = std::mem::replace(&mut self.is_reported, by >= SET_BACK);
+        (self.is_reported && !was_reported).then_some(by)
+    }
+}
+
+/// Notices that this node's wall clock was set far forward. Values that expire then end too early.
+#[derive(Debug, Default)]
+pub struct ClockSetForward {
+    /// The last readings of both clocks before that step.
+    before: Option<(Instant, Timestamp)>,
+}
+
+impl ClockSetForward {
+    /// Smaller steps are left to time synchronisation.
+    const STEP: Duration = Duration::from_secs(60);
+    /// After this time, the clock counts as right.
+    const REPORTED_FOR: Duration = Duration::from_secs(3_600);
+
+    /// By how much the clock was set forward in the last hour, unless it was set back again.
+    pub fn note(&mut self, now: Instant, wall: Timestamp) -> Option<Duration> {
+        let (then, wall_then) = *self.before.get_or_insert((now, wall));
+        let passed = now.saturating_since(then);
+        let by = wall.saturating_since(wall_then).saturating_sub(passed);
+        if by >= Self::STEP && passed < Self::REPORTED_FOR {
+            return Some(by);
+        }
+        self.before = Some((now, wall));
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_clock_that_was_set_back_is_reported_once_until_it_has_caught_up() {
+        let mut clock = ClockSetBack::default();
+        let told = [100, 101, 41, 42, 101, 102, 90].map(|second| clock.note(Timestamp::from_secs(second)));
+        let seconds = told.map(|by| by.map_or(0, |by| by.as_secs()));
+        assert_eq!(seconds, [0, 0, 60, 0, 0, 0, 12]);
+    }
+
+    #[test]
+    fn a_clock_that_was_set_forward_is_reported_for_an_hour_or_until_it_is_set_back() {
+        let mut clock = ClockSetForward::default();
+        let readings = [(0, 100), (1, 130), (2, 631), (3, 632), (4, 133), (5, 234), (3_603, 3_832), (3_604, 3_833)];
+        let told = readings.map(|(now, wall)| clock.note(Instant(now * 1_000_000), Timestamp::from_secs(wall)));
+        assert_eq!(told.map(|by| by.map_or(0, |by| by.as_secs())), [0, 0, 500, 500, 0, 100, 100, 0]);
+    }
+
+    #[test]
+    fn a_clock_that_is_set_forward_does_not_count_at_once() {
+        let mut own = ClockJumpDetector::default();
+        let second = |n: u64| Instant(n * 1_000_000);
+        let mut at = |now: u64, wall: i64| own.is_trusted(second(now), Timestamp(wall * 1_000_000));
+        assert!(at(1, 101) && at(2, 102));
+        assert!(!at(3, 133) && !at(7, 137), "thirty seconds ahead");
+        assert!(at(8, 138), "the time of doubt is over");
+        assert!(at(9, 109), "a clock that was set back only makes reminders late");
+        assert!(!at(10, 140) && at(11, 111), "set forward and then corrected");
+    }
+}
