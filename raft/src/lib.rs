@@ -21,6 +21,42 @@
 //! seldom. Groups without writes are **quiescent**: one heartbeat for each pair of nodes renews all their leases, and
 //! no Raft core wakes (`group/quiescence.rs`). That needs the answer of every member. While one is down or slow, the
 //! group has its own heartbeats, too.
+//!
+//! # A replica that is behind
+//!
+//! If a replica lacks entries that the leader has purged, it gets a snapshot:
+//!
+//! 1. `state/snapshot.rs`: reads the rows of one moment, in chunks of 128 KiB.
+//! 2. `network/snapshot_sender.rs`: sends as many chunks at a time as the link carries
+//!    (`network/window.rs`), within the node's rate (`network/rate_limit.rs`).
+//! 3. `group/snapshot_transfer.rs`: on the other node, puts the chunks in order, and stages the
+//!    rows. Raft gets them when they are complete.
+//! 4. `network/pipeline.rs`: sends the entries after the snapshot, with the same window and rate.
+//! 5. `network/transfers.rs`: meanwhile keeps the log, counts restarts, and gives the status its
+//!    progress.
+//!
+//! # Pipelining
+//!
+//! Several appends are in flight to each follower, so a commit takes one round trip. Followers
+//! learn up to 50 ms later what is committed, and apply it in batches (`network/pipeline.rs`).
+//!
+//! # Guarantees
+//!
+//! - A replica that has stored a split makes the child, and no empty replica takes its place
+//!   (`group/holding.rs`, `comes_by_split`; `group/snapshot_transfer.rs`, `apply_split_first`).
+//! - The last writes of actors are known for a million log entries, and then forgotten
+//!   (`state/partition_tables.rs`, `forget_old_writes`).
+//! - A replica that has acknowledged a coalesced heartbeat helps no candidate during the lease
+//!   (`vote_promise.rs`, asked in `group/server.rs` and `network/client.rs`).
+//! - No answer to an append counts for the lease as the answer to a later one
+//!   (`network/pipeline.rs`, `on_success`).
+//! - A replica whose log has less than its mark votes only for nodes that have those entries; an
+//!   only voter does not start (`log/marked_log.rs`, `check_end` in `group/replica.rs`).
+//! - A replica takes nothing from a leader that lacks committed entries (`group/replica.rs`,
+//!   `may_follow`).
+//! - A log is purged only up to what the state has on disk (`group/flusher.rs`).
+//! - A log is kept while a copy that needs it makes progress, but within its share of the disk
+//!   (`network/transfers.rs`, `limit_purge`).
 
 mod convert;
 mod error;

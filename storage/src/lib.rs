@@ -12,6 +12,22 @@
 //! Under load the log writer waits for a few sync times, to gather writes of several groups (`writer/gather.rs`). A
 //! single writer never waits. The write-ahead log has zeros after its end, so that a sync need not store a new length
 //! of the file (`rocks/preallocation.rs`).
+//!
+//! # On disk
+//!
+//! `<data dir>/store/{log,state}` are two RocksDB instances with one pairing id, `store/FORMAT` is
+//! their version, `store/MARKS` says how far each log has come. `node/platform/os/src/data_dir.rs`
+//! lists the other files. Keys are built in `keyspace.rs` alone; records have a version byte, and
+//! golden tests hold their bytes.
+//!
+//! # Guarantees
+//!
+//! - RocksDB never takes damage in a write-ahead log or a manifest for its end (`rocks/wal.rs`).
+//! - Topics leave room for state; writes leave room for a compaction; a node on a full disk starts,
+//!   deletes, and gets its room back (`disk_plan.rs`,
+//!   `node/platform/os/src/{disk_room,ballast}.rs`, `node/cluster/server/src/disk_upkeep.rs`).
+//! - A write stall of the state store holds up no heartbeat (`rocks/state.rs`, `write`;
+//!   `raft/src/type_config.rs`, `STATE_MACHINE_CHANNEL`).
 
 pub mod codec;
 #[cfg(test)]

@@ -3,6 +3,15 @@
 //! They decide nothing. Ids are newtypes, so that a partition id cannot be passed as a replica id; an [`Epoch`] has no
 //! arithmetic but "the next one"; an [`ErrorClass`] says what may have happened. This crate must stay small: a type
 //! that only one crate needs belongs to that crate.
+//!
+//! # Guarantees
+//!
+//! - No request of the state API reaches the node's own rows (`bucket.rs`, asked in
+//!   `node/interfaces/api/src/operations/state/mod.rs`).
+//! - Only the workflow service, restores and imports write the rows of workflows (`reserved.rs`,
+//!   asked in `node/blocks/actors/server/src/router.rs`).
+//! - A companion is in the partition of its primary, and is not written if that is rejected
+//!   (`partition.rs`; `raft/machine/src/partition/apply.rs`, `apply_batch`).
 
 pub mod bucket;
 mod epoch;

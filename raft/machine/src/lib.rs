@@ -28,6 +28,34 @@
 //!
 //! The method is that of Schneider, "Implementing Fault-Tolerant Services Using the State Machine Approach: A
 //! Tutorial", 1990.
+//!
+//! # Guarantees
+//!
+//! - A split ends the epoch; both halves continue its epochs, revisions and log index
+//!   (`partition/lineage.rs`; `raft/src/state/fork.rs`).
+//! - The logs of a backup's cut have each key exactly once (`cut.rs`, `has_all_keys`).
+//! - The last numbered write of an activation, if repeated, gets its first answer; older ones are
+//!   refused (`partition/apply.rs`, `answer_to_known_write`).
+//! - An expired value is not read (`partition/table.rs`, `visible`, by the clock of the log;
+//!   removed by `storage/src/expiry.rs`).
+//! - A delayed event gets one position, and not before it is due
+//!   (`partition/topic_draft/delay.rs`).
+//! - A trim stays behind the slowest group; a backlog keeps its limit; no group needs a retained
+//!   event (`partition/topic_draft.rs`; `node/blocks/pubsub/core/src/shard/retention.rs`).
+//! - An actor commits at most one turn for an event (`partition/topic_draft.rs`, asked first in
+//!   `node/blocks/actors/server/src/owner/turn_events.rs`).
+//! - A request with an idempotency key takes effect once; only its caller gets its answer; no limit
+//!   forgets a key (`partition/idempotency.rs`;
+//!   `node/interfaces/api/src/operations/idempotency.rs`; across shards
+//!   `node/blocks/pubsub/server/src/broker/keyed.rs`).
+//! - A registry request changes only rows that are as it has read them; repeated, it gets its first
+//!   answer (`registry/apply.rs`).
+//! - A backup with a write has all that were acknowledged before it was sent; it gets a manifest
+//!   only when it has all rows (`cut.rs`; `node/blocks/backup/src/driver/open_backup.rs`).
+//! - No ETag, token of a lock or stamp of an event is given out again, also after a log has lost
+//!   its end (`revision.rs`).
+//! - Nodes write only what the cluster's protocol has; it rises by one command, when all nodes know
+//!   the next (`meta/protocol.rs`, `node/cluster/server/src/upgrade.rs`).
 
 pub mod cut;
 pub mod lease;

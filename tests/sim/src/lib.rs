@@ -19,6 +19,10 @@
 //!
 //! Sources: Zhou et al., "FoundationDB: A Distributed Unbundled Transactional Key Value Store", 2021, section 4. One
 //! runtime for each process is the design of the crate `turmoil`.
+//!
+//! The product has two hooks for it: `node/platform/base/src/simulated.rs` for sockets, and
+//! `storage/src/simulated.rs` for the disk. The store does at random what RocksDB may do: it gives
+//! up short reads, flushes by itself, and has I/O errors and corrupt blocks (`storage/src/memory`).
 
 // The future of a node is deeper than the default limit.
 #![recursion_limit = "256"]

@@ -302,7 +302,8 @@ fn no_more_type_names_are_shared_in_tests() {
 fn paths_in(text: &str) -> Vec<String> {
     let quoted = text.split('`').skip(1).step_by(2);
     let is_path = |word: &&str| {
-        ["node/", "raft/", "storage/", "proto/", "tests/", "deploy/"].iter().any(|top| word.starts_with(top))
+        let tops = ["node/", "raft/", "storage/", "proto/", "tests/", "deploy/"];
+        word.ends_with(".rs") || tops.iter().any(|top| word.starts_with(top))
     };
     let one = |word: &str| match (word.split_once('{'), word.split_once('}')) {
         (Some((before, _)), Some((inner, after))) => {
@@ -317,11 +318,25 @@ fn paths_in(text: &str) -> Vec<String> {
 #[test]
 fn architecture_names_paths_that_exist() {
     let text = std::fs::read_to_string(root().join("ARCHITECTURE.md")).expect("read ARCHITECTURE.md");
-    let present = text.split("\n## Former names").next().unwrap_or_default();
-    let paths = paths_in(present);
+    let paths: Vec<_> = paths_in(&text).into_iter().filter(|path| path.contains('/')).collect();
     assert!(paths.len() > 40, "only {} paths are found", paths.len());
     let missing: Vec<_> = paths.into_iter().filter(|path| !root().join(path).exists()).collect();
     assert!(missing.is_empty(), "ARCHITECTURE.md names what is not there: {missing:#?}");
+}
+
+/// A path in the documentation of a crate begins at the root of the project, or at the crate's `src`.
+#[test]
+fn crates_name_paths_that_exist() {
+    let mut missing = Vec::new();
+    for (file, text) in files(&["lib.rs"]) {
+        let documentation: String = text.lines().filter(|line| line.starts_with("//!")).collect();
+        for path in paths_in(&documentation) {
+            if !root().join(&path).exists() && !root().join(&file).with_file_name(&path).exists() {
+                missing.push(format!("{file}: {path}"));
+            }
+        }
+    }
+    assert!(missing.is_empty(), "these paths do not exist: {missing:#?}");
 }
 
 /// Each arrow of the picture is a dependency, and each dependency is a way along the arrows.

@@ -22,6 +22,36 @@
 //!
 //! The base is read without a snapshot, as in PostgreSQL: the changes make it consistent. A revision is the log index
 //! plus an offset, which each claim, restore and import raises to the clock in microseconds.
+//!
+//! # The way of a backup
+//!
+//! `callboard backup URL` begins it, or one of the nodes with `--backup-to`:
+//!
+//! 1. `driver.rs`: makes a cut every two seconds, fetches the changes up to it, and reads the rows
+//!    of a base in between.
+//! 2. `capture.rs`: the cut: all leaders hold new proposals for a moment, and name their last
+//!    applied entry.
+//! 3. `raft/src/state/change_ring.rs`: while a backup runs, every replica keeps its latest changes
+//!    in memory, so a fail-over loses none.
+//! 4. `writer.rs`: writes compressed JSON lines, and last a manifest, which makes that cut
+//!    restorable.
+//!
+//! `callboard restore URL` takes this way:
+//!
+//! 1. `fold.rs`: checks all objects, and sorts base and changes into the rows of one moment.
+//! 2. `node/interfaces/api/src/http/admin/restore.rs`: opens the one mark in the registry; each
+//!    partition then holds what the restore covers.
+//! 3. `node/interfaces/commands/src/loader.rs`: sends rows, and reminders last. Imports from Redis,
+//!    files and data directories use it too.
+//! 4. `node/blocks/actors/server/src/loading.rs`: the owner writes many inactive actors in one
+//!    entry; an active one in a turn of its own.
+//!
+//! # Guarantees
+//!
+//! - The latest backup is found by history, not by time; one that loses an object is replaced
+//!   (`{history,inventory}.rs`).
+//! - A damaged or forged backup gives no row; one without a key has no secrets
+//!   (`{manifest,object}.rs`; `capture/records.rs`).
 
 pub mod capture;
 mod catalog;

@@ -19,6 +19,10 @@
 //!
 //! A **cron binding** is a job that is named after its schedule. An instance without the binding refuses the tick, and
 //! a job that all refuse is deleted (`strays.rs`).
+//!
+//! # Guarantees
+//!
+//! - No file name leaves the folder of its binding (`files.rs`).
 
 mod attempts;
 mod call;

@@ -14,6 +14,11 @@
 //! | [`restarting`] | which apps and actor types are expected back soon |
 //! | [`clocks`] | which nodes own nothing because their wall clock is wrong |
 //! | [`recovery`] | what happens to a group when nodes are lost for good |
+//!
+//! # Guarantees
+//!
+//! - Nodes that start together form one cluster; a node that has lost its disk makes no second one
+//!   (`bootstrap.rs`, `node/cluster/server/src/founding/rules.rs`).
 
 pub mod balancer;
 pub mod bootstrap;

@@ -23,6 +23,31 @@
 //! **Encryption:** a secret in the meta group makes a certificate authority, the same on every node, and each node
 //! issues its own certificate (`mtls/mod.rs`). Permissive nodes also take plain links, until all encrypt and the
 //! cluster makes its keys (`node/cluster/server/src/keyring.rs`).
+//!
+//! # How a gateway is a member
+//!
+//! Only storage nodes gossip. A gateway has the same view, from its *home node*. When it becomes a
+//! storage node, it goes on with gossip.
+//!
+//! Twice a second, and at each change:
+//!
+//! 1. `gossip/follower.rs`: calls its home node; looks for another one if that fails or sees no
+//!    majority.
+//! 2. `gossip/feed.rs`: on the home node: takes the announcement, and answers with the members that
+//!    have changed.
+//! 3. `gossip/gateways.rs`: repeats the announcement in gossip, and says there when the gateway
+//!    falls silent.
+//!
+//! Actor types and subscriptions travel as a digest, and one node answers for all that have it
+//! (`digest_cache.rs`). A host renews leases only at the owners of its actors
+//! (`node/blocks/actors/server/src/host/sessions.rs`).
+//!
+//! # Guarantees
+//!
+//! - Gossip from outside the cluster is ignored; with encryption, only members get a link; only
+//!   members get a tunnel (`gossip/wire.rs`, `peer/{handshake,paths}.rs`).
+//! - Strangers get tiny limits at the peer port; no port decodes a flood of compressed headers for
+//!   them (`peer/http2.rs`; `node/platform/http/src/server/header_guard.rs`).
 
 pub mod digest_cache;
 pub mod foreign;

@@ -59,6 +59,44 @@
 //!
 //! **The shared store:** the process that has the lock of the store runs a second, small node. When it ends, the next
 //! process opens the store under the same node id, and continues with its data (`shared_store`).
+//!
+//! # A split
+//!
+//! Partition `r` with the modulus `m` becomes `r` and `r + m`, both with `2m`
+//! (`proto/types/src/partition.rs`). One splits at a time. No row is copied.
+//!
+//! 1. `placement/splits.rs`: raises the target, and marks the next partition in the placement
+//!    table.
+//! 2. `node/blocks/actors/server/src/owner/partition_owner.rs`: its owner ends the epoch as for a
+//!    planned move, and commits the split before its next claim.
+//! 3. `raft/src/state/fork.rs`: each replica writes the child's few system rows. The halves share
+//!    the rest.
+//! 4. `raft/src/group/children.rs`: flushes, opens the child and elects its leader. Both halves
+//!    claim, seal, and inherit their turns.
+//! 5. `raft/machine/src/meta/split.rs`: the child gets its row in the table.
+//!
+//! # Placement
+//!
+//! The leader of a group takes one step after another towards its row of the placement table
+//! (`node/cluster/core/src/placement/step.rs`) and commits `Settled` when all replicas are there;
+//! the next leader goes on from what it sees.
+//!
+//! # Guarantees
+//!
+//! - "one may fail" and "ready" count only copies that have acknowledged lately, are nearly
+//!   current, may vote, and whose disks sync (`health.rs`).
+//! - After a recovery the older history is refused (`recovery.rs`,
+//!   `node/cluster/network/src/peer/hello.rs`).
+//! - A damaged copy claims nothing while a sound one can; if it cannot apply, it stays a witness
+//!   that votes, keeps the log, and shows no outdated row (`placement/driver.rs`,
+//!   `sound_successor`; `raft/src/state/{state_store,skipped_writes}.rs`).
+//! - A node leaves damaged data only if every group has its majority and a sound copy without it
+//!   (`damaged_data/redundancy.rs`, `can_spare`).
+//! - Only one process at a time uses a node id (`copied_data.rs`,
+//!   `node/cluster/network/src/peer/processes.rs`).
+//! - Only one process at a time has the shared store (`shared_folder.rs`, by the kernel's lock).
+//! - A node is removed only if no node hears it and every group has its majority (`departure.rs`,
+//!   `check_removal`).
 
 pub mod address;
 mod bootstrap;

@@ -17,6 +17,18 @@
 //! While the node joins its cluster, [`startup_responder`] answers. Then the binary makes a [`NodeContext`], and from it
 //! an [`HttpApi`], which hands out the handlers of the other ports: [`GrpcApi`], [`RegistryApi`] and [`PublicApi`].
 //! [`node_metrics`] adds the metrics of the whole node, and [`actor_caller`] lets the ingress call actors.
+//!
+//! # Guarantees
+//!
+//! - An app reaches only instances of its namespace, and only as their app's policy allows
+//!   (`operations/workflows/instance.rs`; `node/blocks/workflow/core/src/actions.rs`, `address`;
+//!   `node/blocks/workflow/server/src/{access,workers/intake}.rs`).
+//! - `partitionBy` does not change on a store with values (`operations/state/layout.rs`; for
+//!   imports and restores `node/interfaces/commands/src/store_layout.rs`).
+//! - A route is used only with its right, by the console too; all nodes ask for the operator's
+//!   token if one does (`rights.rs`, `ApiRoute::right`; `node/cluster/server/src/operators.rs`;
+//!   `node/interfaces/console/src/guard.rs`).
+//! - A lock that has expired is not granted (`operations/locks.rs`, `may_grant`).
 
 // The future of a request contains the futures of all handlers. Its layout is deeper than the default limit.
 #![recursion_limit = "256"]

@@ -11,6 +11,11 @@
 //! (`events`), and so may an app without a port.
 //!
 //! The channel does not retry; the router does. It does not limit the time of a turn either; the host does.
+//!
+//! # Guarantees
+//!
+//! - No client from outside reaches a callback of an app, unless a route opens it by name
+//!   (`callback_routes.rs`, `node/blocks/invoke/src/callbacks.rs`).
 
 mod app_state;
 pub mod call;

@@ -11,6 +11,11 @@
 //! | [`shares`] | how much of a common limit one actor type, app or client gets |
 //! | [`held`] | how much memory all bodies and their trees may hold |
 //! | [`problems`] | the list to which each part reports what an operator must know |
+//!
+//! # Guarantees
+//!
+//! - Connections never take the descriptors of the store; no actor type, app or client takes all of
+//!   a shared limit (`descriptors.rs`, `shares`).
 
 pub mod clock;
 pub mod compute;

@@ -9,6 +9,11 @@
 //! | [`actor_config`] | an app's response to `GET /dapr/config` |
 //! | [`reminder`] | reminders and jobs, with their schedules and failure policies |
 //! | [`pubsub`] | pub/sub Components, subscriptions and CloudEvents |
+//!
+//! # Guarantees
+//!
+//! - A second name for a broker opens no protected topic, and hides no data (`pubsub/aliases.rs`;
+//!   `node/blocks/pubsub/server/src/alias_resolver.rs`).
 
 pub mod actor_config;
 pub mod pubsub;

@@ -2,6 +2,11 @@
 //!
 //! A [`client`] always says whether a failed request may have reached its server. The retries of the crates above depend
 //! on that.
+//!
+//! # Guarantees
+//!
+//! - A call that leaves a node reaches no API of a node, and no credentials of a cloud
+//!   (`client/egress.rs`).
 
 pub mod body;
 pub mod client;

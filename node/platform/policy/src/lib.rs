@@ -9,6 +9,13 @@
 //! | [`resiliency`] | timeouts, retries, circuit breakers and outlier ejection |
 //! | [`workflow`] | the limits and the retention of workflows, and the operations that access rules name |
 //! | [`fingerprint`] | whether two requests or two settings are the same |
+//!
+//! # Guarantees
+//!
+//! - An app of another node calls only what the access list allows (`access.rs`, asked in
+//!   `node/blocks/invoke/src/local.rs`).
+//! - A rule about a path holds for every reading of that path; an id from outside has only one
+//!   (`path_readings.rs`).
 
 pub mod access;
 pub mod fingerprint;

@@ -40,6 +40,15 @@
 //! WorkflowAccessPolicy.
 //!
 //! Sources: Dapr's reference pages "Component spec", "Resiliency spec", "HTTPEndpoint spec" and "Configuration spec".
+//!
+//! # Guarantees
+//!
+//! - A mistake in a scope opens no topic; no event makes an expression run for long (`pubsub.rs`;
+//!   `node/platform/dapr/src/pubsub/expression.rs`).
+//! - The secret store of Kubernetes reads only the Secret that is named, and none of the chart
+//!   (`secrets/kubernetes.rs`).
+//! - A broken resource file changes nothing; a pipeline runs with all its handlers; a misspelled
+//!   rule opens nothing (`{resources/reload,resources/pipelines,misspelling}.rs`).
 
 pub mod api;
 mod binding;

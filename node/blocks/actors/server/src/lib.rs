@@ -54,6 +54,91 @@
 //!
 //! The next holder of a shared store starts only when the last one has ended, so it cannot inherit turns. There, calls
 //! wait until no turn runs, unless a turn may need them (`node/blocks/actors/core/src/final_drain.rs`).
+//!
+//! # Terms
+//!
+//! To *drain* is to let running work end, and to *quiesce* is to start nothing more. To *seal* is
+//! to make hosts accept only a new epoch. A *hand-over* is the orderly end of an epoch, with a
+//! notice to the next owner. The *due table* has the reminders by the time of their next firing.
+//!
+//! # Variants of a call
+//!
+//! The rows of a small actor travel with a turn at another node (`owner/state_carrier.rs`), and the host answers
+//! the app's reads from them until the turn's first write.
+//!
+//! With `--commit-at-turn-end`, the owner holds a turn's writes in an **output gate**
+//! (`node/blocks/actors/core/src/output_gate.rs`). The next turn starts at once; turns that end
+//! during a commit share the next one.
+//!
+//! A call with an **idempotency key** has a gate, too. The key and the answer join the turn's
+//! commit, as hidden state rows that expire (`owner/turn_keys.rs`).
+//!
+//! **General state** (`/v1.0/state`) takes the way of a write: keys with the same store and prefix form a
+//! bucket, which is stored like an actor but has no turns. With `partitionBy: key`, each key is a
+//! bucket.
+//!
+//! **Jobs** of an app are reminders of a reserved type (`node/platform/dapr/src/reminder/job.rs`).
+//! The owner fires them without a turn, at any healthy instance of the app.
+//!
+//! # A planned move
+//!
+//! A node stops, or the placement table names another leader. The move waits for no app: the next
+//! owner B takes over the lock and the held writes of each running turn. The old owner A stays the
+//! turn's *origin*, which has the request and the caller.
+//!
+//! 1. A waits for jobs and for the work of services, while turns go on (`owner/drain.rs`).
+//! 2. A sends a `HandoverOffer`. If B is slow, no turn has stopped, and A backs off
+//!    (`node/cluster/server/src/placement/leadership.rs`).
+//! 3. A ends its epoch in one step, at a moment without a commit. From here, calls wait. Its
+//!    `HandoverNotice` names the epoch and each running turn (`owner/handover.rs`).
+//! 4. A makes B the leader of the group. It refuses calls, and names B.
+//! 5. B commits its claim of the next epoch. From here, the log refuses the writes of A.
+//! 6. B sends a `Seal` to every host, which then accepts only the new epoch, and reports what is
+//!    active (`owner/takeover.rs`). A `Retoken` gives each activation a token of that epoch.
+//! 7. B serves, also the calls that the inherited turns make. For each such turn it sends an
+//!    `AwaitTurn`, to which A responds when the app has (`owner/inherited.rs`).
+//! 8. After the commit, B sends its `TurnVerdict`, and A releases the response
+//!    (`owner/handed_turns.rs`).
+//!
+//! If the notice is lost, or A or B crashes, the move becomes a fail-over. A node that stops waits
+//! for the turns whose origin it is. At the end of its grace time it cuts them off: their callers
+//! get `ERR_OUTCOME_UNKNOWN`, and their writes and publishes are refused. Without a successor, it
+//! holds back all calls but those that running turns may need
+//! (`node/blocks/actors/core/src/final_drain.rs`).
+//!
+//! # A fail-over
+//!
+//! The owner A crashes, or no message reaches it. B has a replica with every committed entry.
+//!
+//! 1. The hosts get no response from A. Their leases end, so no further turn of A begins
+//!    (`node/blocks/actors/core/src/fence/session.rs`).
+//! 2. If A still runs, its owner lease ends before B can be elected, and it serves no more calls
+//!    (`raft/src/group/owner_lease.rs`).
+//! 3. B is elected, claims the next epoch, and sends a `Seal` to every host. It waits for their
+//!    responses, and in any case until all leases that A may have given have ended.
+//! 4. The hosts send `DELETE` to their apps for all activations of A.
+//! 5. B serves. Routers repeat the calls that certainly had no effect.
+//!
+//! # Tasks
+//!
+//! A turn outlives its caller: it moves to a task of its own when the caller leaves
+//! (`Tasks::carry`). Each task keeps the `OwnerState` of its own epoch, so a late task cannot
+//! change a newer one.
+//!
+//! # Guarantees
+//!
+//! - After a split, each half serves and lists only its own actors; a shared row is deleted only
+//!   when no half uses it
+//!   (`owner/requests.rs`; `raft/src/state/range_view.rs`; `raft/src/state/shared_rows.rs`).
+//! - With an output gate, an answer leaves only when all that it built on is durable; a failed turn
+//!   leaves nothing; an activation ends after its commits (`owner/turn_commits.rs`;
+//!   `owner/gates.rs`, `retire`).
+//! - A running turn ends at exactly one owner; after a hand-over, its response leaves only with
+//!   that owner's verdict (`owner/handover.rs`; `owner/handed_turns.rs`).
+//! - A reminder of another trace is no part of a turn; one that a failed turn takes with it is
+//!   listed, also after a crash (`app_writes.rs`; `owner/intents.rs`).
+//! - A request that has reached an app is waited for; its actor is not removed or opened again
+//!   before (`host/dispatch.rs`).
 
 // The future of a request nests router, owner and log, which is deeper than the default allows.
 #![recursion_limit = "256"]

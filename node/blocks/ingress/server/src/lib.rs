@@ -45,6 +45,37 @@
 //! A flow moves to the compute pool before a step, unless its messages are small and all its steps together cheap; it
 //! returns when it waits. A document is measured before its tree is built. An evaluation that its library cannot
 //! interrupt runs in a child process, which the pool charges and kills (`node/blocks/ingress/core/src/extract/isolated.rs`).
+//!
+//! # Terms
+//!
+//! A *proxy* is an API in Apigee's format, and a *bundle* is its files. A *flow* is the steps that
+//! a request takes in it.
+//!
+//! # The way of one request
+//!
+//! For example, `GET /v1/weather?near=Berlin`:
+//!
+//! 1. `server.rs`: reads the request, and finds the proxy by host and path.
+//! 2. `flows.rs`: starts the flow, and the steps that follow its answer.
+//! 3. `node/blocks/ingress/core/src/flow/run.rs`: runs the flows of the proxy. The bundle was
+//!    compiled when it was deployed.
+//! 4. `node/blocks/ingress/core/src/policy`: a policy reads and writes variables. ServiceCallout
+//!    prepares a call.
+//! 5. `node/blocks/ingress/core/src/outside.rs`: asks the node to send it. A flow has no other
+//!    connection to the outside.
+//! 6. `outside.rs`: sends it to a server (`client.rs`, after `egress.rs`), an app or a service
+//!    (`node/blocks/invoke/src`), an actor, or another proxy.
+//!
+//! **Work that a client or an app chooses** has a budget of steps and memory
+//! (`node/platform/util/src/work`), and runs in the compute pool
+//! (`node/platform/base/src/compute/mod.rs`).
+//!
+//! # Guarantees
+//!
+//! - A host that came from a request is called only at a public address, and at the one that was
+//!   checked (`egress.rs`).
+//! - A proxy with a mistake is not deployed, and what is served changes as a whole
+//!   (`deployments.rs`, `follow.rs`).
 
 // The future of a flow contains the futures of all kinds of calls. Its layout is deeper than the default limit.
 #![recursion_limit = "256"]

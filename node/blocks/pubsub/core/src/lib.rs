@@ -9,6 +9,11 @@
 //! | [`shard`] | which event of a shard goes out next, and what its outcome changes |
 //! | [`delivery`] | what an app gets with an event, and what its response means |
 //! | [`dead_letter`] | the metadata that says where and why a dead letter has failed |
+//!
+//! # Guarantees
+//!
+//! - An event is acknowledged only after its outcome, and overtakes no earlier one of its key or
+//!   actor (`shard/window.rs`).
 
 pub mod dead_letter;
 pub mod delivery;

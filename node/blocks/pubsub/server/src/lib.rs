@@ -20,6 +20,44 @@
 //! The owner finds the actor of an event apart from the shard's task (`node/blocks/pubsub/core/src/shard/classifier.rs`).
 //! That, routing and the registry's handlers are first tried on their worker with a small budget, and run again in the
 //! compute pool if they need more. Large requests of the API begin there (`node/interfaces/api/src/large_requests.rs`).
+//!
+//! # Terms
+//!
+//! A *shard* is a part of a topic, with its own positions. A *consumer group* is the instances that
+//! share its events. A group's *cursor* is the first position that it still needs.
+//!
+//! # The way of one event
+//!
+//! From `POST /v1.0/publish/pubsub/orders` to the subscriber's `POST /orders`:
+//!
+//! 1. `node/interfaces/api/src/operations/publish.rs`: checks component and scopes;
+//!    `node/platform/dapr/src/pubsub/envelope.rs` makes the CloudEvent.
+//! 2. `broker/handle.rs`: the key chooses a shard. The event takes the way of a state write to its
+//!    partition.
+//! 3. `broker/batcher.rs`: publishes that come while their shard commits share its next command.
+//! 4. `raft/machine/src/partition/topic_draft.rs`: checks the limit, and gives the event the next
+//!    position. The publisher gets its 204.
+//! 5. `broker/runner.rs`: the shard's task at the owner sends it to one subscriber of each consumer
+//!    group.
+//! 6. `node/blocks/pubsub/core/src/shard/window.rs`: holds it back while an earlier event of its
+//!    key or actor is open.
+//! 7. `subscriber/handler.rs`: on the subscriber's node, chooses the route, makes one attempt, and
+//!    says what must follow.
+//!
+//! The owner gathers the outcomes and commits them: acknowledgements, attempts, dead letters. It
+//! retains what all groups have passed, and trims it later
+//! (`node/blocks/pubsub/core/src/shard/retention.rs`). It ejects an instance that fails
+//! (`node/blocks/pubsub/core/src/shard/instances.rs`). Events that a crash has interrupted are
+//! tried alone (`subscriber/isolation.rs`).
+//!
+//! The events of an **outbox** join the command of their state
+//! (`node/interfaces/api/src/operations/state/outbox.rs`). An **event for an actor** is a turn
+//! behind an output gate: its mark, its writes and its publishes are one commit (`actor_turns.rs`).
+//! Groups that call the same actors and method share their place and marks
+//! (`raft/machine/src/partition/topic_draft/bindings.rs`).
+//!
+//! A **seek** gives a group a new generation, and the log ignores outcomes of the old one
+//! (`raft/machine/src/partition/topic_draft/seek.rs`).
 
 // The future of a publish nests router, owner and log, which is deeper than the default allows.
 #![recursion_limit = "256"]

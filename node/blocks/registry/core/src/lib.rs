@@ -28,6 +28,18 @@
 //! | rows | [`draft`], [`store`], [`keys`] | what one request reads and writes; the rows of a node; every table |
 //! | messages | [`request`], `error`, [`answer`], `model`, `login`, `tenant` | what comes in and goes out |
 //! | texts | `json`, `document`, `wildcard` | reads texts of users, within limits |
+//!
+//! # Guarantees
+//!
+//! - With `--name-owners`, an app uses only names that it owns, and sees only its namespace of the
+//!   registry (`names`, asked in `node/src/boot/wiring/type_claims.rs`,
+//!   `node/blocks/pubsub/server/src/group_claims.rs` and `dispatch.rs`).
+//! - The port of an engine leads only to that engine, also after a client has discovered the nodes
+//!   (`engines/ports.rs`, opened by `node/src/boot/engine_ports.rs`).
+//! - With accounts, no handler of the registry runs before the caller's permission is checked
+//!   (`accounts/access.rs`, `authorize`, asked in `dispatch.rs`).
+//! - One restore at a time; only its latest run uses what it covers (`restore_mark.rs`;
+//!   `raft/machine/src/partition/hold.rs`).
 
 pub mod accounts;
 pub mod answer;

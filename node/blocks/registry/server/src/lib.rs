@@ -38,6 +38,42 @@
 //! Contracts and histories are large: only replicas have them (`large.rs`). The catalogue reads a contract that was
 //! never uploaded like a large row: its key names instances, and `learner.rs` asks them. The leader checks instances in
 //! pull mode (`node/blocks/registry/core/src/v4/probes.rs`).
+//!
+//! # Terms
+//!
+//! The *registry group* is the Raft group of the registry. It does not know what its rows mean. A
+//! row's *revision* is the log index of its last change.
+//!
+//! # The way of one request
+//!
+//! For example, `POST /v4/default/registry/microservices`:
+//!
+//! 1. `node/interfaces/api/src/http/registry.rs`: reads the request, on the HTTP port or on one of
+//!    the registry's own.
+//! 2. `requests.rs`: runs a request that only reads on the rows of this node, and sends others to
+//!    the leader of the group.
+//! 3. `committer.rs`: runs it on the latest rows, and commits what it writes. Heartbeats only renew
+//!    leases in its memory.
+//! 4. `node/blocks/registry/core/src/dispatch.rs`: finds tenant and handler, and checks the
+//!    permission. The handler reads and writes a draft.
+//! 5. `raft/machine/src/registry`: applies the draft if the rows that the handler has read are
+//!    unchanged. Otherwise the handler runs again.
+//! 6. `follow.rs`: brings the change into the memory of every node, and to the websockets and polls
+//!    that wait for it.
+//!
+//! A **client of Nacos** has a session at one node (`nacos`). Each of its messages becomes such a
+//! request (`node/blocks/registry/core/src/nacos/operation.rs`). That node renews the leases of its
+//! instances. If a session cannot go on, the node ends its stream, and the client registers again.
+//!
+//! **Apps and services** call each other through `node/blocks/invoke/src`.
+//! `node/src/boot/registered.rs` registers the app of a node.
+//!
+//! # Guarantees
+//!
+//! - A node shows a registry write from the moment it is acknowledged there (`leader_client.rs`,
+//!   `answer`).
+//! - No instance expires without a quorum, or because the leader has changed (`leader.rs`,
+//!   `LeaderDuties::look`).
 
 mod committer;
 mod context;

@@ -20,6 +20,18 @@
 //!   notes         what becomes a span or a metric
 //!   workers       which worker gets which work
 //! ```
+//!
+//! # Guarantees
+//!
+//! - Open work of an instance always has a wake-up or an alarm (`instance.rs`, `commit`).
+//! - A task has one result, from the app that has got it; a timer is never early; terminate needs
+//!   no worker (`execution.rs`, `finish_task`, `pass_time`, `terminate`).
+//! - A termination catches up with children that start children (`outbox.rs`, `take_ready`;
+//!   `node/blocks/workflow/server/src/owner/flights.rs`, `deliver`).
+//! - An answer without a token fits its item; a limit of concurrency holds for all nodes of an app
+//!   (`workers/{table,concurrency}.rs`).
+//! - An instance keeps its limits; no app takes all the memory for instances (`limits.rs`;
+//!   `node/blocks/workflow/server/src/owner/room.rs`).
 
 mod actions;
 pub mod damage;

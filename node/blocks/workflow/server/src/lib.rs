@@ -12,6 +12,51 @@
 //!
 //! The rules are in `callboard-workflow-core`. The owner is often no node of the instance's app, so it uses none of its
 //! own settings: `access` asks a node of the app, and `telemetry` reports to one.
+//!
+//! # Terms
+//!
+//! An *instance* is one id of a workflow, and an *execution* one run of it, up to its end or a
+//! continue-as-new. A *worker* is an SDK with an open stream for work, and a *turn* is one replay
+//! of a history by it.
+//!
+//! The *inbox* has the accepted events that no turn has taken. The *outbox* has the messages that
+//! another instance does not have yet; they outlive a purge. A *wake-up* is a reminder that stays
+//! due while an instance has work for an app. The *alarm* is the one for its next timer, retry or
+//! purge.
+//!
+//! A *companion* is rows about an instance in an order of their own, in its partition: an entry of
+//! the index, a wake-up, or the mark of damage.
+//!
+//! # The way of one step
+//!
+//! From a worker's `CompleteActivityTask` to the next activity on its `GetWorkItems`:
+//!
+//! 1. `node/interfaces/api/src/grpc/taskhub.rs`: reads the result.
+//! 2. `answers.rs`: finds its task, and sends it through the router to the owner of the instance.
+//! 3. `owner/runner.rs`: the instance's task puts it into the inbox, in memory, and begins a turn.
+//! 4. `workers/dispatch.rs`: chooses a stream, here or on another node. Its worker replays, and
+//!    answers with actions.
+//! 5. `node/blocks/workflow/core/src/turn.rs`: moves the inbox into the history, with an event for
+//!    each action.
+//! 6. `node/blocks/workflow/core/src/instance.rs`: makes one commit of rows, outbox, wake-ups,
+//!    alarm and index.
+//! 7. `owner/flights.rs`: after the commit: sends activities and messages. The worker gets its OK.
+//!
+//! An instance is an actor of a reserved type, so it moves, splits and is backed up with its
+//! partition. It is in memory only while it has work in flight. A start, an event and a timer take
+//! the same way from the runner on. If no worker answers within 50 ms, the inbox is committed
+//! alone.
+//!
+//! **After a fail-over** the wake-ups are still due. The next owner loads those instances, and asks
+//! the workers' nodes which activities still run.
+//!
+//! # Guarantees
+//!
+//! - No activity, message or answer of a workflow leaves before its step is committed
+//!   (`owner/runner.rs`, `act`).
+//! - An instance is damaged only if its rows say so, never because a scan has given up; damage is a
+//!   listed problem (`load.rs`; `search/damage.rs`).
+//! - An activity on a living stream does not begin again (`workers/{claims,dispatch}.rs`).
 
 pub mod access;
 mod answers;
