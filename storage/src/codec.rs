@@ -180,5 +180,4 @@ fn state_head(row: &[u8]) -> Result<(Option<Timestamp>, &[u8]), Error> {
 }
 
 #[cfg(test)]
-#[path = "codec/codec_test.rs"]
 mod tests;

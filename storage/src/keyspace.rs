@@ -566,5 +566,4 @@ pub fn registry_copy() -> Bytes {
 }
 
 #[cfg(test)]
-#[path = "keyspace/keyspace_test.rs"]
 mod tests;

@@ -624,5 +624,4 @@ impl StateView for MemoryView {
 }
 
 #[cfg(test)]
-#[path = "memory/memory_test.rs"]
 mod tests;

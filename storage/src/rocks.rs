@@ -141,5 +141,4 @@ fn pair(log: &RocksLog, state: &RocksState) -> Result<bool, Error> {
 }
 
 #[cfg(test)]
-#[path = "rocks/rocks_test.rs"]
 mod tests;

@@ -407,5 +407,4 @@ fn abort(error: &Error) {
 }
 
 #[cfg(test)]
-#[path = "writer/writer_test.rs"]
 mod tests;

@@ -31,7 +31,7 @@ const TELLING: &[u8] = b"\0\x01\x7f\x80\xff/.%+-:;,=&?#|\"'\\{}[]<>()@$*~_ \t\r\
 type Body = fn(&[u8]);
 
 #[macro_use]
-#[path = "../fuzz/bodies/mod.rs"]
+#[path = "../fuzz/bodies/all.rs"]
 mod bodies;
 
 macro_rules! test_each {

@@ -404,5 +404,4 @@ fn anything() -> Arg {
 }
 
 #[cfg(test)]
-#[path = "command_test.rs"]
-mod command_test;
+mod tests;

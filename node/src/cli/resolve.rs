@@ -563,5 +563,4 @@ fn logs(reader: &mut FlagReader<'_>) -> Option<logs::LogPlan> {
 }
 
 #[cfg(test)]
-#[path = "resolve_test.rs"]
-mod resolve_test;
+mod tests;

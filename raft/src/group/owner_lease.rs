@@ -269,5 +269,4 @@ mod tests {
 }
 
 #[cfg(test)]
-#[path = "owner_lease/check_test.rs"]
-mod check_tests;
+mod check_test;

@@ -131,5 +131,4 @@ impl RaftNetworkV2<TypeConfig> for ReplicaClient {
 }
 
 #[cfg(test)]
-#[path = "client_test.rs"]
 mod tests;

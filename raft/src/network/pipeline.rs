@@ -344,5 +344,4 @@ impl<S: Stream<Item = AppendRequest> + Unpin> AppendSource<S> {
 }
 
 #[cfg(test)]
-#[path = "pipeline_test.rs"]
 mod tests;

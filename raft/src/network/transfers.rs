@@ -250,5 +250,4 @@ impl StageProgress {
 }
 
 #[cfg(test)]
-#[path = "transfers_test.rs"]
 mod tests;

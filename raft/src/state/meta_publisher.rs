@@ -193,5 +193,4 @@ impl MetaPublisher {
 }
 
 #[cfg(test)]
-#[path = "meta_publisher/meta_publisher_test.rs"]
 mod tests;

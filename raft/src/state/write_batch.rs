@@ -207,5 +207,4 @@ impl WriteBatch {
 }
 
 #[cfg(test)]
-#[path = "write_batch/write_batch_test.rs"]
 mod tests;

@@ -5,7 +5,7 @@
 use std::sync::LazyLock;
 
 #[macro_use]
-#[path = "../bodies/mod.rs"]
+#[path = "../bodies/all.rs"]
 mod bodies;
 
 macro_rules! chosen {

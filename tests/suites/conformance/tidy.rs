@@ -498,8 +498,7 @@ fn is_there(name: &str, sources: &[(String, String)]) -> bool {
     let places = ["tests/suites/conformance", "tests/suites"].map(|folder| format!("{folder}/{module}"));
     let places: Vec<_> = places.into_iter().chain(unit).collect();
     sources.iter().any(|(path, text)| {
-        places.iter().any(|file| path == &format!("{file}.rs") || path == &format!("{file}/mod.rs"))
-            && text.contains(&format!("fn {test}("))
+        places.iter().any(|file| path == &format!("{file}.rs")) && text.contains(&format!("fn {test}("))
     })
 }
 

@@ -331,5 +331,4 @@ async fn answer_changes(groups: Groups, range: wire::BackupChanges) -> Result<wi
 }
 
 #[cfg(test)]
-#[path = "capture/capture_test.rs"]
 mod tests;

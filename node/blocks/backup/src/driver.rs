@@ -384,5 +384,4 @@ impl RepeatedStep {
 }
 
 #[cfg(test)]
-#[path = "driver/driver_test.rs"]
-mod driver_test;
+mod tests;

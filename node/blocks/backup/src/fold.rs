@@ -217,5 +217,4 @@ impl Iterator for FoldedRows {
 }
 
 #[cfg(test)]
-#[path = "fold_test.rs"]
-mod fold_test;
+mod tests;

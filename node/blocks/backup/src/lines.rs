@@ -391,5 +391,4 @@ impl<'de> Deserialize<'de> for RecordChange {
 }
 
 #[cfg(test)]
-#[path = "lines_test.rs"]
-mod lines_test;
+mod tests;

@@ -344,5 +344,4 @@ fn without_secrets(text: &str) -> String {
 }
 
 #[cfg(test)]
-#[path = "store_test.rs"]
-mod store_test;
+mod tests;

@@ -426,5 +426,4 @@ fn shown_target(target: &str) -> &str {
 }
 
 #[cfg(test)]
-#[path = "invoke_test.rs"]
 mod tests;

@@ -115,5 +115,4 @@ impl fmt::Display for AdminRefusal {
 impl std::error::Error for AdminRefusal {}
 
 #[cfg(test)]
-#[path = "client_test.rs"]
 mod tests;

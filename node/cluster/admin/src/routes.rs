@@ -380,9 +380,7 @@ pub enum UnwritableRequest {
 }
 
 #[cfg(test)]
-#[path = "openapi_test.rs"]
 mod openapi_test;
 
 #[cfg(test)]
-#[path = "routes_test.rs"]
 mod tests;

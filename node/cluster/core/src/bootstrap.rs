@@ -231,5 +231,4 @@ impl BootstrapDecision {
 }
 
 #[cfg(test)]
-#[path = "bootstrap/bootstrap_test.rs"]
-mod bootstrap_test;
+mod tests;

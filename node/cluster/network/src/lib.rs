@@ -21,7 +21,7 @@
 //! the links where UDP does not arrive.
 //!
 //! **Encryption:** a secret in the meta group makes a certificate authority, the same on every node, and each node
-//! issues its own certificate (`mtls/mod.rs`). Permissive nodes also take plain links, until all encrypt and the
+//! issues its own certificate (`mtls.rs`). Permissive nodes also take plain links, until all encrypt and the
 //! cluster makes its keys (`node/cluster/server/src/keyring.rs`).
 //!
 //! # How a gateway is a member

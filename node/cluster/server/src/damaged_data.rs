@@ -34,5 +34,4 @@ pub(crate) use check::DataCheck;
 pub(crate) use place::{FormerPlace, has_joined, set_aside};
 
 #[cfg(test)]
-#[path = "damaged_data_test.rs"]
 mod tests;

@@ -522,5 +522,4 @@ pub fn read_token(file: &Path) -> anyhow::Result<Option<ClusterSecret>> {
 }
 
 #[cfg(test)]
-#[path = "keyring_test.rs"]
-mod keyring_test;
+mod tests;

@@ -60,5 +60,4 @@ pub fn start(
 }
 
 #[cfg(test)]
-#[path = "placement_test.rs"]
-mod placement_test;
+mod tests;

@@ -29,5 +29,4 @@ pub(crate) use proposal::RecoveryParticipant;
 pub(crate) use settle::finish;
 
 #[cfg(test)]
-#[path = "recovery_test.rs"]
-mod recovery_test;
+mod tests;

@@ -395,5 +395,4 @@ fn behind_id(actor: &ActorKey) -> ScanPosition {
 }
 
 #[cfg(test)]
-#[path = "filtered_scan/filtered_scan_test.rs"]
-mod filtered_scan_test;
+mod tests;

@@ -385,5 +385,4 @@ fn json(value: &impl Serialize) -> EchoResponse {
 }
 
 #[cfg(test)]
-#[path = "app_test.rs"]
-mod app_test;
+mod tests;

@@ -331,5 +331,4 @@ impl KernelTimer {
 }
 
 #[cfg(test)]
-#[path = "load_test.rs"]
-mod load_test;
+mod tests;

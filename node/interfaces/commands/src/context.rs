@@ -295,5 +295,4 @@ pub fn known(running: &[RunningNode]) -> String {
 }
 
 #[cfg(test)]
-#[path = "choose_test.rs"]
 mod choose_test;

@@ -208,5 +208,4 @@ fn typed(status: StatusCode, kind: &'static str, body: Body) -> Response<Body> {
 }
 
 #[cfg(test)]
-#[path = "server_test.rs"]
 mod tests;

@@ -230,5 +230,4 @@ impl ShutdownSignal {
 }
 
 #[cfg(test)]
-#[path = "tasks_test.rs"]
 mod tests;

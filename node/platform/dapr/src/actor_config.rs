@@ -341,5 +341,4 @@ fn digest(types: &BTreeMap<Arc<str>, ActorTypeConfig>) -> u64 {
 }
 
 #[cfg(test)]
-#[path = "actor_config/actor_config_test.rs"]
 mod tests;

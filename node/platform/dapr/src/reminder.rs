@@ -308,5 +308,4 @@ fn json_text(data: &[u8]) -> Option<&str> {
 }
 
 #[cfg(test)]
-#[path = "reminder/reminder_test.rs"]
 mod tests;

@@ -478,5 +478,4 @@ impl std::fmt::Debug for Body {
 }
 
 #[cfg(test)]
-#[path = "body_test.rs"]
 mod tests;

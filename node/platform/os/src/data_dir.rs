@@ -596,5 +596,4 @@ fn existing(path: &Path) -> PathBuf {
 }
 
 #[cfg(test)]
-#[path = "data_dir_test.rs"]
-mod data_dir_test;
+mod tests;

@@ -436,5 +436,4 @@ fn lacks_address(error: &io::Error) -> bool {
 }
 
 #[cfg(test)]
-#[path = "listeners_test.rs"]
-mod listeners_test;
+mod tests;

@@ -357,5 +357,4 @@ fn is_like(name: &str, pattern: &str) -> bool {
 }
 
 #[cfg(test)]
-#[path = "access_test.rs"]
 mod tests;

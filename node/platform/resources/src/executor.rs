@@ -300,5 +300,4 @@ impl Drop for BreakerAttempt<'_> {
 }
 
 #[cfg(test)]
-#[path = "executor_test.rs"]
 mod tests;

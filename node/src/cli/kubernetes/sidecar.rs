@@ -461,5 +461,4 @@ fn add_missing(list: &mut Vec<Value>, entries: impl Iterator<Item = Value>) {
 }
 
 #[cfg(test)]
-#[path = "sidecar_test.rs"]
 mod tests;

@@ -317,4 +317,4 @@ fn likelihood(turn: &LiveCall, call: &LiveCall) -> Option<(bool, bool, i64)> {
 }
 
 #[cfg(test)]
-mod deadlock_test;
+mod tests;

@@ -511,13 +511,10 @@ impl RunningScan {
 }
 
 #[cfg(test)]
-#[path = "due/due_test.rs"]
 mod tests;
 
 #[cfg(test)]
-#[path = "due/sharing_test.rs"]
-mod sharing_tests;
+mod sharing_test;
 
 #[cfg(test)]
-#[path = "due/model_test.rs"]
-mod model_tests;
+mod model_test;

@@ -23,7 +23,7 @@
 //! The word, and the idea to wait until orphans have expired, are from Nelson, "Remote Procedure Call", 1981.
 
 #[cfg(test)]
-mod handlers_test;
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

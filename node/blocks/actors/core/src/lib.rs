@@ -29,7 +29,7 @@
 //!
 //! # Guarantees
 //!
-//! - The owner of a half fences the tokens from before the split (`fence/mod.rs`,
+//! - The owner of a half fences the tokens from before the split (`fence.rs`,
 //!   `succeed_ancestors`).
 //! - An actor whose handler has outlived its node stays away from that app process; a write that
 //!   names a cut-off turn is refused (`handlers.rs`, asked in

@@ -138,5 +138,4 @@ fn is_missed(schedule: &StoredSchedule, firing: OverdueFiring, now: Timestamp) -
 }
 
 #[cfg(test)]
-#[path = "missed/missed_test.rs"]
 mod tests;

@@ -316,5 +316,4 @@ impl<K: Ord, V> OutputGate<K, V> {
 }
 
 #[cfg(test)]
-#[path = "output_gate/output_gate_test.rs"]
 mod tests;

@@ -27,7 +27,7 @@
 //! needs more time.
 
 #[cfg(test)]
-mod router_test;
+mod tests;
 
 use std::time::Duration;
 

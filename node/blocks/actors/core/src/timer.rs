@@ -290,5 +290,4 @@ impl TimerEntry {
 }
 
 #[cfg(test)]
-#[path = "timer/timer_test.rs"]
 mod tests;

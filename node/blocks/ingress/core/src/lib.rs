@@ -41,11 +41,11 @@
 //! - A step, condition or TLS setting of a bundle has its effect, or the bundle is refused
 //!   (`bundle/unread.rs`, `target/tls.rs`).
 //! - A condition or check that cannot decide fails the request; a JWT never chooses its algorithm
-//!   (`condition/mod.rs`, `policy/checks`, `node/platform/jwt/src/keys.rs`).
+//!   (`condition.rs`, `policy/checks`, `node/platform/jwt/src/keys.rs`).
 //! - No step computes for long on a worker; a step that its budget has cut short ends the flow
 //!   (`variable/state.rs`, `checkpoint`; `flow/steps.rs`, `settle`).
 //! - A key opens only what its API products have; a token of the environment goes only to its hosts
-//!   (`directory/mod.rs`; `target/authentication.rs`).
+//!   (`directory.rs`; `target/authentication.rs`).
 //! - An OAuth code or refresh token is exchanged once, and a second use revokes its family; a
 //!   revoked token is refused everywhere within a second, or the node answers 503
 //!   (`policy/oauth/issue.rs`, `spend`; `node/blocks/ingress/server/src/oauth_tokens.rs`).

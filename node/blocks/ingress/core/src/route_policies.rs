@@ -288,5 +288,4 @@ fn text_element(name: &str, text: &str) -> String {
 }
 
 #[cfg(test)]
-#[path = "route_test.rs"]
 mod tests;

@@ -125,5 +125,4 @@ impl<'de> DeserializeSeed<'de> for SecretNameSeed<'_> {
 }
 
 #[cfg(test)]
-#[path = "secret_test.rs"]
 mod tests;

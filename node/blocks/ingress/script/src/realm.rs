@@ -229,5 +229,4 @@ fn place(stack: &str) -> Option<(String, u32)> {
 }
 
 #[cfg(test)]
-#[path = "realm_test.rs"]
 mod tests;

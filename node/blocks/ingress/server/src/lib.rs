@@ -68,7 +68,7 @@
 //!
 //! **Work that a client or an app chooses** has a budget of steps and memory
 //! (`node/platform/util/src/work`), and runs in the compute pool
-//! (`node/platform/base/src/compute/mod.rs`).
+//! (`node/platform/base/src/compute.rs`).
 //!
 //! # Guarantees
 //!

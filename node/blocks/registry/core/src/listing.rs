@@ -285,5 +285,4 @@ impl ServiceIdentity {
 }
 
 #[cfg(test)]
-#[path = "listing_test.rs"]
 mod tests;

@@ -213,5 +213,4 @@ fn put_row(call: &Call<'_>, key: Bytes, value: Bytes, draft: &mut Draft<'_>) -> 
 }
 
 #[cfg(test)]
-#[path = "restore_test.rs"]
 mod tests;

@@ -194,5 +194,4 @@ impl RowStore {
 }
 
 #[cfg(test)]
-#[path = "store_test.rs"]
 mod tests;

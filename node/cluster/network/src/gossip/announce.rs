@@ -329,4 +329,4 @@ fn short(text: &str) -> String {
 }
 
 #[cfg(test)]
-mod announce_test;
+mod tests;

@@ -253,4 +253,4 @@ fn is_other_cluster(own: Option<ClusterId>, other: Option<ClusterId>) -> bool {
 }
 
 #[cfg(test)]
-mod members_test;
+mod tests;

@@ -262,4 +262,4 @@ impl MessageAssembler {
 }
 
 #[cfg(test)]
-mod wire_test;
+mod tests;

@@ -149,5 +149,4 @@ fn describe(why: &webpki::Error) -> String {
 }
 
 #[cfg(test)]
-#[path = "material_test.rs"]
-mod material_test;
+mod tests;

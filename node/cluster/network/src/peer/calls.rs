@@ -209,5 +209,4 @@ impl<W> CallTable<W> {
 }
 
 #[cfg(test)]
-#[path = "calls_test.rs"]
-mod calls_test;
+mod tests;

@@ -246,5 +246,4 @@ pub(super) fn is_foreign(own: &NodeIdentity, said: &wire::Hello) -> bool {
 }
 
 #[cfg(test)]
-#[path = "hello_test.rs"]
-mod hello_test;
+mod tests;

@@ -263,5 +263,4 @@ pub(super) fn body_length(frame: &Frame) -> usize {
 }
 
 #[cfg(test)]
-#[path = "outbox_test.rs"]
-mod outbox_test;
+mod tests;

@@ -435,5 +435,4 @@ pub fn group_name(group: GroupId) -> String {
 }
 
 #[cfg(test)]
-#[path = "lines_test.rs"]
-mod lines_test;
+mod tests;

@@ -279,5 +279,4 @@ impl PublicReadiness {
 }
 
 #[cfg(test)]
-#[path = "admin_test.rs"]
 mod tests;

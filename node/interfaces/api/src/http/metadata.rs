@@ -32,5 +32,4 @@ pub async fn put(
 }
 
 #[cfg(test)]
-#[path = "metadata_test.rs"]
 mod tests;

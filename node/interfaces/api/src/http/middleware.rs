@@ -359,5 +359,4 @@ fn label(routed: &Result<ApiRoute, RouteError>) -> Label {
 }
 
 #[cfg(test)]
-#[path = "middleware_test.rs"]
 mod tests;

@@ -601,5 +601,4 @@ fn unescape<'a>(parameter: &'static str, segment: &'a str) -> Result<Cow<'a, str
 }
 
 #[cfg(test)]
-#[path = "route_test.rs"]
 mod tests;

@@ -320,5 +320,4 @@ fn note_in_local_nodes(context: &ClientContext<'_>, namespace: &str, store: &str
 }
 
 #[cfg(test)]
-#[path = "foreign/foreign_test.rs"]
 mod tests;

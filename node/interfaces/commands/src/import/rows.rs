@@ -117,5 +117,4 @@ where
 }
 
 #[cfg(test)]
-#[path = "rows_test.rs"]
 mod tests;

@@ -462,5 +462,4 @@ fn duration(text: &str) -> Option<Duration> {
 }
 
 #[cfg(test)]
-#[path = "component_test.rs"]
 mod tests;

@@ -520,5 +520,4 @@ fn write_string(text: &str, out: &mut Vec<u8>) {
 }
 
 #[cfg(test)]
-#[path = "envelope_test.rs"]
 mod tests;

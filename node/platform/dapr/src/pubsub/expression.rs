@@ -492,5 +492,4 @@ impl<'a> CostEstimate<'a> {
 }
 
 #[cfg(test)]
-#[path = "expression_test.rs"]
 mod tests;

@@ -421,5 +421,4 @@ fn failed(text: &str, why: expression::Error) -> Error {
 }
 
 #[cfg(test)]
-#[path = "subscription_test.rs"]
 mod tests;

@@ -316,5 +316,4 @@ fn instant(when: Option<DueTime>, base: Timestamp, error: Error) -> Result<Optio
 }
 
 #[cfg(test)]
-#[path = "schedule/schedule_test.rs"]
 mod tests;

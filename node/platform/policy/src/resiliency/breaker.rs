@@ -237,5 +237,4 @@ impl CircuitBreaker {
 }
 
 #[cfg(test)]
-#[path = "breaker_test.rs"]
 mod tests;

@@ -101,5 +101,4 @@ fn token_in(headers: &HeaderMap) -> Option<BearerToken<'_>> {
 }
 
 #[cfg(test)]
-#[path = "bearer_test.rs"]
 mod tests;

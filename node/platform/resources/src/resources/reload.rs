@@ -395,5 +395,4 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
 }
 
 #[cfg(test)]
-#[path = "reload_test.rs"]
 mod tests;

@@ -253,5 +253,4 @@ fn pairs(text: &str) -> Vec<(String, String)> {
 }
 
 #[cfg(test)]
-#[path = "settings_test.rs"]
-mod settings_test;
+mod tests;

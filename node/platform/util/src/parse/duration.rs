@@ -430,5 +430,4 @@ pub fn shown(text: &str) -> String {
 }
 
 #[cfg(test)]
-#[path = "duration/grammar_test.rs"]
 mod tests;

@@ -264,5 +264,4 @@ impl HostSessions {
 }
 
 #[cfg(test)]
-#[path = "sessions_test.rs"]
 mod tests;

@@ -149,5 +149,4 @@ impl BasicAuthentication {
 }
 
 #[cfg(test)]
-#[path = "products_test.rs"]
 mod tests;

@@ -500,5 +500,4 @@ fn batch_of(offer: &SubscriberOffer) -> usize {
 }
 
 #[cfg(test)]
-#[path = "window_test.rs"]
 mod tests;

@@ -177,5 +177,4 @@ impl<W: ShardWriter> Drop for RunningBatch<W> {
 }
 
 #[cfg(test)]
-#[path = "batcher_test.rs"]
 mod tests;

@@ -161,5 +161,4 @@ pub fn methods(
 }
 
 #[cfg(test)]
-#[path = "dubbo_test.rs"]
 mod tests;

@@ -162,5 +162,4 @@ impl LearnedContract {
 }
 
 #[cfg(test)]
-#[path = "learned_test.rs"]
 mod tests;

@@ -184,5 +184,4 @@ pub fn name_stem(name: &str) -> &str {
 }
 
 #[cfg(test)]
-#[path = "operations_test.rs"]
 mod tests;

@@ -158,5 +158,4 @@ fn serving_nodes(draft: &Draft<'_>) -> impl Iterator<Item = (String, Uri)> + use
 }
 
 #[cfg(test)]
-#[path = "ports_test.rs"]
 mod tests;

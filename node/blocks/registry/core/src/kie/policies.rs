@@ -184,5 +184,4 @@ pub fn display(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 }
 
 #[cfg(test)]
-#[path = "policies_test.rs"]
 mod tests;

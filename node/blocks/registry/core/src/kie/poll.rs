@@ -52,5 +52,4 @@ impl PollWait {
 }
 
 #[cfg(test)]
-#[path = "poll_test.rs"]
 mod tests;

@@ -176,5 +176,4 @@ impl KeyPattern {
 }
 
 #[cfg(test)]
-#[path = "query_test.rs"]
 mod tests;

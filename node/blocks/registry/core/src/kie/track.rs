@@ -163,5 +163,4 @@ impl TrackedPoll {
 }
 
 #[cfg(test)]
-#[path = "track_test.rs"]
 mod tests;

@@ -160,5 +160,4 @@ pub fn health(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 }
 
 #[cfg(test)]
-#[path = "values_test.rs"]
 mod tests;

@@ -101,5 +101,4 @@ pub fn compile_pattern(pattern: &str) -> Result<Regex, regex_lite::Error> {
 }
 
 #[cfg(test)]
-#[path = "access_test.rs"]
 mod tests;

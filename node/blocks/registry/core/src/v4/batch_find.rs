@@ -199,5 +199,4 @@ fn texts<T: AsRef<[u8]>>(items: &[T]) -> Vec<&[u8]> {
 }
 
 #[cfg(test)]
-#[path = "batch_find_test.rs"]
 mod tests;

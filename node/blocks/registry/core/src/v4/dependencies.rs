@@ -248,5 +248,4 @@ fn check_name(app_id: &str, service_name: &str) -> Result<(), RegistryError> {
 }
 
 #[cfg(test)]
-#[path = "dependencies_test.rs"]
 mod tests;

@@ -317,5 +317,4 @@ fn unless_known(
 }
 
 #[cfg(test)]
-#[path = "discovery_test.rs"]
 mod tests;

@@ -163,5 +163,4 @@ fn detail_of(
 }
 
 #[cfg(test)]
-#[path = "govern_test.rs"]
 mod tests;

@@ -331,5 +331,4 @@ pub(crate) fn heartbeats(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 }
 
 #[cfg(test)]
-#[path = "instances_test.rs"]
 mod tests;

@@ -221,5 +221,4 @@ fn check_of_row(row: &[u8]) -> Option<HealthCheck> {
 }
 
 #[cfg(test)]
-#[path = "leases_test.rs"]
 mod tests;

@@ -202,5 +202,4 @@ fn delete_dependencies(tenant: &Tenant, service: &MicroService, draft: &mut Draf
 }
 
 #[cfg(test)]
-#[path = "removal_test.rs"]
 mod tests;

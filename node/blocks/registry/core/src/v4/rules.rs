@@ -168,5 +168,4 @@ fn check(rule: &AccessRule) -> Result<(), RegistryError> {
 }
 
 #[cfg(test)]
-#[path = "rules_test.rs"]
 mod tests;

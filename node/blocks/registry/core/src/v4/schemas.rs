@@ -296,5 +296,4 @@ fn put_service(call: &Call<'_>, mut service: MicroService, draft: &mut Draft<'_>
 }
 
 #[cfg(test)]
-#[path = "schemas_test.rs"]
 mod tests;

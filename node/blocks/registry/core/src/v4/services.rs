@@ -202,5 +202,4 @@ pub fn put_properties(call: &Call<'_>, draft: &mut Draft<'_>) -> Handled {
 }
 
 #[cfg(test)]
-#[path = "services_test.rs"]
 mod tests;

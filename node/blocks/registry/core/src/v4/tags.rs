@@ -92,5 +92,4 @@ pub fn replace(
 }
 
 #[cfg(test)]
-#[path = "tags_test.rs"]
 mod tests;

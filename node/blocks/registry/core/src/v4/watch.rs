@@ -334,5 +334,4 @@ fn frame_text(action: &str, tenant: &Tenant, provider: &MicroService, instance: 
 }
 
 #[cfg(test)]
-#[path = "watch_test.rs"]
 mod tests;

@@ -1,0 +1,193 @@
+//! Conditions of steps, flows, routes and fault rules, as in `(request.verb = "GET") and (proxy.pathsuffix ~/ "/a/*")`.
+//!
+//! The operators are those of Apigee's "Conditions reference". Unlike there, a condition decides on all `readings` of a
+//! request.
+
+mod comparison;
+mod lexer;
+mod matcher;
+mod parse;
+mod readings;
+
+use callboard_policy::path_readings::AmbiguousPath;
+use callboard_util::work::OverBudget;
+
+use crate::fault::FlowFault;
+use crate::variable::{FlowState, FlowValue, VariableId};
+use comparison::ValueComparison;
+pub(crate) use matcher::ValueMatcher;
+pub use parse::{ConditionPrecedence, ParsedCondition, parse};
+pub(crate) use readings::{RequestName, RequestReadings};
+
+/// Why a condition is neither true nor false. The request fails, because either guess could skip a check.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum UndecidedCondition {
+    #[error(transparent)]
+    Path(#[from] AmbiguousPath),
+    #[error(transparent)]
+    Budget(#[from] OverBudget),
+    #[error("Servers may read the path, the verb or the host of this request in different ways")]
+    Readings,
+}
+
+impl From<UndecidedCondition> for FlowFault {
+    fn from(undecided: UndecidedCondition) -> Self {
+        match undecided {
+            UndecidedCondition::Path(ambiguous) => ambiguous.into(),
+            UndecidedCondition::Readings => Self::ambiguous("protocol.http.AmbiguousRequest", undecided.to_string()),
+            UndecidedCondition::Budget(error) => error.into(),
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CompareOperator {
+    Equal,
+    EqualIgnoringCase,
+    NotEqual,
+    Greater,
+    GreaterOrEqual,
+    Less,
+    LessOrEqual,
+    StartsWith,
+    /// `*` stands for any text.
+    Matches,
+    JavaRegex,
+    MatchesPath,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) enum ConditionOperand {
+    Variable(VariableId),
+    /// A word in capital letters on the right, as in `request.verb = PUT`: a variable, or this text if it is unset.
+    Word(VariableId, String),
+    /// `None`: null.
+    Literal(Option<FlowValue>),
+}
+
+#[derive(Debug, Clone)]
+pub(crate) enum FlowCondition {
+    All(Vec<FlowCondition>),
+    Any(Vec<FlowCondition>),
+    Not(Box<FlowCondition>),
+    /// The value is `true`.
+    Holds(ConditionOperand),
+    Compare(Box<ValueComparison>),
+}
+
+impl ConditionOperand {
+    /// The variable of this operand and its `value`, if that is a text that the client may have chosen.
+    fn variable_text<'a>(&self, value: Option<&'a FlowValue>) -> Option<(VariableId, &'a str)> {
+        if let (Self::Variable(variable) | Self::Word(variable, _), Some(FlowValue::Text(text))) = (self, value) {
+            Some((*variable, text))
+        } else {
+            None
+        }
+    }
+
+    fn read(&self, state: &FlowState) -> Option<FlowValue> {
+        match self {
+            // A message without a body is not null.
+            Self::Variable(variable) => {
+                state.read(*variable).or_else(|| state.message(*variable).map(|_| FlowValue::Text(String::new())))
+            }
+            Self::Word(variable, word) => state.read(*variable).or_else(|| Some(word.as_str().into())),
+            Self::Literal(value) => value.clone(),
+        }
+    }
+}
+
+impl FlowCondition {
+    /// Values that cannot be compared are no error: the comparison is false.
+    ///
+    /// # Errors
+    ///
+    /// The result depends on how a server reads the request, or a regular expression reaches its limit.
+    pub(crate) fn holds(&self, state: &FlowState) -> Result<bool, UndecidedCondition> {
+        match self.readings(state)? {
+            RequestReadings::ALL => Ok(true),
+            RequestReadings::NONE => Ok(false),
+            _ => Err(UndecidedCondition::Readings),
+        }
+    }
+
+    /// Whether it holds in any reading of the request.
+    pub(crate) fn may_hold(&self, state: &FlowState) -> Result<bool, UndecidedCondition> {
+        Ok(self.readings(state)? != RequestReadings::NONE)
+    }
+
+    /// The readings of the request in which it holds.
+    fn readings(&self, state: &FlowState) -> Result<RequestReadings, UndecidedCondition> {
+        match self {
+            Self::All(parts) => Ok(!union(parts.iter().map(|part| Ok(!part.readings(state)?)))?),
+            Self::Any(parts) => union(parts.iter().map(|part| part.readings(state))),
+            Self::Not(part) => Ok(!part.readings(state)?),
+            Self::Holds(operand) => {
+                Ok(RequestReadings::ALL.when(operand.read(state).is_some_and(|value| value.is_true())))
+            }
+            Self::Compare(comparison) => comparison.readings(state),
+        }
+    }
+}
+
+/// Whether a step with this condition runs: it does if the condition holds in a usual reading of the request.
+///
+/// # Errors
+///
+/// It holds only in other readings, or it cannot decide.
+pub(crate) fn applies(condition: Option<&FlowCondition>, state: &FlowState) -> Result<bool, UndecidedCondition> {
+    let Some(condition) = condition else { return Ok(true) };
+    match condition.readings(state)? {
+        RequestReadings::NONE => Ok(false),
+        readings if readings.has_usual() => Ok(true),
+        _ => Err(UndecidedCondition::Readings),
+    }
+}
+
+/// For each reading of the request, the first of the flows or routes that applies. Usually all have the same one. That
+/// of the request as it was sent comes first.
+///
+/// # Errors
+///
+/// A condition cannot decide.
+pub(crate) fn first_applying<'a, T>(
+    choices: &'a [T],
+    condition: impl Fn(&T) -> Option<&FlowCondition>,
+    state: &FlowState,
+) -> Result<Vec<(&'a T, RequestReadings)>, UndecidedCondition> {
+    let mut found = Vec::new();
+    let mut left = RequestReadings::ALL;
+    for choice in choices {
+        let taken = left & condition(choice).map_or(Ok(left), |condition| condition.readings(state))?;
+        if taken != RequestReadings::NONE {
+            found.push((choice, taken));
+        }
+        left = left & !taken;
+        if left == RequestReadings::NONE {
+            break;
+        }
+    }
+    found.sort_by_key(|(_, readings)| !readings.has_sent());
+    Ok(found)
+}
+
+/// The readings that any part has. If these are all, it does not matter that another part cannot decide.
+fn union(
+    parts: impl Iterator<Item = Result<RequestReadings, UndecidedCondition>>,
+) -> Result<RequestReadings, UndecidedCondition> {
+    let mut all = RequestReadings::NONE;
+    let mut undecided = None;
+    for part in parts {
+        match part {
+            Ok(readings) => all = all | readings,
+            Err(why) => undecided = Some(why),
+        }
+        if all == RequestReadings::ALL {
+            return Ok(all);
+        }
+    }
+    undecided.map_or(Ok(all), Err)
+}
+
+#[cfg(test)]
+mod tests;

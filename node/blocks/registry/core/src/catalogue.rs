@@ -1,0 +1,27 @@
+//! The service catalogue: what services the registry has, in the shape of the API of Alibaba Cloud's Serverless App
+//! Engine (SAE), version 2019-05-06, below `/pop/v1/sam`.
+//!
+//! This API only reads. Its rows are written with services ([`crate::applications`]) and contracts
+//! ([`crate::contract`]). Further methods come from a running instance (`methods`), or from what Dubbo publishes in
+//! Nacos (`dubbo`). Signatures of requests are checked only if [`crate::accounts`] are on.
+
+pub mod answer;
+mod detail;
+mod dubbo;
+mod entries;
+mod error;
+mod instances;
+mod lists;
+#[cfg(test)]
+mod lists_test;
+mod metadata;
+mod methods;
+#[cfg(test)]
+mod methods_test;
+mod query;
+mod routes;
+#[cfg(test)]
+mod tests;
+mod xml;
+
+pub use routes::{has_path, routes};

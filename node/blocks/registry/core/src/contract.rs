@@ -1,0 +1,35 @@
+//! Derives the methods of a service from its contracts: Swagger 2, OpenAPI 3 or Dubbo definitions.
+//!
+//! This happens when a contract is stored (`derived_rows`), and the result is a row of its own: a query parses no
+//! contract. Contracts are texts of users, so everything is bounded: the document by `crate::document`, and what is
+//! derived from it by `ContractReader::spend`, because many methods can refer to the same long text. What cannot be
+//! derived is left out, with a warning.
+//!
+//! A service may have no contract, or a poor one. So a node also asks an instance ([`LearnedContract`]).
+
+mod chassis;
+mod derive;
+mod documents;
+mod dubbo;
+mod java_types;
+mod learned;
+mod methods;
+mod names;
+mod operations;
+mod parameters;
+mod reader;
+mod rows;
+mod spring;
+#[cfg(test)]
+mod tests;
+
+pub use derive::derive;
+pub(crate) use documents::context_path;
+pub use documents::{ContractDocument, DocumentPlaces};
+pub(crate) use dubbo::of_dubbo_metadata;
+pub(crate) use learned::LearnedMethods;
+pub use learned::{ContractQuestion, ContractSource, LearnedContract, MAX_LEARNED};
+pub(crate) use methods::{ContractMethods, DubboService, MethodParameter, ServiceMethod};
+pub(crate) use names::{forget_false_names, with_true_names};
+pub(crate) use operations::VERBS;
+pub(crate) use rows::{derived_rows, dubbo_key, forget_methods, methods_key};

@@ -1,0 +1,42 @@
+//! The client protocol of Nacos 2 and 3, on the rows of [`v4`](crate::v4) and [`kie`](crate::kie).
+//!
+//! A client sends messages of JSON. Each becomes a [`RegistryRequest`](crate::RegistryRequest), so it gets the
+//! permissions, budgets and quotas of every other request. The node keeps what belongs to a connection.
+//!
+//! | in Nacos | here |
+//! |---|---|
+//! | namespace | a domain, with the project `default`. `public` is `default` |
+//! | group of a service | an application, without an environment. `DEFAULT_GROUP` is `default` |
+//! | service | all versions of that name. A client creates `1.0.0` |
+//! | data id and group of a configuration | the key of a value, and its label `group`. `DEFAULT_GROUP` has no label |
+//!
+//! | module | what |
+//! |---|---|
+//! | `messages` | reads the messages of clients |
+//! | `operation` | turns one into a request of the registry, and its answer into a message |
+//! | `routes`, `services`, `configs`, `login` | the handlers |
+//! | `subjects` | which subscribers a change of a row concerns |
+//! | `name`, `instance` | names and instances, in both forms |
+//!
+//! Source: the classes in `com.alibaba.nacos.api` of Nacos 3.0, and the messages of its clients.
+
+pub(crate) mod configs;
+mod instance;
+mod login;
+mod messages;
+mod name;
+mod operation;
+mod routes;
+mod services;
+mod subjects;
+
+pub use messages::{NacosMessage, NacosRefusal, NacosRequest};
+pub use name::NacosName;
+pub(crate) use name::{application_of, domain_of};
+pub use operation::{NacosLogin, NacosOperation};
+pub(crate) use routes::{http_routes, routes};
+pub use services::{LeaseName, renewal};
+pub use subjects::{NacosInterest, NacosSubject};
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,48 @@
+//! Which app owns an actor type, a consumer group or the name of a service (`--name-owners`).
+//!
+//! All three kinds have one rule. Within a namespace, a name belongs to the first of these:
+//!
+//! 1. the apps that an operator has named,
+//! 2. the app with that id,
+//! 3. the app that has used it first.
+//!
+//! A consumer group that a Component file names is open to the apps that have this file, and no other app can take it.
+//!
+//! The owners are rows of the registry. So every node has them in memory, backups carry them, and a service gets its
+//! owner in the commit that creates it. Nodes are trusted: each one says which app it serves, and keeps that app from
+//! what is refused.
+//!
+//! ```text
+//!   guard      what an app may see and change in the registry, through its sidecar
+//!   operators  lists, shares, moves and frees names
+//!   claims     the rule, and the limit of names for one app
+//!   values     the limits of one app in kie
+//!   services   finds, counts and deletes the services of a name
+//!   model      the rows, and what nodes ask
+//! ```
+
+mod claims;
+mod guard;
+mod model;
+mod operators;
+mod services;
+mod values;
+
+pub use claims::{ClaimPreview, claim_request, is_app_with_namespace, periods_of, preview};
+pub use guard::{LIMIT_REACHED, refused_service, through_sidecar};
+pub(crate) use guard::{run_guarded, within_namespace};
+pub use model::{ClaimVerdict, NameClaim, NameRefusal, OwnedKind, OwnedName, OwnedPeriod, OwnerReason, decides_owners};
+pub use operators::{OwnedNameLine, OwnerChange, OwnerEdit, free_request, list};
+
+use crate::call::{Route, RunsAt};
+use crate::request::Verb;
+
+/// The methods of `/internal/names`, which only nodes call.
+pub(crate) const ROUTES: &[Route] = &[
+    (Verb::Post, RunsAt::Leader, claims::post),
+    (Verb::Put, RunsAt::Leader, operators::put),
+    (Verb::Delete, RunsAt::Leader, operators::delete),
+];
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,145 @@
+//! The ring: which members a key prefers, in order, so that a member that joins or leaves moves only its share of the
+//! keys.
+//!
+//! Each member has many positions on the ring, its *virtual nodes*; a hash decides where they are. A key has a
+//! position, too. From there the ring is read clockwise: the member of the first virtual node *at or after* the key is
+//! the preferred one, the next *other* member is the second choice, and so on; each member counts once. When a member
+//! leaves, only the keys that preferred it get another one. When a member joins, it takes only the keys right before
+//! its virtual nodes.
+//!
+//! There are two uses. Partitions need the order of all storage nodes ([`Ring::order`]); [`placement`](crate::placement)
+//! uses it only as a preference, since any ring spreads a few large partitions unevenly. Service calls with a hash key
+//! need one instance ([`Ring::get`], or the first healthy one of the order).
+//!
+//! All nodes of a cluster must agree on the positions: two builds that disagreed would undo each other's moves for
+//! ever. So the positions are xxh3-64 over fixed bytes with fixed seeds, equal positions are ordered by id, and the
+//! order and repeats of the members do not matter. [`RING_VERSION`] is stored with the cluster's settings, and golden
+//! vectors check the positions.
+//!
+//! A member of weight w has w times [`VNODES`] virtual nodes. With 128 of them the shares differ by about 4 % at 3
+//! members and by 25 % at 100.
+//!
+//! The ring itself is that of the `hashring` crate. It takes positions as they are ([`IdentityHasher`]), because all
+//! nodes must agree on them.
+//!
+//! Sources: Karger et al., "Consistent Hashing and Random Trees", 1997; for virtual nodes and the order of preference,
+//! DeCandia et al., "Dynamo: Amazon's Highly Available Key-value Store", 2007, sections 4.2 and 4.3.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::hash::{BuildHasherDefault, Hash, Hasher};
+
+use callboard_types::{NodeId, PartitionId};
+use hashring::HashRing;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// The version of the positions of members and keys, stored in the cluster's settings.
+pub const RING_VERSION: u32 = 1;
+
+/// Virtual nodes of a member of weight 1.
+pub const VNODES: u32 = 128;
+
+/// A larger weight counts as this one. A member of weight 0 is not on the ring.
+pub const MAX_WEIGHT: u32 = 16;
+
+const VNODE_SEED: u64 = 0x7269_6e67_6361_7264; // "ringcard"
+const KEY_SEED: u64 = 0x7269_6e67_006b_6579; // "ring\0key"
+
+/// An id that can be a member of a ring.
+pub trait RingId: Copy + Ord + std::fmt::Debug {
+    /// The number whose bytes are hashed. It must never change, and must differ between ids.
+    fn to_u64(self) -> u64;
+}
+
+impl RingId for NodeId {
+    fn to_u64(self) -> u64 {
+        self.0
+    }
+}
+
+/// A ring of members. It never changes; other members need another ring.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Ring<Id> {
+    vnodes: HashRing<VirtualNode<Id>, BuildHasherDefault<IdentityHasher>>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+struct VirtualNode<Id> {
+    position: u64,
+    member: Id,
+}
+
+impl<Id> Hash for VirtualNode<Id> {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        state.write_u64(self.position);
+    }
+}
+
+/// A hasher for positions that are computed already: the hash is the number that it was given.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+struct IdentityHasher(u64);
+
+impl Hasher for IdentityHasher {
+    fn write(&mut self, bytes: &[u8]) {
+        self.0 = bytes.iter().fold(self.0, |position, byte| position << 8 | u64::from(*byte));
+    }
+
+    fn write_u64(&mut self, position: u64) {
+        self.0 = position;
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
+
+impl<Id: RingId> Ring<Id> {
+    /// A ring of members and their weights. Of a repeated member the largest weight counts.
+    pub fn new(members: impl IntoIterator<Item = (Id, u32)>) -> Self {
+        let mut weighted: Vec<(Id, u32)> = members.into_iter().filter(|(_, weight)| *weight > 0).collect();
+        weighted.sort_unstable_by(|a, b| a.0.cmp(&b.0).then(b.1.cmp(&a.1)));
+        weighted.dedup_by_key(|(id, _)| *id);
+        let vnodes = weighted.into_iter().flat_map(|(member, weight)| {
+            let count = VNODES * weight.min(MAX_WEIGHT);
+            (0..count).map(move |number| VirtualNode { position: vnode_position(member.to_u64(), number), member })
+        });
+        Self::of_vnodes(vnodes.collect())
+    }
+
+    /// Equal positions keep the order in which they are given, which is that of the members.
+    fn of_vnodes(vnodes: Vec<VirtualNode<Id>>) -> Self {
+        let mut ring = HashRing::with_hasher(BuildHasherDefault::default());
+        ring.batch_add(vnodes);
+        Self { vnodes: ring }
+    }
+
+    /// The member that the key prefers; `None`: the ring is empty.
+    pub fn get(&self, key: &[u8]) -> Option<Id> {
+        self.vnodes.get(&key_position(key)).map(|vnode| vnode.member)
+    }
+
+    /// Every member once, the preferred one first. This copies the whole ring: use [`Ring::get`] for one member.
+    pub fn order(&self, key: &[u8]) -> Vec<Id> {
+        let vnodes = self.vnodes.get_with_replicas(&key_position(key), usize::MAX).unwrap_or_default();
+        let mut seen = BTreeSet::new();
+        vnodes.into_iter().map(|vnode| vnode.member).filter(|member| seen.insert(*member)).collect()
+    }
+}
+
+/// The key of a partition.
+pub const fn partition_key(partition: PartitionId) -> [u8; 4] {
+    partition.0.to_le_bytes()
+}
+
+fn key_position(key: &[u8]) -> u64 {
+    xxh3_64_with_seed(key, KEY_SEED)
+}
+
+fn vnode_position(id: u64, number: u32) -> u64 {
+    let mut bytes = [0; 12];
+    bytes[..8].copy_from_slice(&id.to_le_bytes());
+    bytes[8..].copy_from_slice(&number.to_le_bytes());
+    xxh3_64_with_seed(&bytes, VNODE_SEED)
+}

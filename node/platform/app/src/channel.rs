@@ -1,0 +1,678 @@
+//! [`AppChannel`] admits requests to the app, and sends them. Its modules add the kinds of requests.
+
+pub mod answer;
+pub mod bindings;
+mod counted;
+pub mod events;
+mod grpc;
+pub mod jobs;
+mod liveness;
+mod supervise;
+pub mod topics;
+mod transport;
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use callboard_base::clock;
+use callboard_base::tasks::{TaskKind, Tasks};
+use callboard_config::{AppConfig, HealthCheck};
+use callboard_http::body::Body;
+use callboard_http::client::http1::{OPEN, SendError, WriteGate};
+use callboard_http::client::net::DialError;
+use callboard_http::server::{OpenCount, OpenCounter};
+use callboard_http::{internal_headers, tunnel};
+use callboard_resources::middleware::{PipelineRun, through};
+use callboard_resources::{LiveResources, ResourcePart};
+use callboard_telemetry::stats::CallStats;
+use callboard_util::Instant;
+use futures_util::{FutureExt, TryFutureExt};
+use http::header::{HOST, HeaderName, HeaderValue};
+use http::{HeaderMap, Request, Response};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
+
+use super::app_state::{AppEvent, AppNews, AppState, ObservationPlan};
+use super::callback_routes::{CallbackRefusal, CallbackRoutes};
+use super::error::Error;
+use super::grants::TypeGrants;
+use super::limits::ChannelLimits;
+use super::shares::{AppShares, user_of_callback, user_of_invocation};
+use super::view::AppView;
+use super::{call, callback_routes};
+use crate::metrics::AppCalls;
+use answer::AppAnswer;
+use bindings::TickReceiver;
+use counted::SentRequest;
+use events::ActorEventStreams;
+use transport::AppTransport;
+
+/// The header with the API token in requests to the node, and with the app token in requests to the app.
+pub const API_TOKEN: HeaderName = HeaderName::from_static("dapr-api-token");
+
+/// How long an invocation waits for an app that starts. The same as for calls of actors.
+pub const STARTS_WITHIN: Duration = Duration::from_secs(5);
+
+/// Which routes of the app an invocation may reach.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RouteAccess {
+    /// The caller is an app, or the operator has opened this route to it.
+    All,
+    /// The caller is outside the cluster, so the [`CallbackRoutes`] are closed.
+    WithoutCallbacks,
+}
+
+/// One request that the app is handling. Held until its answer has ended.
+#[derive(Debug)]
+pub struct AppSlot {
+    /// One of `--app-max-concurrency`.
+    _permit: Option<OwnedSemaphorePermit>,
+    _share: Option<OwnedSemaphorePermit>,
+    _count: Option<OpenCount>,
+}
+
+/// Handle of the app channel; clones share it.
+#[derive(Clone)]
+pub struct AppChannel {
+    inner: Arc<AppChannelInner>,
+    /// They have the middleware before the app.
+    resources: Option<Arc<LiveResources>>,
+}
+
+pub(crate) struct AppChannelInner {
+    transport: Option<AppTransport>,
+    state: Mutex<AppState>,
+    view: watch::Sender<AppView>,
+    /// Whether requests may go to the app: always, unless health checks say otherwise.
+    gate: AtomicBool,
+    health: Option<HealthCheck>,
+    own_id: HeaderValue,
+    host: HeaderValue,
+    token: Option<HeaderValue>,
+    /// `--app-max-concurrency`.
+    slots: Option<Arc<Semaphore>>,
+    shares: Option<AppShares>,
+    /// Counts the requests that the app is handling.
+    calls: Arc<OpenCounter>,
+    /// Counts the requests of turns that were sent to the app and have no whole answer yet.
+    in_app: Arc<OpenCounter>,
+    /// The node stops.
+    draining: AtomicBool,
+    limits: ChannelLimits,
+    tasks: Tasks,
+    events: ActorEventStreams,
+    counted: Arc<AppCalls>,
+    stats: CallStats,
+    /// Wakes the supervisor, because a connection failed or a type was called that no app hosts.
+    noticed: Notify,
+    /// When a connection last broke during a call.
+    broken_at: watch::Sender<Option<tokio::time::Instant>>,
+    /// When an actor was last called whose type no app hosts, in microseconds of the monotonic clock.
+    missed_type: AtomicU64,
+    /// When the first request after the app's last response was sent, in the same unit. [`Instant::MAX`]: none was.
+    silent_since: AtomicU64,
+    /// `--commit-at-turn-end`, if it names a type.
+    commit_at_turn_end: OnceLock<Vec<String>>,
+    grants: Mutex<TypeGrants>,
+    /// Takes the ticks of cron bindings. It holds this channel, so the channel does not hold it.
+    ticks: OnceLock<Weak<dyn TickReceiver>>,
+    callback_routes: CallbackRoutes,
+    /// Whether the node asks the app for its subscriptions.
+    lists_routes: bool,
+}
+
+impl AppChannel {
+    /// Opens the channel, and watches the app until the node's tasks stop. Without an app, calls fail with
+    /// [`Error::NotInitialized`].
+    pub fn start(
+        config: Option<AppConfig>,
+        app_id: &str,
+        app_token: Option<String>,
+        tasks: &Tasks,
+        limits: ChannelLimits,
+        counted: AppCalls,
+    ) -> AppChannel {
+        let transport = config.as_ref().and_then(|app| AppTransport::to(app, tasks, limits));
+        let health = config.as_ref().and_then(|app| app.health.clone());
+        let plan = ObservationPlan {
+            threshold: health.as_ref().map(|check| check.threshold.max(1)),
+            read_config: config.as_ref().is_some_and(|app| app.read_config && !app.protocol.is_grpc()),
+        };
+        let host = transport.as_ref().map(|transport| transport.address().authority()).unwrap_or_default();
+        let inner = Arc::new(AppChannelInner {
+            state: Mutex::new(AppState::new(plan)),
+            view: watch::Sender::new(AppView::default()),
+            gate: AtomicBool::new(health.is_none()),
+            health,
+            own_id: header_value(app_id, "app id"),
+            host: header_value(&host, "app address"),
+            token: app_token.map(|token| header_value(&token, "APP_API_TOKEN")),
+            slots: config.as_ref().and_then(|app| app.max_concurrency).map(|most| Arc::new(Semaphore::new(most))),
+            shares: config.as_ref().and_then(AppShares::of),
+            calls: OpenCounter::new(usize::MAX),
+            in_app: OpenCounter::new(usize::MAX),
+            draining: AtomicBool::new(false),
+            transport,
+            limits,
+            tasks: tasks.clone(),
+            events: ActorEventStreams::default(),
+            counted: Arc::new(counted),
+            stats: CallStats::default(),
+            noticed: Notify::new(),
+            broken_at: watch::Sender::new(None),
+            missed_type: AtomicU64::new(0),
+            silent_since: AtomicU64::new(Instant::MAX.0),
+            commit_at_turn_end: OnceLock::new(),
+            grants: Mutex::default(),
+            ticks: OnceLock::new(),
+            callback_routes: CallbackRoutes::default(),
+            lists_routes: config.as_ref().is_some_and(|app| app.read_subscriptions),
+        });
+        if let Some(app) = config.filter(|_| inner.transport.is_some()) {
+            tasks.spawn(TaskKind::Service, "app", supervise::run(inner.clone(), tasks.clone(), plan, app));
+        }
+        AppChannel { inner, resources: None }
+    }
+
+    /// The same channel, whose view shows that these types commit at the end of a turn. Call it right after the start.
+    #[must_use]
+    pub fn with_commit_at_turn_end(self, types: Vec<String>) -> Self {
+        if !types.is_empty() && self.inner.commit_at_turn_end.set(types).is_ok() {
+            self.inner.publish();
+        }
+        self
+    }
+
+    /// Sets which types the app may host. It loses the others at once.
+    pub fn grant_types(&self, grants: TypeGrants) {
+        let before = std::mem::replace(&mut *self.inner.grants.lock(), grants.clone());
+        if before != grants {
+            self.inner.publish();
+        }
+    }
+
+    /// The same channel, with `spec.appHttpPipeline` of these resources.
+    #[must_use]
+    pub fn with_pipeline_of(self, resources: Arc<LiveResources>) -> Self {
+        Self { resources: Some(resources), ..self }
+    }
+
+    /// Begins `spec.appHttpPipeline` for the request of a caller. As in Dapr, only an app that speaks HTTP has one.
+    ///
+    /// The node's own requests do not pass it: they have no token, and reminders must not use up a rate limit.
+    pub fn pipeline<B>(&self, request: &mut Request<B>) -> Option<PipelineRun> {
+        let resources = self.resources.as_ref()?.with(ResourcePart::AppPipeline)?;
+        self.inner.speaks_http().then(|| resources.app_pipeline.begin(request.uri_mut(), None))
+    }
+
+    /// Sends a request and reads the whole answer. The request's URI needs only path and query. Adds the app token, and
+    /// waits for a slot of `--app-max-concurrency`.
+    ///
+    /// `gate` is called right before the first byte is written. If it returns false, the call fails with
+    /// [`Error::Forbidden`].
+    ///
+    /// # Errors
+    ///
+    /// The app gave no complete answer. [`Error::class`] says whether it may have run the request. An answer with any
+    /// status is no error.
+    pub async fn call_if(&self, mut request: Request<Bytes>, gate: WriteGate<'_>) -> Result<Response<Bytes>, Error> {
+        let inner = &self.inner;
+        match &inner.transport {
+            Some(AppTransport::Http1(_) | AppTransport::Http2(_)) => {
+                let transport = inner.transport_if_healthy()?;
+                let call = |request| self.call_on(transport, request, gate);
+                match if call::is_firing(&request) { None } else { self.pipeline(&mut request) } {
+                    None => call(request).await,
+                    run => Box::pin(through(run, request, std::convert::identity, call)).await,
+                }
+            }
+            Some(AppTransport::Grpc(_)) => {
+                inner.transport_if_healthy()?;
+                Box::pin(self.call_over_stream(&request, gate)).await
+            }
+            None => Box::pin(self.call_over_stream(&request, gate)).await,
+        }
+    }
+
+    /// Why the actor's method at this path takes no call from outside, if that is so.
+    ///
+    /// # Errors
+    ///
+    /// The app is not healthy, so the node does not ask it for its subscriptions.
+    pub async fn refusal_of_method(&self, path: &str) -> Result<Option<CallbackRefusal>, Error> {
+        let Some(route) = callback_routes::route_of_actor_call(path) else { return Ok(None) };
+        if self.inner.lists_routes {
+            self.inner.transport_if_healthy()?;
+        }
+        Ok(self.refuse_callback_route(&route).await.err())
+    }
+
+    async fn call_over_stream(&self, request: &Request<Bytes>, gate: WriteGate<'_>) -> Result<Response<Bytes>, Error> {
+        let inner = &self.inner;
+        let _slot = inner.slot(user_of_callback(request.uri())).await?;
+        let sent = OnceLock::new();
+        let gate = || gate() && inner.count_sent(&sent);
+        inner.events.call(request, &gate, inner.limits.message).await
+    }
+
+    /// Whether the app can be asked to end an instance of this type.
+    pub fn can_end(&self, actor_type: &str) -> bool {
+        self.inner.speaks_http() || self.inner.view.borrow().streams.contains_key(actor_type)
+    }
+
+    /// Sends a request even if the app is unhealthy. Used to end instances that the app should no longer have.
+    ///
+    /// # Errors
+    ///
+    /// As [`AppChannel::call_if`], but never `Unhealthy` or `Forbidden`.
+    pub async fn call_regardless(&self, request: Request<Bytes>) -> Result<Response<Bytes>, Error> {
+        match &self.inner.transport {
+            Some(transport @ (AppTransport::Http1(_) | AppTransport::Http2(_))) => {
+                self.call_on(transport, request, OPEN).await
+            }
+            Some(AppTransport::Grpc(_)) | None => self.call_over_stream(&request, OPEN).await,
+        }
+    }
+
+    async fn call_on(
+        &self,
+        transport: &AppTransport,
+        request: Request<Bytes>,
+        gate: WriteGate<'_>,
+    ) -> Result<Response<Bytes>, Error> {
+        let inner = &self.inner;
+        let _slot = inner.slot(user_of_callback(request.uri())).await?;
+        let sent = OnceLock::new();
+        let gate = || gate() && inner.count_sent(&sent);
+        let answer = inner.send(transport, request.map(Body::full), &gate).await?;
+        let (head, body) = answer.into_parts();
+        let body = inner.read_whole(body, inner.limits.body).await?;
+        Ok(Response::from_parts(head, body))
+    }
+
+    /// Sends a request with a streaming body, and returns the answer as soon as its head has arrived.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::NotInitialized`], [`Error::Unhealthy`] or [`Error::NotSent`] if nothing was sent. [`Error::Lost`] if no
+    /// head came within [`ChannelLimits::answer`]. [`Error::Invalid`] if the request's body fails or the app's protocol
+    /// cannot carry the request, and [`Error::TooLarge`] for too large an answer of a gRPC app.
+    pub fn forward(&self, request: Request<Body>) -> impl Future<Output = Result<Response<Body>, Error>> {
+        self.forward_with(RouteAccess::All, request)
+    }
+
+    /// As [`forward`](Self::forward), for a caller that may not have access to all routes.
+    ///
+    /// # Errors
+    ///
+    /// Also [`Error::Forbidden`] for a closed route, and [`Error::NotSent`] while the app has not listed its routes.
+    pub async fn forward_with(&self, access: RouteAccess, mut request: Request<Body>) -> Result<Response<Body>, Error> {
+        let inner = &self.inner;
+        let waits = !request.headers().contains_key(internal_headers::AT_ONCE);
+        let user = user_of_invocation(request.headers());
+        let begun = self.begin(waits, user).await.inspect_err(|error| inner.count_unsent(&request, error));
+        let (slot, transport) = begun?;
+        // After `begin`, which may have waited for another process of the app. A gRPC app takes no events at routes.
+        if access == RouteAccess::WithoutCallbacks && inner.speaks_http() {
+            self.refuse_callback_route(request.uri().path()).await?;
+        }
+        let late = |_elapsed| Error::Lost(format!("no answer within {} s", inner.limits.answer.as_secs()));
+        if tunnel::is_tunnel(&request) {
+            internal_headers::strip(request.headers_mut());
+            let opened = Box::pin(inner.open_tunnel(transport, request));
+            return tokio::time::timeout(inner.limits.answer, opened).await.map_err(late)?;
+        }
+        if let AppTransport::Grpc(_) = transport {
+            let invoked = Box::pin(grpc::invoke(inner, transport, request));
+            return tokio::time::timeout(inner.limits.answer, invoked).await.map_err(late)?;
+        }
+        internal_headers::strip(request.headers_mut());
+        let sent = inner.send(transport, request, OPEN);
+        let answer = tokio::time::timeout(inner.limits.answer, sent).await.map_err(late)??;
+        let (head, body) = answer.into_parts();
+        let body = answer::streamed_from_app(body, Some(inner.clone()), Some(slot)).await;
+        Ok(Response::from_parts(head, body))
+    }
+
+    async fn refuse_callback_route(&self, path: &str) -> Result<(), CallbackRefusal> {
+        let routes = self.callback_routes();
+        routes.refresh().await;
+        if !self.knows_routes() {
+            // Boxed, because it is rare.
+            Box::pin(self.wait_for_routes()).await?;
+        }
+        let resources = self.resources.as_ref().map(|resources| resources.now());
+        if routes.contains(path, resources.as_ref()) { Err(CallbackRefusal::Closed) } else { Ok(()) }
+    }
+
+    fn knows_routes(&self) -> bool {
+        let view = self.inner.view.borrow();
+        !self.inner.lists_routes || (view.config_read && self.callback_routes().is_settled(view.app_process))
+    }
+
+    async fn wait_for_routes(&self) -> Result<(), CallbackRefusal> {
+        let mut views = self.watch();
+        let started = views.wait_for(|view| view.config_read).map_ok(|view| view.app_process);
+        if let Ok(Ok(app_process)) = tokio::time::timeout(STARTS_WITHIN, started).await {
+            self.callback_routes().wait_for_list(app_process).await;
+        }
+        self.knows_routes().then_some(()).ok_or(CallbackRefusal::Unlisted)
+    }
+
+    /// The routes at which the app takes events.
+    pub fn callback_routes(&self) -> &CallbackRoutes {
+        &self.inner.callback_routes
+    }
+
+    /// The metrics of the requests to the app.
+    pub fn counted(&self) -> &AppCalls {
+        &self.inner.counted
+    }
+
+    /// Host and port of the app, as its requests have them in `Host`. Empty without an app.
+    pub fn authority(&self) -> &str {
+        self.inner.host.to_str().unwrap_or_default()
+    }
+
+    /// What this node remembers of recent calls. A node without an app has that, too.
+    pub fn stats(&self) -> &CallStats {
+        &self.inner.stats
+    }
+
+    /// What the node knows of the app, and each change of it.
+    pub fn watch(&self) -> watch::Receiver<AppView> {
+        self.inner.view.subscribe()
+    }
+
+    /// Whether this node has an app to call.
+    pub fn is_initialized(&self) -> bool {
+        self.inner.transport.is_some()
+    }
+
+    /// Whether an app may run turns here: one that the node calls, or one that has opened a stream.
+    pub fn may_host(&self) -> bool {
+        self.is_initialized() || self.inner.events.hosted().0.is_some()
+    }
+
+    /// Reports that a type was called that the app has not named. The app is then asked again, at most once a second.
+    pub fn miss_type(&self) {
+        let now = clock::monotonic();
+        let before = Instant(self.inner.missed_type.swap(now.0, Ordering::AcqRel));
+        // Wake the supervisor only for the first call. It wakes by itself soon after that.
+        if now.saturating_since(before) > supervise::WATCH_EVERY {
+            self.inner.noticed.notify_one();
+        }
+    }
+
+    /// Reports that the app's process has ended. Only its parent may call this, because only it knows for certain.
+    pub fn process_gone(&self) {
+        self.inner.observe(AppEvent::Gone);
+        self.inner.noticed.notify_one();
+    }
+
+    /// When a connection last broke during a call. The app's process may have ended then, even if its port stays open.
+    pub fn broken_at(&self) -> watch::Receiver<Option<tokio::time::Instant>> {
+        self.inner.broken_at.subscribe()
+    }
+
+    /// Refuses new invocations of the app through this node, because the node stops.
+    pub fn drain(&self) {
+        self.inner.draining.store(true, Ordering::Release);
+        // Wake the calls that wait for the app to start.
+        self.inner.view.send_modify(|_same| {});
+    }
+
+    /// Whether [`drain`](Self::drain) was called.
+    pub fn is_draining(&self) -> bool {
+        self.inner.draining.load(Ordering::Acquire)
+    }
+
+    /// Whether to wait for the app, because it is starting.
+    pub fn is_starting(&self) -> bool {
+        self.is_initialized() && !self.is_draining() && self.inner.view.borrow().is_starting()
+    }
+
+    /// Takes a slot for a request to the app, and connects to the app.
+    ///
+    /// A server that shuts down may have closed its port before the node notices it. With `waits`, the request then
+    /// waits for the app's next process. This is safe, because nothing of the request has been sent.
+    async fn begin(&self, waits: bool, user: &str) -> Result<(AppSlot, &AppTransport), Error> {
+        if !self.is_starting() {
+            self.inner.transport_if_healthy()?;
+        }
+        let slot = self.inner.slot(user).await?;
+        let mut views = self.inner.view.subscribe();
+        let mut connected = self.connect().await;
+        // If the view has changed, the app may have started again already.
+        let has_changed = || self.is_starting() || views.has_changed().unwrap_or(false);
+        if connected.is_err() && waits && has_changed() {
+            let started = Box::pin(views.wait_for(|view| !view.is_starting() || self.is_draining()));
+            if tokio::time::timeout(STARTS_WITHIN, started).await.is_ok() {
+                connected = self.connect().await;
+            }
+        }
+        Ok((slot, connected?))
+    }
+
+    async fn connect(&self) -> Result<&AppTransport, Error> {
+        let transport = self.inner.transport_if_healthy()?;
+        transport.reach().await.map_err(|error| self.inner.failed(error))?;
+        Ok(transport)
+    }
+
+    /// Waits until the app is handling no request.
+    pub async fn quiet(&self) {
+        self.inner.calls.ended().await;
+    }
+
+    /// Why the app cannot be called at the moment. `None` if it can, or if there is no app.
+    pub fn absence(&self) -> Option<String> {
+        let port = self.inner.transport.as_ref()?.address().port;
+        let view = self.inner.view.borrow();
+        match (view.port_open, view.healthy, view.config_read) {
+            (false, _, _) => Some(format!("the app at port {port} has not answered")),
+            (true, false, _) => Some(format!("the app at port {port} has not passed its health check")),
+            (true, true, false) if view.named.is_some() => {
+                Some("the app waits until the cluster grants its actor types".to_owned())
+            }
+            (true, true, false) => Some(format!("the app at port {port} has not answered GET /dapr/config")),
+            (true, true, true) => None,
+        }
+    }
+}
+
+impl AppChannelInner {
+    /// Waits until the app may get one more request. `user`: whose share it uses.
+    async fn slot(&self, user: &str) -> Result<AppSlot, Error> {
+        // A request that waits for its slot counts, too. A node that stops ends its app when no request is left.
+        let count = self.calls.take();
+        let share = match &self.shares {
+            None => None,
+            Some(shares) => Some(Box::pin(shares.permit(user)).await?),
+        };
+        let permit = match &self.slots {
+            None => None,
+            Some(slots) => Some(slots.clone().acquire_owned().await.map_err(|_closed| Error::NotInitialized)?),
+        };
+        Ok(AppSlot { _permit: permit, _share: share, _count: count })
+    }
+
+    fn speaks_http(&self) -> bool {
+        matches!(self.transport, Some(AppTransport::Http1(_) | AppTransport::Http2(_)))
+    }
+
+    /// The transport to the app, if there is an app and it is healthy.
+    fn transport_if_healthy(&self) -> Result<&AppTransport, Error> {
+        let transport = self.transport.as_ref().ok_or(Error::NotInitialized)?;
+        if self.gate.load(Ordering::Acquire) { Ok(transport) } else { Err(Error::Unhealthy) }
+    }
+
+    /// Sends a request over HTTP, and counts it. Checks neither health nor concurrency, so the supervisor can use it for
+    /// its own requests.
+    fn send<'a>(
+        &'a self,
+        transport: &'a AppTransport,
+        request: Request<Body>,
+        gate: WriteGate<'a>,
+    ) -> impl Future<Output = Result<Response<AppAnswer>, Error>> {
+        let mut sent = SentRequest::new(&self.counted, &request);
+        self.exchange(transport, request, gate).inspect(move |answer| sent.ended(answer))
+    }
+
+    /// Like [`send`](Self::send), over any protocol. The caller counts the request.
+    fn exchange<'a>(
+        &'a self,
+        transport: &'a AppTransport,
+        mut request: Request<Body>,
+        gate: WriteGate<'a>,
+    ) -> impl Future<Output = Result<Response<AppAnswer>, Error>> {
+        self.address_to_app(request.headers_mut());
+        self.note_request();
+        transport.send(request, gate).inspect_ok(|_response| self.note_response()).map_err(|error| self.failed(error))
+    }
+
+    /// Opens a websocket of the app. It has a connection of its own, and counts as a call only until it is open.
+    async fn open_tunnel(&self, transport: &AppTransport, mut request: Request<Body>) -> Result<Response<Body>, Error> {
+        let AppTransport::Http1(pool) = transport else {
+            return Err(Error::Invalid("the app has no websockets: they need --app-protocol http or https".to_owned()));
+        };
+        self.address_to_app(request.headers_mut());
+        tunnel::open(pool.address(), request, &self.tasks).await.map_err(|error| self.failed(error))
+    }
+
+    fn address_to_app(&self, headers: &mut HeaderMap) {
+        headers.insert(HOST, self.host.clone());
+        match &self.token {
+            Some(token) => {
+                headers.insert(API_TOKEN, token.clone());
+            }
+            None => {
+                headers.remove(API_TOKEN);
+            }
+        }
+    }
+
+    fn failed(&self, error: SendError) -> Error {
+        match error {
+            SendError::Dial(DialError::Refused(address)) => {
+                self.port_refused();
+                self.noticed.notify_one();
+                Error::NotSent(DialError::Refused(address).to_string())
+            }
+            SendError::Dial(error @ (DialError::Timeout(_) | DialError::Io(..) | DialError::Tls(_))) => {
+                // The accept queue of a frozen app fills up.
+                self.note_request();
+                Error::NotSent(error.to_string())
+            }
+            SendError::NotSent(text) | SendError::Busy(text) => Error::NotSent(text),
+            SendError::Forbidden => Error::Forbidden,
+            SendError::Lost(text) | SendError::Malformed(text) => {
+                self.connection_failed();
+                Error::Lost(text)
+            }
+            SendError::Body(text) => Error::Invalid(text),
+        }
+    }
+
+    /// Counts a request that is about to be sent, until `sent` is dropped.
+    fn count_sent(&self, sent: &OnceLock<Option<OpenCount>>) -> bool {
+        sent.get_or_init(|| self.in_app.take()).is_some()
+    }
+
+    /// The port has refused a connection.
+    fn port_refused(&self) {
+        let is_busy = self.in_app.count() > 0;
+        self.observe(if is_busy { AppEvent::Closed } else { AppEvent::Refused });
+    }
+
+    /// Reports that a connection broke during a call. The supervisor then checks the port at once.
+    fn connection_failed(&self) {
+        self.broken_at.send_replace(Some(clock::runtime()));
+        self.noticed.notify_one();
+    }
+
+    /// Applies an observation, and publishes the view if it has changed.
+    fn observe(&self, event: AppEvent) {
+        let mut state = self.state.lock();
+        let before = state.view().clone();
+        // The process's parent has already logged the exit, and whether it was intended.
+        let is_reported = matches!(event, AppEvent::Gone);
+        if !state.on(event) {
+            return;
+        }
+        let view = self.shown(&state);
+        self.gate.store(self.health.is_none() || view.healthy, Ordering::Release);
+        match AppNews::between(&before, &view).filter(|_| !is_reported) {
+            Some(AppNews::Gone) if self.draining.load(Ordering::Acquire) => {
+                tracing::debug!("the app has closed its port")
+            }
+            Some(AppNews::Gone) => {
+                tracing::warn!("the app's port is closed: the node sends nothing to the app until it listens again")
+            }
+            Some(AppNews::Unhealthy) => {
+                tracing::warn!("the app's health checks fail: the node sends nothing to the app until they pass")
+            }
+            Some(AppNews::Healthy) => tracing::info!("the app is healthy"),
+            None => {}
+        }
+        // Published under the lock, so that the views keep their order.
+        self.view.send_replace(view);
+    }
+
+    /// Publishes the view after a change of the app's streams.
+    fn publish(&self) {
+        let state = self.state.lock();
+        self.view.send_replace(self.shown(&state));
+    }
+
+    /// What the app reports, with `--commit-at-turn-end` and the grants applied to its types.
+    fn shown(&self, state: &AppState) -> AppView {
+        let mut view = self.reported(state);
+        if let (Some(names), Some(hosted)) = (self.commit_at_turn_end.get(), &mut view.hosted) {
+            let (types, refused) = hosted.committing_at_turn_end(names);
+            for actor_type in refused {
+                tracing::error!(
+                    %actor_type,
+                    "a reentrant type cannot commit at the end of a turn, so it is not hosted: \
+                     turn its reentrancy off, or take it out of --commit-at-turn-end"
+                );
+            }
+            *hosted = Arc::new(types);
+        }
+        view.named = view.hosted.take();
+        if let Some(named) = &view.named {
+            view.hosted = self.grants.lock().hosted(named);
+            // What waits for the app's types also waits for the decision about them.
+            view.config_read &= view.hosted.is_some();
+        }
+        view
+    }
+
+    /// The view, combined from the app's state and its streams.
+    fn reported(&self, state: &AppState) -> AppView {
+        let mut view = state.view().clone();
+        if self.speaks_http() {
+            return view;
+        }
+        let (hosted, streams) = self.events.hosted();
+        if self.transport.is_none() && hosted.is_some() {
+            // An app without a port is healthy as long as it has a stream.
+            (view.healthy, view.config_read) = (true, true);
+        }
+        view.hosted = hosted.filter(|_| view.healthy).map(Arc::new);
+        view.streams = streams;
+        view
+    }
+}
+
+fn header_value(text: &str, what: &'static str) -> HeaderValue {
+    HeaderValue::from_str(text).unwrap_or_else(|_| {
+        tracing::error!("the {what} has characters that are not allowed in a header; it is sent empty");
+        HeaderValue::from_static("")
+    })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,223 @@
+//! Apps that host actors over an event stream. The app opens the stream, so it needs no port.
+//!
+//! The app first names the types that it hosts. It then gets the requests of turns as messages (`messages`). An app may
+//! open several streams (`streams`).
+//!
+//! When a stream ends, its process may still run, and may come back with old instances of actors. So the outcome of
+//! running turns is unknown, and the instances of types that lose their stream are doubtful. [`AppView::streams`] tells
+//! the host, which ends such an instance before it opens the actor again.
+//!
+//! [`AppView::streams`]: crate::AppView::streams
+
+pub(crate) mod messages;
+pub mod streams;
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use callboard_dapr::actor_config::HostedTypes;
+use callboard_http::client::http1::WriteGate;
+use callboard_proto::dapr::runtime::{
+    SubscribeActorEventsRequestAlpha1 as FromApp, SubscribeActorEventsResponseAlpha1 as ToApp,
+};
+use http::{Request, Response, StatusCode};
+use parking_lot::Mutex;
+use prost::Message;
+use tokio::sync::{mpsc, oneshot};
+
+use super::{AppChannel, AppChannelInner};
+use crate::Error;
+use messages::StreamRequest;
+use streams::{ActorName, InstancePlace, ServedTypes, StreamId, StreamTable};
+
+/// How many requests a stream holds that its app has not read.
+const AHEAD: usize = 64;
+
+/// The streams of one app.
+#[derive(Default)]
+pub(crate) struct ActorEventStreams {
+    state: Mutex<StreamsState>,
+}
+
+#[derive(Default)]
+struct StreamsState {
+    table: StreamTable,
+    open: BTreeMap<StreamId, EventStream>,
+    last_request: u64,
+}
+
+/// One open stream.
+struct EventStream {
+    requests: mpsc::Sender<ToApp>,
+    /// The callers that wait for an answer, by the id of their request.
+    waiting: HashMap<String, oneshot::Sender<Response<Bytes>>>,
+}
+
+/// Receives the app's answers of one stream. The stream ends when this is dropped.
+pub struct StreamAnswers {
+    app: AppChannel,
+    stream: StreamId,
+}
+
+impl StreamAnswers {
+    /// Passes an answer to the caller that waits for it.
+    pub fn take(&self, message: FromApp) {
+        let Some((id, response)) = messages::answer(message) else { return };
+        let mut state = self.app.inner.events.state.lock();
+        let waits = state.open.get_mut(&self.stream).and_then(|stream| stream.waiting.remove(&id));
+        drop(state);
+        // The caller may have left.
+        if let Some(waits) = waits {
+            let _ = waits.send(response);
+        }
+    }
+}
+
+impl Drop for StreamAnswers {
+    fn drop(&mut self) {
+        self.app.inner.end_stream(self.stream);
+    }
+}
+
+impl AppChannel {
+    /// Opens a stream for an app that hosts these types. The receiver gets the requests for the app.
+    ///
+    /// # Errors
+    ///
+    /// The node calls this app over HTTP.
+    pub fn host_over_stream(&self, types: HostedTypes) -> Result<(StreamAnswers, mpsc::Receiver<ToApp>), SpeaksHttp> {
+        if self.inner.speaks_http() {
+            return Err(SpeaksHttp);
+        }
+        let (requests, asked) = mpsc::channel(AHEAD);
+        let stream = {
+            let mut state = self.inner.events.state.lock();
+            let stream = state.table.open(types);
+            state.open.insert(stream, EventStream { requests, waiting: HashMap::new() });
+            stream
+        };
+        self.inner.publish();
+        Ok((StreamAnswers { app: self.clone(), stream }, asked))
+    }
+
+    /// Ends all streams, because the node stops.
+    pub fn end_streams(&self) {
+        let open: Vec<_> = self.inner.events.state.lock().open.keys().copied().collect();
+        for stream in open {
+            self.inner.end_stream(stream);
+        }
+    }
+}
+
+/// Why an app cannot host actors over a stream.
+#[derive(Debug, Clone, Copy, thiserror::Error)]
+#[error(
+    "the app speaks HTTP: actors are hosted over a stream by an app with --app-protocol grpc, or without --app-port"
+)]
+pub struct SpeaksHttp;
+
+impl AppChannelInner {
+    fn end_stream(&self, stream: StreamId) {
+        let ended = {
+            let mut state = self.events.state.lock();
+            state.table.close(stream);
+            state.open.remove(&stream)
+        };
+        // Withdraw the types first. Dropping the stream then tells the waiting callers that they get no answer.
+        if ended.is_some() {
+            self.publish();
+        }
+        drop(ended);
+    }
+}
+
+impl ActorEventStreams {
+    /// The types that are hosted over streams, and the stream of each. `None` without a stream.
+    pub fn hosted(&self) -> (Option<HostedTypes>, Arc<ServedTypes>) {
+        let state = self.state.lock();
+        (state.table.hosted(), state.table.serving().clone())
+    }
+
+    /// Sends a request over the actor's stream, and waits for the answer. `limit` is the largest message in bytes that
+    /// the app accepts.
+    pub async fn call(
+        &self,
+        request: &Request<Bytes>,
+        gate: WriteGate<'_>,
+        limit: usize,
+    ) -> Result<Response<Bytes>, Error> {
+        let asked =
+            StreamRequest::read(request).ok_or_else(|| Error::Invalid("not a request about an actor".to_owned()))?;
+        let (is_end, actor) = (asked.is_end(), (asked.actor_type.clone(), asked.actor_id.clone()));
+        let not_hosted = || Error::NotSent(format!("no stream of the app hosts {}", actor.0));
+        let (stream, lives, requests, id) = self.stream_of(&actor).ok_or_else(not_hosted)?;
+        let message = asked.message(id.clone());
+        let size = message.encoded_len();
+        if size > limit {
+            let why = format!("the request is too large for the app's stream: {size} bytes, the limit is {limit}");
+            return Err(Error::Invalid(why));
+        }
+        // This waits if the app reads slowly.
+        let permit = requests.reserve().await.map_err(|_closed| not_hosted())?;
+        if !gate() {
+            return Err(Error::Forbidden);
+        }
+        let opens = (!is_end).then(|| actor.clone());
+        let (_waiting, answer) = self.expect(stream, id, opens).ok_or_else(not_hosted)?;
+        permit.send(message);
+        let answer = answer.await.map_err(|_dropped| Error::Lost("the app's event stream has ended".to_owned()));
+        if is_end && answer.is_ok() {
+            self.state.lock().table.ended(&actor, stream);
+        }
+        answer.map(|mut response| {
+            // If the app never had this instance, it answers with an error. The instance is gone either way.
+            if is_end && lives == InstancePlace::Perhaps {
+                *response.status_mut() = StatusCode::OK;
+            }
+            response
+        })
+    }
+
+    /// The stream of the actor, and the id for a new request on it.
+    fn stream_of(&self, actor: &ActorName) -> Option<(StreamId, InstancePlace, mpsc::Sender<ToApp>, String)> {
+        let mut state = self.state.lock();
+        let (stream, lives) = state.table.place(actor)?;
+        state.last_request += 1;
+        Some((stream, lives, state.open.get(&stream)?.requests.clone(), state.last_request.to_string()))
+    }
+
+    /// Registers a request that waits for its answer. `opens` is the actor that lives at this stream from now on.
+    fn expect(
+        &self,
+        stream: StreamId,
+        id: String,
+        opens: Option<ActorName>,
+    ) -> Option<(AnswerSlot<'_>, oneshot::Receiver<Response<Bytes>>)> {
+        let (waits, answer) = oneshot::channel();
+        let mut state = self.state.lock();
+        state.open.get_mut(&stream)?.waiting.insert(id.clone(), waits);
+        if let Some(actor) = opens {
+            state.table.lives(actor, stream);
+        }
+        Some((AnswerSlot { events: self, stream, id }, answer))
+    }
+}
+
+/// A request that waits for its answer. Dropping it removes the entry, so that a caller that leaves frees it.
+struct AnswerSlot<'a> {
+    events: &'a ActorEventStreams,
+    stream: StreamId,
+    id: String,
+}
+
+impl Drop for AnswerSlot<'_> {
+    fn drop(&mut self) {
+        if let Some(stream) = self.events.state.lock().open.get_mut(&self.stream) {
+            stream.waiting.remove(&self.id);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

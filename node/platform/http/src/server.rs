@@ -1,0 +1,259 @@
+//! The HTTP server that all APIs of the node use.
+//!
+//! Each connection has one task. The first bytes show whether the client speaks HTTP/1.1 or HTTP/2 without TLS. An
+//! HTTP/1.1 client may also ask for HTTP/2 with `Upgrade: h2c` (`upgrade`).
+//!
+//! There are limits for the number of connections (503 above it), the size of a request's head (431 above it), the time
+//! in which a head must arrive, and the time that a connection may be idle. The handler decides how long an answer may
+//! take: during a request, a connection is cut only if its client does not read. If an HTTP/2 client does not read one
+//! of its answers, only this one ends (`unread`). Compressed headers are measured before they are decoded
+//! (`header_guard`). Over HTTP/1.1, a path or a query may have all bytes that Dapr accepts (`target_escaper`).
+//!
+//! A server that has as many connections as it may closes idle ones before it refuses a client (`table`).
+//!
+//! When the server closes, it accepts no more connections, waits for the requests in flight, and cuts the rest after
+//! the grace period.
+//!
+//! Sources: RFC 9110 (HTTP), RFC 9112 (HTTP/1.1), and RFC 9113, section 3.3 (HTTP/2 with prior knowledge).
+
+mod activity;
+mod connection;
+mod handler;
+mod header_guard;
+mod limits;
+mod shared;
+mod stream;
+mod table;
+mod target_escaper;
+pub mod tls;
+mod unread;
+pub(crate) mod upgrade;
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use callboard_base::sockets::BoundTcp;
+use callboard_base::tasks::{TaskKind, Tasks};
+pub use header_guard::HeaderGuard;
+pub use table::{ConnectionPlace, ConnectionTable, PortGroup};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::UnixListener;
+use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
+
+pub use self::handler::{RequestHandler, ServedAnswer};
+pub use self::limits::{ServerLimits, ServerProtocols};
+use self::shared::ServerShared;
+pub use self::stream::ConnectionTransport;
+use self::stream::{AcceptConnections, ServerStream};
+use self::tls::{OptionalTlsListener, TlsListener};
+pub use super::open_count::{OpenCount, OpenCounter};
+
+/// Serves any number of listeners; clones share the connections.
+#[derive(Clone)]
+pub struct HttpServer {
+    shared: Arc<ServerShared>,
+}
+
+/// How many connections above the limit are answered with 503 at a time: a sixteenth of the limit, and at most this
+/// many. Further ones are just closed.
+const REFUSALS: usize = 64;
+/// How long such an answer may take.
+const REFUSAL_TIME: Duration = Duration::from_secs(1);
+/// The pause after a failed accept. Its usual cause is a lack of file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+const REFUSAL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/json\r\nretry-after: 1\r\n\
+    connection: close\r\ncontent-length: 68\r\n\r\n{\"errorCode\":\"ERR_OVERLOADED\",\"message\":\"too many open connections\"}";
+
+impl HttpServer {
+    /// A server without listeners. Its connections are tasks of `tasks`.
+    pub fn new(tasks: Tasks, protocols: ServerProtocols, limits: ServerLimits) -> Self {
+        Self::in_group(tasks, protocols, limits, &PortGroup::default())
+    }
+
+    /// Like [`new`](Self::new). The server lends connections to the others of `group`, and borrows from them.
+    pub fn in_group(tasks: Tasks, protocols: ServerProtocols, limits: ServerLimits, group: &PortGroup) -> Self {
+        let (closing, cut) = (CancellationToken::new(), CancellationToken::new());
+        let table = ConnectionTable::in_group(limits.connections, group);
+        let connections = OpenCounter::new(usize::MAX);
+        let refusals = OpenCounter::new((limits.connections / 16).clamp(1, REFUSALS));
+        let streams = OpenCounter::new(connection::STREAMS as usize);
+        let shared = ServerShared { tasks, limits, protocols, closing, cut, table, connections, refusals, streams };
+        Self { shared: Arc::new(shared) }
+    }
+
+    /// Accepts connections on `listener` until the server closes.
+    ///
+    /// # Errors
+    ///
+    /// The runtime does not accept the socket.
+    pub fn serve<H: RequestHandler>(
+        &self,
+        name: &'static str,
+        listener: impl Into<BoundTcp>,
+        handler: H,
+    ) -> io::Result<()> {
+        self.accept_on(name, listener.into().start()?, handler);
+        Ok(())
+    }
+
+    /// Like [`serve`](Self::serve), over TLS.
+    ///
+    /// # Errors
+    ///
+    /// The runtime does not accept the socket.
+    pub fn serve_tls<H: RequestHandler>(
+        &self,
+        name: &'static str,
+        listener: impl Into<BoundTcp>,
+        acceptor: TlsAcceptor,
+        handler: H,
+    ) -> io::Result<()> {
+        self.accept_on(name, TlsListener { listener: listener.into().start()?, acceptor }, handler);
+        Ok(())
+    }
+
+    /// Like [`serve`](Self::serve). With an `acceptor`, the port also takes TLS. The handler decides what an
+    /// [exposed](ConnectionTransport::Exposed) connection may do.
+    ///
+    /// # Errors
+    ///
+    /// The runtime does not accept the socket.
+    pub fn serve_optional_tls<H: RequestHandler>(
+        &self,
+        name: &'static str,
+        listener: impl Into<BoundTcp>,
+        acceptor: Option<&TlsAcceptor>,
+        handler: H,
+    ) -> io::Result<()> {
+        let Some(acceptor) = acceptor.cloned() else { return self.serve(name, listener, handler) };
+        let listener = TlsListener { listener: listener.into().start()?, acceptor };
+        self.accept_on(name, OptionalTlsListener(listener), handler);
+        Ok(())
+    }
+
+    /// Like [`serve`](Self::serve), on a Unix socket.
+    ///
+    /// # Errors
+    ///
+    /// The runtime does not accept the socket.
+    pub fn serve_unix<H: RequestHandler>(
+        &self,
+        name: &'static str,
+        listener: std::os::unix::net::UnixListener,
+        handler: H,
+    ) -> io::Result<()> {
+        listener.set_nonblocking(true)?;
+        self.accept_on(name, UnixListener::from_std(listener)?, handler);
+        Ok(())
+    }
+
+    /// Accepts connections until the server closes or this future is dropped: for a port that may end before its node.
+    /// With an `acceptor`, the port takes only TLS.
+    ///
+    /// # Errors
+    ///
+    /// The runtime does not accept the socket.
+    pub async fn accept<H: RequestHandler>(
+        &self,
+        listener: BoundTcp,
+        acceptor: Option<TlsAcceptor>,
+        handler: H,
+    ) -> io::Result<()> {
+        let listener = listener.start()?;
+        match acceptor {
+            Some(acceptor) => self.shared.accept_until_closed(TlsListener { listener, acceptor }, handler).await,
+            None => self.shared.accept_until_closed(listener, handler).await,
+        }
+        Ok(())
+    }
+
+    /// How many connections are open.
+    pub fn connections(&self) -> usize {
+        self.shared.connections.count()
+    }
+
+    /// Stops accepting, lets requests in flight end within `grace`, then cuts the rest. Returns how many connections were
+    /// cut during a request.
+    pub async fn close(&self, grace: Duration) -> usize {
+        self.shared.closing.cancel();
+        let ended = tokio::time::timeout(grace, self.shared.connections.ended()).await;
+        let left = if ended.is_ok() { 0 } else { self.shared.table.busy() };
+        self.shared.cut.cancel();
+        left
+    }
+
+    fn accept_on<L: AcceptConnections, H: RequestHandler>(&self, name: &'static str, listener: L, handler: H) {
+        let shared = self.shared.clone();
+        self.shared.tasks.spawn(TaskKind::Service, name, async move {
+            shared.accept_until_closed(listener, handler).await;
+            // A service task that ends before the node counts as failed, so wait.
+            shared.tasks.stopping().await;
+            shared.cut.cancel();
+        });
+    }
+}
+
+impl ServerShared {
+    async fn accept_until_closed<L: AcceptConnections, H: RequestHandler>(self: &Arc<Self>, listener: L, handler: H) {
+        tokio::select! {
+            biased;
+            () = self.closing.cancelled() => {}
+            () = self.tasks.stopping() => {}
+            () = self.accept_all(&listener, &handler) => {}
+        }
+    }
+
+    async fn accept_all<L: AcceptConnections, H: RequestHandler>(self: &Arc<Self>, listener: &L, handler: &H) {
+        loop {
+            match listener.next().await {
+                Ok((stream, client)) => {
+                    let place = self.table.admit(client.ip()).await;
+                    self.on_connection(stream, place, handler.connected(client));
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "cannot accept a connection");
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    fn on_connection<S: ServerStream, H: RequestHandler>(
+        self: &Arc<Self>,
+        stream: S,
+        place: Option<ConnectionPlace>,
+        handler: H,
+    ) {
+        match place.zip(self.connections.take()) {
+            Some((place, counted)) => {
+                let task = connection::run(self.clone(), stream, handler, place, counted);
+                self.tasks.spawn(TaskKind::Work, "connection", task);
+            }
+            None => {
+                // If there are too many refusals as well, just close the connection.
+                if let Some(counted) = self.refusals.take() {
+                    self.tasks.spawn(TaskKind::Work, "refusal", refuse(stream, counted));
+                }
+            }
+        }
+    }
+}
+
+/// Answers that there are too many connections. Reads first, because closing a socket with unread data would discard
+/// the answer.
+async fn refuse<S: ServerStream>(mut stream: S, _counted: OpenCount) {
+    let answered = async {
+        let mut request = [0; 4096];
+        let _read = stream.read(&mut request).await?;
+        stream.write_all(REFUSAL).await?;
+        stream.shutdown().await
+    };
+    // The connection is closed in any case.
+    let _ = tokio::time::timeout(REFUSAL_TIME, answered).await;
+}
+
+#[cfg(test)]
+mod tests;
